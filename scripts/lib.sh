@@ -1,9 +1,9 @@
-# Sourced by the other scripts: where things are, and how to say something.
+# Sourced by the other scripts: common paths and functions.
 
 root=$(cd "$(dirname "${BASH_SOURCE[0]}")/.." && pwd)
 name=${0##*/}
 
-# What is kept between builds and between checkouts: the RocksDB archive, cargo-deny.
+# What is kept between builds and between checkouts: the RocksDB archive, tools, released programs.
 cache=${RAFT_ACTOR_CACHE:-${XDG_CACHE_HOME:-${HOME:?neither RAFT_ACTOR_CACHE nor HOME is set}/.cache}/raft-actor}
 
 # Cargo's target folder, absolute.
@@ -20,6 +20,25 @@ locked_version() { # CRATE LOCKFILE
     hit && /^version = / { gsub(/^version = "|"$/, ""); version = $0; hit = 0 }
     END { print version }' "$2"
 }
+
+# Installs a program from its crate into the cache if it is missing, and prints its path. The tools run for seconds, so
+# optimising them would take longer than it saves, except for the named dependencies.
+install_tool() ( # CRATE VERSION [DEPENDENCY-TO-OPTIMISE...]
+  crate=$1 version=$2 folder=$cache/tools/$1-$2 optimised=()
+  mkdir -p "$cache/tools" && exec 9>"$folder.lock" && flock 9 || die "cannot write to $cache/tools"
+  if [[ ! -x $folder/bin/$crate ]]; then
+    say "installing $crate $version into the cache, once"
+    for dependency in "${@:3}"; do optimised+=(--config "profile.release.package.$dependency.opt-level=1"); done
+    cd "$cache" # away from this workspace's cargo configuration
+    unset RUSTFLAGS CARGO_INCREMENTAL
+    CARGO_TARGET_DIR=$folder.build CARGO_PROFILE_RELEASE_OPT_LEVEL=0 CARGO_PROFILE_RELEASE_LTO=off \
+      CARGO_PROFILE_RELEASE_CODEGEN_UNITS=16 CARGO_PROFILE_RELEASE_DEBUG=0 \
+      cargo install "$crate" --version "$version" --locked --quiet --root "$folder" "${optimised[@]}" >&2 ||
+      die "cannot install $crate $version: see the messages above"
+    rm -rf "$folder.build"
+  fi
+  printf '%s\n' "$folder/bin/$crate"
+)
 
 # Unpacks packages of Debian into the folder `debian` below FOLDER, with all that they need and this system has not.
 unpack() { # FOLDER PACKAGE...
