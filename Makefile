@@ -54,8 +54,17 @@ test: rocksdb ## run every unit and integration test
 	$(BUILD) --bins
 	DEMO_CHAT=$(PROGRAMS)/demo-chat scripts/tests $(LOCKED) --workspace --no-fail-fast
 
-# What `verify` runs, in the order of the time that it takes to find something.
-VERIFY := package semver sim nodes model mutants order kill crash api cluster upgrade failover catchup hostile docs-check fuzz instructions
+# What `verify` runs, beginning with the tools that do not need `verify-programs`.
+VERIFY := order kill crash api cluster upgrade failover catchup hostile docs-check package semver sim nodes model mutants fuzz instructions
+
+# Compiles in advance what `verify` needs in other profiles than that of `make test`.
+.PHONY: verify-programs
+verify-programs: rocksdb
+	scripts/semver --install
+	for package in sim nodes model; do cargo build $(LOCKED) --release --package $$package; done
+	scripts/mutants --install
+	scripts/fuzz --build
+	cargo build $(LOCKED) --release --package parts --bin instructions
 
 .PHONY: verify
 verify: ## run the short form of every verification tool (after make test)
