@@ -44,7 +44,7 @@ pub type Changed = MembershipChanged;
 #[deprecated(note = "use `WaitForEnd`")]
 pub type Ended = WaitForEnd;
 
-/// The old name of [`WaitForEnd`], where it is a value.
+/// The old name of [`WaitForEnd`], for use as a value, as in `send(Ended)`.
 #[allow(non_upper_case_globals)]
 #[deprecated(note = "use `WaitForEnd`")]
 pub const Ended: WaitForEnd = WaitForEnd;

@@ -7,8 +7,8 @@
 //! replica of the state.
 //!
 //! You need four items to start: [`Config`] describes a node, [`Raft`] runs it, [`Raft::propose`] appends a command to
-//! the log, and [`Raft::subscribe`] returns the committed commands. This program is a node of a cluster of three. Start
-//! it three times, with the arguments 1, 2 and 3:
+//! the log, and [`Raft::subscribe`] returns the committed commands. This program runs one node of a three-node cluster.
+//! Start it three times, with the arguments 1, 2 and 3:
 //!
 //! ```no_run
 #![doc = include_str!("../examples/first.rs")]
@@ -34,15 +34,15 @@
 //!
 //! A failed proposal returns a [`ProposeError`], which says whether the command can still have an effect
 //! ([`ProposeError::is_certainly_not_applied`]). Every request that needs other nodes has a timeout, and every queue
-//! has a limit. [`Config`] sets the most important of them. A node that cannot continue safely stops, answers all
-//! waiting callers, and reports a [`NodeFailure`].
+//! has a limit. You can set the most important timeouts and limits in [`Config`]. A node that cannot continue safely
+//! stops, answers all waiting callers, and reports a [`NodeFailure`].
 //!
-//! The module [`metrics`] lists the metrics of a node, and [`testing`] helps with clusters in tests.
+//! The module [`metrics`] lists the metrics of a node, and [`testing`] sets up clusters for tests.
 //!
 //! # Features
 //! - `rocksdb` (on by default): stores logs in [data folders](Config::data_dir). It needs a C++20 compiler and
 //!   libclang. Without it, nodes can keep their log only [in memory](Config::memory), for tests. Cargo allows only one
-//!   version of the crate `rocksdb` in a program, so this crate re-exports its own.
+//!   version of the crate `rocksdb` in a program, so this crate re-exports the version that it uses.
 //! - `metrics-0-25` (on by default): also reports [`metrics`] to a recorder for version 0.25 of the crate `metrics`.
 //!   Version 0.24 is always supported.
 //! - `cli`: adds `ConfigArgs`, which reads the configuration from flags, environment variables and a file.

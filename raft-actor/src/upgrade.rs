@@ -40,15 +40,16 @@ pub struct VersionStatus {
     /// The current version of the state machine, as of the last log entry that this node has applied. Commands of this
     /// version can be proposed: every node applies them after the switch.
     pub machine: u32,
-    /// The current version of the library's own rules. From version 1 on, `Some(None)` in commands, responses and
-    /// snapshots differs from `None`.
+    /// The current library version. It identifies the rules by which this library encodes and applies replicated data,
+    /// and is not the version of the crate. From version 1 on, commands, responses and snapshots encode `Some(None)`
+    /// differently from `None`.
     pub library: u32,
     /// The highest version of the state machine that this program [supports](crate::StateMachine::supported_version).
     pub supported_machine: u32,
-    /// The highest version of the library's own rules that this program supports.
+    /// The highest [library version](Self::library) that this program supports.
     pub supported_library: u32,
-    /// The other members that do not support the versions of this program, or are not connected to this node. The
-    /// leader switches the cluster to the versions of its program when this list is empty on the leader.
+    /// The other members that do not support the versions of this program, or are not connected to this node. Once the
+    /// leader's list is empty, the leader can switch the cluster to the versions that it supports.
     pub missing: Vec<NodeId>,
     /// Whether this node switches the cluster to newer versions while it is the leader; see
     /// [`Config::automatic_upgrade`](crate::Config::automatic_upgrade) and [`AllowUpgrade`].
@@ -58,7 +59,7 @@ pub struct VersionStatus {
     pub waits_for_program: bool,
 }
 
-/// Allows this node to switch the cluster to newer versions while it is the leader, although
+/// Allows this node to switch the cluster to newer versions while it is the leader, even if
 /// [`Config::automatic_upgrade`](crate::Config::automatic_upgrade) is off. This lasts until the node is restarted. Send
 /// it to all nodes, because any of them can become the leader.
 #[derive(Clone, Copy, Debug, actix::Message)]
@@ -72,13 +73,14 @@ pub struct AllowUpgrade;
 pub struct VersionSwitch {
     /// The new version of the state machine. It has no effect if a higher one is already in use.
     pub machine: u32,
-    /// The new version of the library's own rules. It has no effect if a higher one is already in use.
+    /// The new [library version](VersionStatus::library). It has no effect if a higher one is already in use.
     pub library: u32,
 }
 
 impl VersionSwitch {
-    /// Decodes the data of a log entry of kind [`EntryKind::Command`]. Returns the log time of the entry, in
-    /// milliseconds, and the new versions, or `None` if the entry does not switch versions.
+    /// Decodes the data of a log entry of kind [`EntryKind::Command`]. Returns the [log
+    /// time](crate::EntryContext::log_time_ms) of the entry, in milliseconds, and the new versions, or `None` if the
+    /// entry does not switch versions.
     #[must_use]
     pub fn decode(data: &[u8]) -> Option<(u64, Self)> {
         let (time_ms, Versions { library, machine }) = Versions::parse(data)?;

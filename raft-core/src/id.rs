@@ -39,17 +39,17 @@ macro_rules! number {
 }
 
 number! {
-    /// The id of a node: a number from 1, unique in the cluster. It comes from the list of peers, or the cluster
+    /// The id of a node: a positive number, unique in the cluster. It comes from the list of peers, or the cluster
     /// assigns it when the node joins.
     NodeId
 }
 number! {
-    /// A term, in which there is at most one leader (paper §5.1). Each election starts a new term. The first one is 1,
-    /// and 0 means that there was no election yet.
+    /// A term, in which there is at most one leader (paper §5.1). Each election starts a new term. The first term is 1,
+    /// and 0 means that there has been no election yet.
     Term
 }
 number! {
-    /// The index of a log entry. The first entry has the index 1. 0 is the position before it.
+    /// The index of a log entry. The first entry has index 1, and index 0 is the position before it.
     LogIndex
 }
 number! {
@@ -96,7 +96,7 @@ impl LogIndex {
     /// The position before the first entry.
     pub const ZERO: Self = Self(0);
 
-    /// The highest number. It is above the index of every entry.
+    /// The largest representable index, which is greater than the index of any entry.
     pub const MAX: Self = Self(u64::MAX);
 
     /// The highest valid index. No log reaches it, so nodes refuse messages with a higher one.
@@ -176,7 +176,7 @@ macro_rules! random_number {
             }
         }
 
-        /// Writes the id as a text of 32 hexadecimal digits, because not every format has numbers with 128 bits.
+        /// Writes the id as a string of 32 hexadecimal digits, because not every format supports 128-bit integers.
         impl Serialize for $name {
             fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
                 serializer.collect_str(self)
@@ -198,8 +198,8 @@ random_number! {
     ClusterId
 }
 random_number! {
-    /// The random id of a data folder, created with the folder. By this id, other nodes notice when a node returns with
-    /// another folder, which lacks its votes and acknowledgements.
+    /// The random id of a data folder, created with the folder. Other nodes use it to detect that a node has restarted
+    /// with a different folder, which lacks its votes and acknowledgements.
     Incarnation
 }
 

@@ -118,7 +118,7 @@ pub enum Violation {
         /// The index of the entry.
         index: LogIndex,
     },
-    /// The log on disk cannot be read, or has other content than before. The text is the reason.
+    /// The log on disk cannot be read, or its content has changed unexpectedly. The text is the reason.
     #[error("{0}")]
     Log(String),
     /// A bug in this library: an invariant of its protocol implementation does not hold.

@@ -76,7 +76,7 @@ const RETRY: Duration = Duration::from_millis(20);
 /// Clones refer to the same node. The node keeps running as long as there is a clone, or a [`Session`], [`Events`] or
 /// [`CommandSender`] that was made from one. When the last of them is dropped, the node shuts down in the background.
 /// This usually takes milliseconds, and at most 30 s. Before you exit the program or reuse the data folder, call
-/// [`shutdown`](Self::shutdown). If the process ends without it, no committed command is lost, as after a crash.
+/// [`shutdown`](Self::shutdown). Exiting without this call is like a crash: no committed command is lost.
 #[derive(Clone)]
 pub struct Raft {
     running: Arc<Running>,
@@ -87,7 +87,8 @@ pub struct Raft {
     pub(crate) metrics: Option<Registry>,
 }
 
-/// The error of a request to a node that was shut down. [`Raft::ended`] says whether the node had failed, and why.
+/// The error returned by a request to a node that has been shut down. [`Raft::ended`] says whether the node had failed,
+/// and why.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("the node has ended")]
 pub struct NodeEnded;
@@ -248,8 +249,8 @@ impl Raft {
         &self.running.node
     }
 
-    /// Proposes a command and waits until it is committed and the leader has applied it. You can call this on every
-    /// node. `command` is a sequence of bytes, or a [`Propose`] with a timeout or an id.
+    /// Proposes a command and waits until it is committed and the leader has applied it. You can call this on any node.
+    /// `command` is a sequence of bytes, or a [`Propose`] with a timeout or an id.
     ///
     /// # Errors
     /// [`ProposeError`]. Its method [`is_certainly_not_applied`](ProposeError::is_certainly_not_applied) says whether
@@ -335,7 +336,7 @@ impl Raft {
         Ok(Session::new(self.clone(), id))
     }
 
-    /// Continues a session after a restart of the client. This sends nothing to the cluster, so it does not notice if
+    /// Resumes a session after a restart of the client. This sends nothing to the cluster, so it does not check whether
     /// the session has expired.
     ///
     /// `low` is the lowest sequence number whose outcome the client does not know. The cluster can forget the outcomes
@@ -390,8 +391,8 @@ impl Raft {
         sent.unwrap_or(Err(ReadError::NodeEnded))
     }
 
-    /// Calls `read` with this node's state machine as it is now, without asking the leader. The state can be old; see
-    /// [`Consistency::Stale`].
+    /// Calls `read` with this node's state machine as it is now, without asking the leader. The state may be out of
+    /// date; see [`Consistency::Stale`].
     ///
     /// # Errors
     /// [`ReadError`], for example [`ReadError::NoSuchMachine`] if the node has no state machine of type `S`.
@@ -404,8 +405,8 @@ impl Raft {
         sent.unwrap_or(Err(ReadError::NodeEnded))
     }
 
-    /// Returns a log index for linearizable reads from a state that a subscriber maintains. That state is recent enough
-    /// when the subscriber has handled all events up to this index; see [`ReadIndex`].
+    /// Returns the log index that a linearizable read must reflect. Use it if a subscriber maintains its own state: you
+    /// can read that state once the subscriber has handled all events up to this index; see [`ReadIndex`].
     ///
     /// # Errors
     /// [`ReadError`]. You can always repeat the request.
@@ -474,8 +475,8 @@ impl Raft {
         self.addr().send(GetHealth).await.map_err(|_| NodeEnded)
     }
 
-    /// Returns a receiver that always has the current leader, members and connections of this node. It can also wait
-    /// for changes; see [`Watch`].
+    /// Returns a receiver that always holds this node's current view of the leader, the members and the connections.
+    /// You can also use it to wait for changes; see [`Watch`].
     ///
     /// # Errors
     /// [`NodeEnded`] after a shutdown.
@@ -496,7 +497,7 @@ impl Raft {
     /// This also affects all other handles to the node. If the future is dropped, the shutdown continues.
     ///
     /// # Errors
-    /// The reason, if the node had failed or could not stop cleanly. It has stopped in these cases, too.
+    /// The reason, if the node had failed or could not stop cleanly. The node is stopped even if this returns an error.
     pub async fn shutdown(&self) -> Result<(), NodeFailure> {
         self.running.shutdown().await
     }

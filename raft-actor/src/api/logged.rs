@@ -16,21 +16,21 @@ pub enum LogEntryData {
         /// The command as it was proposed.
         command: Bytes,
     },
-    /// A session is opened. Its id is the index of this log entry.
+    /// A request to open a session. The id of the session is the index of this log entry.
     OpenSession {
         /// How long the session can be unused before it expires, in milliseconds.
         timeout_ms: u64,
     },
-    /// A session is closed.
+    /// A request to close this session, so that the cluster forgets the outcomes of its proposals.
     CloseSession(SessionId),
-    /// A proposal is cancelled.
+    /// A request to cancel this proposal. It does not undo a proposal that was already applied.
     Cancel(ProposalId),
 }
 
 impl LogEntryData {
-    /// Decodes the data of such a log entry. Returns the log time of the entry, in milliseconds, and its content.
-    /// Returns `None` if the data is invalid or has a format that this program does not know, or if the entry is a
-    /// [`VersionSwitch`](crate::VersionSwitch).
+    /// Decodes the data of such a log entry. Returns the [log time](crate::EntryContext::log_time_ms) of the entry, in
+    /// milliseconds, and its content. Returns `None` if the data is invalid or has a format that this program does not
+    /// know, or if the entry is a [`VersionSwitch`](crate::VersionSwitch).
     #[must_use]
     pub fn decode(data: &Bytes) -> Option<(u64, Self)> {
         let (time_ms, request) = Request::decode(data).ok()?;

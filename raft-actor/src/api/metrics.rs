@@ -19,8 +19,8 @@ pub(crate) struct GetRegistry;
 impl Raft {
     /// Returns the [metrics](crate::metrics) of this node in the [text format] of Prometheus.
     ///
-    /// Serve the text on a page of your program, with the content type `text/plain; version=0.0.4`, or append it to a
-    /// page that has other metrics. You need no exporter for this.
+    /// Serve the text from an HTTP endpoint of your program, with the content type `text/plain; version=0.0.4`, or
+    /// append it to your other metrics. No exporter is needed.
     ///
     /// ```
     /// # use raft_actor::{Config, MemoryDisk, NodeId, Raft};
@@ -36,8 +36,8 @@ impl Raft {
     /// # }).unwrap();
     /// ```
     ///
-    /// Each node returns only its own metrics. If several nodes run in your program, give each of them a page, because
-    /// a page can describe a metric only once.
+    /// Each node returns only its own metrics. If several nodes run in your program, give each its own endpoint,
+    /// because a response can describe each metric only once.
     ///
     /// This method does not wait for the node, and works even if the node is busy, has failed or was shut down.
     ///

@@ -54,7 +54,7 @@ impl Handler<GetHealthWarnings> for RaftActor {
 }
 
 impl Raft {
-    /// Returns problems that an operator has to solve, although the node works; see [`GetHealthWarnings`].
+    /// Returns problems that do not stop the node but need an operator's attention; see [`GetHealthWarnings`].
     ///
     /// # Errors
     /// [`NodeEnded`] after a shutdown.

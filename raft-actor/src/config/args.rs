@@ -126,7 +126,7 @@ impl PrefixedConfigArgs {
     }
 }
 
-/// Where the value of a setting comes from. Its text names the source, as in `--session-timeout`.
+/// Where the value of a setting comes from. Its `Display` output names the source, as in `--session-timeout`.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum SettingSource {
     /// A flag; this is its name without the leading dashes.
@@ -140,7 +140,7 @@ pub enum SettingSource {
     File {
         /// The path of the file.
         path: PathBuf,
-        /// The number of the line, from 1.
+        /// The line number, starting at 1.
         line: usize,
     },
     /// The program's default, because the setting was not given. This is the name of the setting.
@@ -183,7 +183,7 @@ pub enum ConfigArgsError {
         origin: SettingSource,
         /// The path of the file.
         path: PathBuf,
-        /// The error of the operating system, or a description of the wrong encoding. The file must be UTF-8.
+        /// The operating system error, or an encoding error if the file is not UTF-8.
         error: std::io::Error,
     },
     /// The configuration file is not valid TOML.
@@ -199,7 +199,7 @@ pub enum ConfigArgsError {
     Unknown {
         /// The file and the line.
         origin: SettingSource,
-        /// The key.
+        /// The unrecognised key, as written in the file.
         key: String,
     },
 }

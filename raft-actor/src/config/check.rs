@@ -347,7 +347,7 @@ pub enum ConfigError {
     /// The list of peers contains the same id twice.
     #[error("node {id} is listed twice, at {first} and at {second}")]
     DuplicateId {
-        /// The id.
+        /// The id that is listed twice.
         id: NodeId,
         /// The address in its first entry.
         first: String,
@@ -357,7 +357,7 @@ pub enum ConfigError {
     /// The list of peers contains the same address twice.
     #[error("nodes {first} and {second} are listed at the same address, {address}")]
     DuplicateAddress {
-        /// The address.
+        /// The address that is listed twice.
         address: String,
         /// The first node with this address.
         first: NodeId,
@@ -418,8 +418,9 @@ pub enum ConfigError {
         "the data folder does not belong to a cluster yet: create one with `lead`, or `join` one"
     )]
     NotBorn,
-    /// The data folder belongs to a node of a list of peers whose cluster has never started, and the configuration has
-    /// no such list. Start the node with the list, or let it [`join`](crate::RaftActor::join) a cluster.
+    /// The data folder was created with a list of peers, but the node has never been part of a cluster, and the
+    /// configuration no longer has the list. Start the node with the list, or let it [`join`](crate::RaftActor::join) a
+    /// cluster.
     #[error(
         "the data folder belongs to node {id}, which has never been part of a cluster: start it with the list of peers, or \
          `join` a cluster with this folder"
@@ -448,9 +449,9 @@ pub enum ConfigError {
     /// One or two of the three TLS files are set. Set all of them or none.
     #[error("{given} is given, but {missing} is not: TLS needs tls_ca, tls_cert and tls_key")]
     TlsIncomplete {
-        /// The name of a setting with a file, as in a configuration file.
+        /// A TLS setting that is set: `tls_ca`, `tls_cert` or `tls_key`.
         given: &'static str,
-        /// The name of a setting without a file.
+        /// A TLS setting that is not set.
         missing: &'static str,
     },
     /// TLS is configured for an address inside the process (`memory/NAME:PORT`), where it is not available.
@@ -458,7 +459,7 @@ pub enum ConfigError {
         "{address} is an address within this process, where nodes do not use TLS: leave out tls_ca, tls_cert and tls_key"
     )]
     TlsWithinProcess {
-        /// The address.
+        /// The `memory/` address from the configuration.
         address: String,
     },
     /// The TLS name of a node is not a DNS name.
@@ -476,7 +477,7 @@ pub enum ConfigError {
         first: NodeId,
         /// The second node with this name.
         second: NodeId,
-        /// The name.
+        /// The DNS name that both nodes use.
         name: String,
     },
     /// The Raft protocol refuses the configuration, for example because the list has more than 256 nodes.

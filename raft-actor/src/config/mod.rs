@@ -171,7 +171,7 @@ impl Config {
         }
     }
 
-    /// Creates the configuration of a node that creates a cluster with [`lead`](crate::RaftActor::lead) or enters one
+    /// Creates the configuration of a node that creates a cluster with [`lead`](crate::RaftActor::lead) or joins one
     /// with [`join`](crate::RaftActor::join). The cluster assigns the node's id. If the data folder already belongs to
     /// a member of a cluster, the node continues as this member.
     ///
@@ -241,13 +241,13 @@ impl Config {
     /// Sets the ids and addresses (`host:port`) of all nodes of the cluster, including this one. Use the same list on
     /// every node.
     ///
-    /// A new cluster starts when all listed nodes are running. Later, nodes can join and leave without a change of the
-    /// list: the log determines the members, and the list only provides addresses. A host name is looked up again for
-    /// each connection.
+    /// A new cluster starts when all listed nodes are running. Later, nodes can join and leave without any change to
+    /// the list: the log determines the members, and the list only provides addresses. A host name is looked up again
+    /// for each connection.
     ///
     /// For tests, nodes in the same process can use addresses of the form `memory/NAME:PORT`, with any name and any
-    /// port from 1. They exchange the same messages without using the network. TLS is not available there.
-    /// [`TestCluster`](crate::testing::TestCluster) provides such addresses.
+    /// nonzero port. They exchange the same messages without using the network. TLS is not available for these
+    /// addresses. [`TestCluster`](crate::testing::TestCluster) provides such addresses.
     ///
     /// ```
     /// # use raft_actor::{Config, MemoryDisk, NodeId};
@@ -330,7 +330,7 @@ impl Config {
         self
     }
 
-    /// Sets the arbiter on whose thread commands are applied and delivered to subscribers. By default, a node with a
+    /// Sets the actix arbiter whose thread applies commands and delivers them to subscribers. By default, a node with a
     /// state machine uses a separate thread for this, and a node without one uses its main thread.
     ///
     /// Use it if your subscribers run on that arbiter, or to let the state machines of many nodes share a thread. The
@@ -380,11 +380,10 @@ impl Config {
     ///
     /// In two cases, a node waits longer than that:
     ///
-    /// - If another voter has a higher [priority](crate::ChangeMembership::priority), it waits longer by the difference
-    ///   between `max` and `min`.
-    /// - If it restarts as the only voter in its log, it waits longer by `max`, but at least by 1 s and at most by 5 s,
-    ///   because its data folder could be an old copy, and members that joined later need time to connect. This extra
-    ///   time doubles if the log contains learners.
+    /// - If another voter has a higher [priority](crate::ChangeMembership::priority), it waits an extra `max - min`.
+    /// - If it restarts and its log lists it as the only voter, it waits an extra `max`, clamped to between 1 s and
+    ///   5 s. The reason is that its data folder could be an old copy, and members that joined later need time to
+    ///   connect. This extra time doubles if the log also lists learners.
     #[must_use]
     pub fn election_timeout(mut self, min: Duration, max: Duration) -> Self {
         self.election_timeout_min = min;
@@ -447,17 +446,17 @@ impl Config {
         self
     }
 
-    /// Sets when snapshots are taken, and how many entries before them the log keeps. This is for nodes with a state
-    /// machine; for others, use [`retention`](Self::retention).
+    /// Sets when snapshots are taken, and how many of the entries that a snapshot covers stay in the log. This is for
+    /// nodes with a state machine; for others, use [`retention`](Self::retention).
     #[must_use]
     pub fn snapshots(mut self, snapshots: SnapshotPolicy) -> Self {
         self.snapshots = snapshots;
         self
     }
 
-    /// Sets approximately how many entries the log of a node without a state machine keeps, at least 1. The default is
-    /// `None`: the log keeps all entries and grows without limit. With a state machine, this setting has no effect; use
-    /// [`snapshots`](Self::snapshots).
+    /// Sets the approximate number of log entries to keep on a node without a state machine. The minimum is 1. The
+    /// default is `None`: the log keeps all entries and grows without limit. With a state machine, this setting has no
+    /// effect; use [`snapshots`](Self::snapshots).
     ///
     /// Older entries are removed when the log exceeds this length by a tenth, or by 100 entries if that is more. New
     /// subscribers and nodes that were offline can no longer receive them. A leader also keeps the entries that a
@@ -468,17 +467,17 @@ impl Config {
         self
     }
 
-    /// Lets a leader answer linearizable reads without contacting a majority for each, while it has a lease: a period
-    /// in which the other nodes do not elect another leader. Off by default.
+    /// Lets a leader that holds a lease answer linearizable reads without contacting a majority. A lease is a period in
+    /// which the other nodes do not elect another leader. Off by default.
     ///
-    /// `max_clock_drift` is the maximum by which the clocks of two nodes can drift apart within one election timeout.
-    /// The leader shortens its lease by this amount. If clocks drift further apart, a read can return an old state. Use
-    /// a fifth of the minimum election timeout, because time synchronisation on Linux can speed up or slow down a clock
-    /// by up to 10 %. The range is 1 ms to the minimum election timeout minus 20 ms. The value is rounded up to a
-    /// multiple of 10 ms. Use lease reads on all nodes or on none, and the same election timeout on all nodes.
+    /// `max_clock_drift` is how far the clocks of two nodes can drift apart within one election timeout. The leader
+    /// shortens its lease by this amount. If clocks drift further apart, a read can return stale data. Use a fifth of
+    /// the minimum election timeout, because time synchronisation on Linux can speed up or slow down a clock by up to
+    /// 10 %. The range is 1 ms to the minimum election timeout minus 20 ms. The value is rounded up to a multiple of
+    /// 10 ms. Use lease reads on all nodes or on none, and the same election timeout on all nodes.
     ///
     /// **Do not use it on virtual machines that can be paused** by a snapshot, a live migration or an operator. The
-    /// clock of a paused machine stops, so a leader can rely on a lease that has ended. No value of `max_clock_drift`
+    /// clock of a paused machine stops, so a leader might keep using an expired lease. No value of `max_clock_drift`
     /// prevents this. See `docs/operations.md`.
     #[must_use]
     pub fn lease_reads(mut self, max_clock_drift: impl Into<Option<Duration>>) -> Self {
@@ -486,8 +485,8 @@ impl Config {
         self
     }
 
-    /// Sets how many bytes of committed entries this node keeps in memory until they are applied. It reads further ones
-    /// from disk when their turn comes. While a leader is at this limit, it refuses proposals with
+    /// Sets how many bytes of committed entries this node keeps in memory until they are applied. Entries beyond this
+    /// limit are read back from disk when they are needed. While a leader is at this limit, it refuses proposals with
     /// [`ProposeError::Busy`](crate::ProposeError::Busy). The default is 64 MiB, the range
     /// [`max_command_bytes`](Self::max_command_bytes) to 1 TiB.
     #[must_use]
@@ -496,9 +495,9 @@ impl Config {
         self
     }
 
-    /// Sets how many bytes of snapshots this node sends per second, to all other nodes together. The default is 32 MiB,
-    /// the range 64 KiB to 1 TiB; a value below 128 KiB has the effect of 128 KiB. `None` removes the limit, but then a
-    /// transfer can slow down commits, which need the same disks and processors.
+    /// Limits the total rate at which this node sends snapshots to other nodes, in bytes per second. The default is
+    /// 32 MiB, the range 64 KiB to 1 TiB; a value below 128 KiB is treated as 128 KiB. `None` removes the limit, but
+    /// then a transfer can slow down commits, which need the same disks and processors.
     ///
     /// During a transfer, the log keeps the entries that the receiver needs afterwards, up to one million. If the
     /// receiver needs more, it has to receive another snapshot. Raise the rate in this case.
@@ -512,9 +511,10 @@ impl Config {
     /// certificate of this node with its chain, and the unencrypted private key of that certificate. Use TLS on all
     /// nodes or on none.
     ///
-    /// The certificate must be valid for servers and clients, and contain the DNS name `node-<id>` or the one set with
-    /// [`tls_name`](Self::tls_name) or [`own_tls_name`](Self::own_tls_name). If a file cannot be used, or every user of
-    /// the host can access the key, the node does not start ([`StartError::Tls`](crate::StartError::Tls)).
+    /// The certificate must be valid for both server and client authentication, and contain the DNS name `node-<id>` or
+    /// the one set with [`tls_name`](Self::tls_name) or [`own_tls_name`](Self::own_tls_name). If a file cannot be used,
+    /// or every user of the host can access the key, the node does not start
+    /// ([`StartError::Tls`](crate::StartError::Tls)).
     ///
     /// While the node runs, changed files are loaded within seconds and apply to new connections. If a changed file is
     /// invalid, the node logs an error and continues with the previous one.
@@ -615,12 +615,12 @@ impl Config {
 
     /// Sets whether this node, as the leader, switches the cluster to a newer version as soon as all members support
     /// it. This applies to the version of the state machine
-    /// ([`supported_version`](crate::StateMachine::supported_version)) and to that of the library's own rules. On by
-    /// default.
+    /// ([`supported_version`](crate::StateMachine::supported_version)) and to the [library
+    /// version](crate::VersionStatus::library). On by default.
     ///
-    /// After the switch, no node can return to the older program. To choose the time yourself, start the new program on
-    /// every node with this setting off. Later, call [`Raft::allow_upgrade`](crate::Raft::allow_upgrade) on every node,
-    /// or restart the nodes with the setting on.
+    /// After the switch, no node can be rolled back to the older program. To choose the time yourself, start the new
+    /// program on every node with this setting off. Later, call [`Raft::allow_upgrade`](crate::Raft::allow_upgrade) on
+    /// every node, or restart the nodes with the setting on.
     #[must_use]
     pub fn automatic_upgrade(mut self, on: bool) -> Self {
         self.automatic_upgrade = on;

@@ -13,12 +13,12 @@ pub enum JoinError {
     Refused {
         /// The address of the member.
         address: String,
-        /// The reason.
+        /// Why the member refuses this node, and what to do about it.
         refusal: Box<Refusal>,
     },
     /// No cluster accepted this node within [`Config::join_timeout`](crate::Config::join_timeout). If the nodes that
-    /// answered were also trying to join, the text says so: one of them must call [`lead`](crate::RaftActor::lead) to
-    /// create the cluster.
+    /// answered were also trying to join, the error message says so: one of them must call
+    /// [`lead`](crate::RaftActor::lead) to create the cluster.
     #[error("could not join a cluster within {} ms: {}", waited.as_millis(), answers(.asked))]
     TimedOut {
         /// How long the node tried.
@@ -49,13 +49,14 @@ pub enum JoinError {
         from: NodeId,
         /// The expected member.
         node: NodeId,
-        /// The cluster.
+        /// The id of the existing cluster.
         cluster: ClusterId,
     },
-    /// None of the addresses has the form `host:port`, or a member has sent an invalid response.
+    /// None of the addresses has the form `host:port`, all of them are this node's own address, or a member has sent an
+    /// invalid response.
     #[error("cannot join through {address}: {what}")]
     Malformed {
-        /// The address.
+        /// The invalid address, or the address of the member that sent the invalid response.
         address: String,
         /// What is wrong with the address or the response.
         what: String,

@@ -9,9 +9,9 @@ use raft_net::Refusal;
 use crate::NodeFailure;
 use crate::config::check::ids;
 
-/// Why a request about the members or the leadership failed. You can repeat every such request: what has already been
-/// done is not done again. The only exception is [`TransferLeadership`](crate::TransferLeadership) without a chosen
-/// node, which can transfer the leadership a second time.
+/// Why a membership or leadership request failed. You can repeat every such request: what has already been done is not
+/// done again. The only exception is [`TransferLeadership`](crate::TransferLeadership) without a target node, which can
+/// transfer the leadership a second time.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum MembershipError {
     /// There is no member with this id.
@@ -32,7 +32,7 @@ pub enum MembershipError {
     NoHealthyQuorum {
         /// The voters after the change.
         voters: Vec<NodeId>,
-        /// Those of them that are healthy.
+        /// The healthy nodes among `voters`.
         healthy: Vec<NodeId>,
     },
     /// The cluster would have no voter left. [Promote](crate::ChangeMembership::promote) another node first. To end a
@@ -72,13 +72,13 @@ pub enum MembershipError {
         /// How long the request waited.
         waited: Duration,
     },
-    /// No node waits to be added at this address. Nothing was changed. Call [`join`](crate::RaftActor::join) without
-    /// addresses on the new node first.
+    /// No node is waiting to be added at this address. Nothing was changed. Call [`join`](crate::RaftActor::join)
+    /// without addresses on the new node first.
     #[error("no node waits to be added at {address}: {why}")]
     Unreachable {
         /// The address that was tried.
         address: String,
-        /// The reason, for example the error of the connection.
+        /// The reason, for example the connection error.
         why: String,
     },
     /// The leader refuses to add the node. At present, no request returns this error: the new node's own `join` call
@@ -100,7 +100,7 @@ pub enum MembershipError {
     /// This node has failed. The change may still take effect.
     #[error("the node has failed: {0}")]
     Failed(NodeFailure),
-    /// The cluster cannot have the requested members, for example because there would be more than 256.
+    /// The requested membership is invalid, for example because it has more than 256 members.
     #[error("the change is not possible: {0}")]
     Change(ChangeError),
 }

@@ -55,8 +55,8 @@ pub enum StartError {
     /// The node could not create or join a cluster.
     #[error(transparent)]
     Join(#[from] JoinError),
-    /// The data folder belongs to a cluster that was created with other nodes than those in the list of peers. Use the
-    /// original list.
+    /// The data folder belongs to a cluster that was created with a different set of nodes than the list of peers
+    /// names. Use the original list.
     #[error(
         "the data folder belongs to a cluster that was created with nodes {}, but the list of peers names {}: use the \
          original list",
@@ -78,13 +78,13 @@ pub enum StartError {
         /// The former id of the node, if it is known.
         node: Option<NodeId>,
     },
-    /// The latest snapshot cannot be restored: it is damaged, the state machine cannot read it, or it comes from a
-    /// program that has a state machine although this one has none, or the reverse.
+    /// The latest snapshot cannot be restored: it is damaged, the state machine cannot read it, or it was written by a
+    /// node with a state machine and this node has none (or vice versa).
     #[error("cannot restore the snapshot through entry {last}: {why}")]
     Restore {
         /// The last log entry that the snapshot covers.
         last: LogId,
-        /// The reason.
+        /// A description of what prevented the restore.
         why: String,
     },
     /// The state machine [stores its state itself](crate::BytesStateMachine::is_persistent), and that state cannot be
@@ -154,7 +154,8 @@ pub enum ProposeError {
     /// The node has failed. The command was not proposed.
     #[error("the node has failed: {0}")]
     Failed(NodeFailure),
-    /// The state machine refused the command, on every node. The state is unchanged. This outcome is final.
+    /// The state machine refused the command, on every node. The state is unchanged, unless the reason is that the
+    /// response could not be encoded after the command was applied. This outcome is final.
     #[error("refused by the state machine: {reason}")]
     Refused {
         /// The index of the command's log entry.
@@ -183,8 +184,8 @@ pub enum ProposeError {
     #[error("sequence {} of session {} was declared done, so its outcome is no longer stored", .0.sequence, .0.session)]
     Done(ProposalId),
     /// The state machine has applied or refused the command, but its response is no longer available. The cluster
-    /// stores only the latest 64 MiB of responses. In addition, a leader cannot send a response to another node if it
-    /// is longer than [`Config::max_command_bytes`](crate::Config::max_command_bytes) plus 1.5 MiB.
+    /// stores only the latest 64 MiB of responses. In addition, a leader cannot send another node a response that is
+    /// longer than [`Config::max_command_bytes`](crate::Config::max_command_bytes) plus 1.5 MiB.
     #[error("the response to the command at entry {index} is no longer stored")]
     ResponseForgotten {
         /// The index of the command's log entry.
@@ -274,7 +275,7 @@ pub enum ReadError {
     /// The node has no state machine of the type that the read expects.
     #[error("the node has no state machine of this type")]
     NoSuchMachine,
-    /// The closure of the read panicked. The text contains the message of the panic.
+    /// The closure of the read panicked. The string contains the panic message.
     #[error("the read {0}")]
     Panicked(String),
     /// The node is shutting down or has stopped.
@@ -308,7 +309,8 @@ pub enum SnapshotError {
     /// Another snapshot is being written.
     #[error("another snapshot is being written")]
     UnderWay,
-    /// The snapshot could not be written, or did not pass its [check](crate::SnapshotCheck). The text is the reason.
+    /// The snapshot could not be written or did not pass its [check](crate::SnapshotCheck), or this program does not
+    /// support the version that the cluster uses. The text is the reason.
     #[error("the snapshot cannot be written: {0}")]
     Write(String),
     /// The node has stopped, or its cluster has not started yet.
@@ -361,13 +363,13 @@ pub enum SubscribeError {
     /// Another subscription uses the cursor with this name.
     #[error("cursor {0:?} is already used by another subscription")]
     CursorInUse(String),
-    /// The cursor cannot be stored or deleted: its name does not have 1 to 255 bytes, the node already stores 1,000
-    /// cursors, or the disk failed.
+    /// The cursor cannot be stored or deleted: its name is empty or longer than 255 bytes, the node already stores
+    /// 1,000 cursors, or the disk failed.
     #[error("cursor {name:?} cannot be stored: {why}")]
     Cursor {
         /// The name of the cursor.
         name: String,
-        /// The reason.
+        /// A description of the invalid name, the limit or the disk error.
         why: String,
     },
     /// The node has stopped.
@@ -383,7 +385,8 @@ pub enum SubscribeError {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum NodeFailure {
-    /// The disk failed, for example because it is full. The text is the error. Nothing was written after it.
+    /// The disk failed, for example because it is full. The string is the error message. Nothing was written after the
+    /// failure.
     #[error("storage: {0}")]
     Storage(String),
     /// A safety rule of Raft was violated, because a disk, another node or this program is faulty.
@@ -395,7 +398,7 @@ pub enum NodeFailure {
     Refused {
         /// One of the nodes that refuse it.
         peer: NodeId,
-        /// The reason that this node gave.
+        /// The reason that `peer` gave.
         #[serde(with = "crate::serialized::refusal")]
         refusal: Box<Refusal>,
     },
@@ -429,13 +432,14 @@ pub enum NodeFailure {
         /// The cluster, if it is known.
         cluster: Option<ClusterId>,
     },
-    /// A bug in this library: its protocol implementation returned this response, which was not requested.
+    /// A bug in this library: its protocol implementation returned a response that was never requested. The string
+    /// names the response.
     #[error("a bug in this program: the protocol returned {0}, which was not requested")]
     NotAsked(
         // The path keeps serde from deriving `Deserialize<'static>`, as it does for `&str`.
         #[serde(deserialize_with = "crate::serialized::static_text")] &'static std::primitive::str,
     ),
-    /// This part of the node stopped unexpectedly, probably because of a panic.
+    /// The named component of the node stopped unexpectedly, probably because of a panic.
     #[error("{0} stopped unexpectedly, probably because of a panic")]
     PartStopped(
         // The path keeps serde from deriving `Deserialize<'static>`, as it does for `&str`.
@@ -447,21 +451,21 @@ pub enum NodeFailure {
     /// The Raft protocol refuses the configuration, or the log that the node has loaded.
     #[error("invalid configuration: {0}")]
     Config(#[serde(with = "crate::serialized::CoreConfigError")] raft_core::ConfigError),
-    /// The cluster was created with other nodes or other data folders than this node expects. Give all nodes the same
+    /// The cluster was created with different nodes or data folders than this node expects. Give all nodes the same
     /// list of peers.
     #[error(
         "cluster {cluster} was created with other nodes or other data folders than this node expects: use the same list of \
          peers on all nodes"
     )]
     OtherBirth {
-        /// The cluster.
+        /// The cluster id found in the first log entry or in a snapshot.
         cluster: ClusterId,
     },
-    /// During the shutdown, the state machine did not finish a command within this time. Its thread may still run. The
-    /// data folder can be used again.
+    /// During the shutdown, the state machine did not finish a command within this time. Its thread may still be
+    /// running. The data folder can be used again.
     #[error("the state machine did not return within {} s", .0.as_secs())]
     StateMachineBusy(Duration),
-    /// During the shutdown, the node did not close its log within this time. This process may still use the data
+    /// During the shutdown, the node did not close its log within this time. This process may still be using the data
     /// folder.
     #[error("the log was not closed within {} s", .0.as_secs())]
     CloseTimedOut(Duration),

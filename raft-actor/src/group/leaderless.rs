@@ -30,18 +30,18 @@ pub struct GetMissingLeader;
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct MissingLeader {
-    /// How long this node has not known a leader.
+    /// How long this node has been without a known leader.
     pub lasted: Duration,
     /// All voters, according to this node's log.
     pub voters: Vec<NodeId>,
     /// The voters to which this node has no connection.
     pub missing: Vec<MissingVoter>,
-    /// Whether the voters that are not missing are too few for a majority, so that they cannot elect a leader. If this
-    /// is `false`, an election is in progress, or the other nodes cannot reach each other.
+    /// Whether too few voters remain to form a majority and elect a leader. If this is `false`, an election is in
+    /// progress, or the other nodes cannot reach each other.
     pub is_quorum_lost: bool,
     /// A shell command that lets the remaining nodes continue without the missing ones, if the quorum is lost. Stop all
-    /// remaining nodes, and run the command for the data folder of each; it contains the path of this node's folder. It
-    /// changes nothing until you add `--yes`.
+    /// remaining nodes, and run the command on each node's data folder. The command contains the path of this node's
+    /// folder, so adjust the path for the others. It changes nothing until you add `--yes`.
     ///
     /// **Use it only if the missing nodes are lost permanently.** Data that only they have is lost, and they must never
     /// be started again with their old data folders.
@@ -49,8 +49,8 @@ pub struct MissingLeader {
     /// This is `None` if the quorum is not lost, if this node has no data folder, or if other nodes
     /// [refuse](Self::refused_by) this node.
     pub recover: Option<String>,
-    /// The missing voters that are running but refuse this node permanently, for example because they were recovered
-    /// and continue without it.
+    /// The missing voters that are running but refuse this node permanently, for example because an operator has run
+    /// the [recovery command](Self::recover) on them and left this node out.
     pub refused_by: Vec<NodeId>,
 }
 

@@ -37,7 +37,7 @@ impl FromStr for SessionId {
 pub struct ProposalId {
     /// The session in which the command was proposed.
     pub session: SessionId,
-    /// The sequence number of the command in this session, from 1.
+    /// The sequence number of the command in this session, starting at 1.
     pub sequence: u64,
 }
 

@@ -69,7 +69,7 @@ impl SnapshotCheck {
 
     /// Checks a snapshot if it is a single value that was written with [`write_snapshot`](crate::write_snapshot), and
     /// this process has already read a value of the same type with [`read_snapshot`](crate::read_snapshot). Other
-    /// snapshots are accepted without a check. So a process does not check its snapshots before it has restored one.
+    /// snapshots are accepted without a check. As a result, a process checks no snapshots until it has restored one.
     #[must_use]
     pub fn automatic() -> Self {
         Self(Check::ByType)

@@ -33,8 +33,8 @@ pub(crate) use guarded::guarded;
 /// A state that every node replicates. You define the types of its commands and responses. All nodes apply the same
 /// commands in the same order, each to its own copy of the state.
 ///
-/// Commands and responses are encoded as MessagePack, in which structs are maps with the names of their fields.
-/// [`write_snapshot`] encodes a state in the same way.
+/// Commands and responses are encoded as MessagePack, with structs as maps keyed by field name. [`write_snapshot`]
+/// encodes a state in the same way.
 ///
 /// [`apply`](Self::apply) must be deterministic: the new state and the response may depend only on the current state
 /// and the arguments. Do not use the time of day, random numbers or the iteration order of a `HashMap`. Nodes compare
@@ -85,8 +85,8 @@ pub trait StateMachine: Send + 'static {
     type Response: Serialize + DeserializeOwned;
 
     /// Applies a command and returns the response. Every node calls this for each command, in log order. After a
-    /// restart, a node applies the commands after its last snapshot again. So change only the state here. Other
-    /// effects, such as sending a mail, belong in a [subscriber](crate::Subscribe).
+    /// restart, a node applies the commands after its last snapshot again. This method should therefore do nothing but
+    /// change the state. Side effects, such as sending an email, belong in a [subscriber](crate::Subscribe).
     ///
     /// # Errors
     /// Return an error to refuse the command, and leave the state unchanged. The proposer receives
@@ -129,16 +129,17 @@ pub trait StateMachine: Send + 'static {
         0
     }
 
-    /// Receives the version of the state machine that the cluster uses. The default implementation does nothing.
+    /// Called with the version of the state machine that the cluster uses. The default implementation does nothing.
     ///
-    /// - At a switch, `from` is lower than `to`. Every node calls this at the same log entry, and the commands after it
-    ///   are of version `to`. Migrate the state here if necessary. Like [`apply`](Self::apply), the migration must have
-    ///   the same result on all nodes. The cluster can skip versions.
+    /// - When the cluster switches versions, `from` is lower than `to`. Every node calls this at the same log entry,
+    ///   and the commands after it are of version `to`. Migrate the state here if necessary. Like
+    ///   [`apply`](Self::apply), the migration must have the same result on all nodes. The cluster can skip versions.
     /// - When the node starts, and before and after each [`restore`](Self::restore), `from` equals `to`. Store the
     ///   version, but do not migrate: the state already has this version.
     ///
     /// If the program does not support the current version, the node does not call this. It applies no further
-    /// commands, reports this in its log and its health, and has to be restarted with a newer program.
+    /// commands, logs the problem, reports that it is not [ready](crate::Health::ready), and has to be restarted with a
+    /// newer program.
     ///
     /// ```
     /// # struct Store { version: u32, names: Vec<String> }
@@ -172,7 +173,8 @@ pub trait StateMachine: Send + 'static {
         StateMachine::has_own_disk(self)
     }
 
-    /// Returns what [`persist`](Self::persist) stored last; see [`BytesStateMachine::load_persisted`].
+    /// Returns the `ledger` bytes that [`persist`](Self::persist) stored last; see
+    /// [`BytesStateMachine::load_persisted`].
     ///
     /// # Errors
     /// Return an error if the state cannot be read. The node then does not start.
@@ -241,7 +243,7 @@ pub trait BytesStateMachine: Send + 'static {
         0
     }
 
-    /// Receives the current version of the state machine; see [`StateMachine::version_changed`].
+    /// Called with the current version of the state machine; see [`StateMachine::version_changed`].
     fn version_changed(&mut self, from: u32, to: u32) {
         let _ = (from, to);
     }
@@ -268,9 +270,9 @@ pub trait BytesStateMachine: Send + 'static {
         self.has_own_disk()
     }
 
-    /// Returns the `ledger` that is in the state machine's storage now, unchanged, or `None` if
-    /// [`persist`](Self::persist) has not stored one yet. The node then applies the log entries after the last one that
-    /// the ledger covers. If the node has a newer snapshot, it [restores](Self::restore) that one instead.
+    /// Reads back the `ledger` bytes that [`persist`](Self::persist) stored and returns them unchanged, or `None` if
+    /// the storage has none. The node then applies the log entries after the last one that the ledger covers. If the
+    /// node has a newer snapshot, it [restores](Self::restore) that one instead.
     ///
     /// # Errors
     /// Return an error if the storage cannot be read. The node then does not start
@@ -281,12 +283,12 @@ pub trait BytesStateMachine: Send + 'static {
     }
 
     /// Stores the effects of all commands that were applied since the last call, together with `ledger`, in one
-    /// transaction of the state machine's storage. After a crash, both must be there or neither. `through` is the last
+    /// transaction of the state machine's storage. A crash must preserve either both or neither. `through` is the last
     /// entry that was applied.
     ///
     /// `ledger` contains the library's own records: the last applied entry, the sessions, and the outcomes and
     /// responses that the cluster stores for clients. It replaces the previous one and has to be written with every
-    /// batch. With few clients, it has a few hundred bytes, but it can grow to more than 100 MiB.
+    /// batch. With few clients, it is a few hundred bytes long, but it can grow to more than 100 MiB.
     ///
     /// The transaction does not have to be synced: after a crash, the node applies the missing commands again.
     ///
@@ -440,7 +442,7 @@ impl ApplyError {
         Self(reason.into())
     }
 
-    /// Creates the error with which nodes refuse a command that they cannot decode.
+    /// Creates the error that nodes return for a command that they cannot decode.
     ///
     /// Return it for commands of a version that the cluster does not use yet: nodes with the old program cannot decode
     /// them, and all nodes must return the same error. See [`StateMachine::version_changed`].
@@ -449,7 +451,7 @@ impl ApplyError {
         Self::new("it is no command of this program")
     }
 
-    /// Returns the reason.
+    /// Returns the error message, which is at most 1,024 bytes long.
     #[must_use]
     pub fn reason(&self) -> &str {
         &self.0
@@ -489,7 +491,7 @@ pub fn write_snapshot<T: Serialize + Send + 'static>(value: T) -> SnapshotWriter
 /// Reads a value that was written with [`write_snapshot`], for [`StateMachine::restore`].
 ///
 /// # Errors
-/// The value cannot be read, or has another type.
+/// The value cannot be read, or is not of type `T`.
 pub fn read_snapshot<T: DeserializeOwned>(from: &mut dyn io::Read) -> io::Result<T> {
     check::reads::<T>();
     codec::read(from)

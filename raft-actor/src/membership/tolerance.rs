@@ -35,16 +35,15 @@ pub enum UnhealthyReason {
     /// The member is connected, but has not sent anything for two election timeouts.
     #[error("silent")]
     Silent,
-    /// The member refuses connections from the leader, and will not accept them without a change. The text is the
-    /// reason.
+    /// The member refuses connections from the leader, for a reason that retrying does not fix. The text is the reason.
     #[error("refuses the leader: {0}")]
     Refuses(String),
     /// The member needs entries that were removed from the log, and is receiving a snapshot.
     #[error("receiving a snapshot")]
     Snapshot,
-    /// The member has not acknowledged this number of log entries. It is unhealthy in three cases: there are more than
-    /// 10,000, it has lacked the same entry for two election timeouts (for example because its disk hangs), or the
-    /// leader does not know yet up to which entry both logs match.
+    /// The member is behind; the value is the number of entries that it has not acknowledged. This is reported in three
+    /// cases: the number exceeds 10,000, the same entry has been unacknowledged for two election timeouts (for example
+    /// because its disk hangs), or the leader has not yet found the last entry that both logs have in common.
     #[error("{0} entries not acknowledged")]
     Behind(u64),
 }

@@ -15,7 +15,7 @@ pub(crate) const TIMEOUT: Duration = Duration::from_secs(10);
 /// forwards it to the leader. The response comes when the change is committed.
 ///
 /// All changes in one message take effect together, except that a promoted learner becomes a voter only when its log is
-/// up to date. If two changes contradict each other, the later one counts. The message describes the desired result, so
+/// up to date. If two changes contradict each other, the later one wins. The message describes the desired result, so
 /// you can send it again after any error: what has already been done is not done again.
 ///
 /// To add a node, call [`RaftActor::join`](crate::RaftActor::join) on the new node, or send [`Invite`](crate::Invite).
@@ -53,35 +53,35 @@ impl ChangeMembership {
         self.and(MemberChange::Remove(node))
     }
 
-    /// Makes a learner a voter as soon as its log is up to date. The response does not wait for that; see
+    /// Promotes a learner to a voter as soon as its log is up to date. The response can arrive before then; see
     /// [`MembershipChanged::catching_up`]. If the leader changes before the learner is a voter, send the request again.
     ///
     /// Usually, you do not need this: the leader automatically promotes learners that have joined, as soon as this lets
     /// the cluster tolerate more failures. It promotes the second and third node together, then the fourth and fifth.
-    /// It also promotes a learner in place of a failed voter. This method promotes the node in any case, although four
-    /// voters, for example, tolerate no more failures than three.
+    /// It also promotes a learner in place of a failed voter. This method promotes the node even if that gains nothing:
+    /// four voters, for example, tolerate no more failures than three.
     #[must_use]
     pub fn promote(self, node: NodeId) -> Self {
         self.and(MemberChange::Join(node))
     }
 
-    /// Makes a voter a learner, which receives the log but does not vote. The leader does not promote it again
+    /// Demotes a voter to a learner, which receives the log but does not vote. The leader does not promote it again
     /// automatically. If the node is the leader, it transfers its leadership first.
     #[must_use]
     pub fn demote(self, node: NodeId) -> Self {
         self.and(MemberChange::AddLearner(node))
     }
 
-    /// Sets the priority with which a node becomes the leader. The default is 0. A leader transfers its leadership to a
-    /// voter with a higher priority when that voter is at most 2,048 entries behind.
+    /// Sets the leadership priority of a node. The default is 0. A leader transfers its leadership to a voter with a
+    /// higher priority when that voter is at most 2,048 entries behind.
     #[must_use]
     pub fn priority(self, node: NodeId, priority: u32) -> Self {
         self.and(MemberChange::SetPriority(node, priority))
     }
 
     /// Makes the change even if too few healthy voters remain for a majority. Without this, such a change is refused
-    /// with [`MembershipError::NoHealthyQuorum`]. With it, the cluster can commit nothing, not even another change of
-    /// the members, until enough voters are healthy again.
+    /// with [`MembershipError::NoHealthyQuorum`]. With it, the cluster can commit nothing, not even another membership
+    /// change, until enough voters are healthy again.
     #[must_use]
     pub fn forced(mut self) -> Self {
         self.forced = true;
@@ -134,10 +134,10 @@ pub struct TransferLeadership {
 /// disk, and the address can be used again. The data folder is then useless: to take part again, the node must join
 /// with an empty one.
 ///
-/// The only voter cannot leave, unless a learner can replace it ([`MembershipError::LastVoter`]). After this or any
-/// other error, the node continues as before, and you can repeat the request, even after a restart. After
-/// [`MembershipError::TimedOut`], the removal may still take effect; the node then stops with
-/// [`NodeFailure::Removed`](crate::NodeFailure::Removed).
+/// The only voter cannot leave, unless a learner can replace it ([`MembershipError::LastVoter`]). After any error
+/// except [`MembershipError::Failed`] and [`MembershipError::NodeEnded`], the node continues as before, and you can
+/// repeat the request, even after a restart. After [`MembershipError::TimedOut`], the removal may still take effect;
+/// the node then stops with [`NodeFailure::Removed`](crate::NodeFailure::Removed).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Message)]
 #[rtype(result = "Result<(), MembershipError>")]
 pub struct Leave {

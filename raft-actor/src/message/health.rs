@@ -13,7 +13,7 @@ const UNAPPLIED_MAX: u64 = 10_000;
 /// Asks whether this node can serve requests, and whether its process should be restarted. The response is [`Health`].
 ///
 /// The node answers from memory, without using the disk or the network, and even if its main actor has died. If there
-/// is no response within a second, the node's thread hangs: treat the node as neither live nor ready.
+/// is no response within a second, the node's thread is stuck: treat the node as neither live nor ready.
 #[derive(Clone, Copy, Debug, Message)]
 #[rtype(result = "Health")]
 pub struct GetHealth;
@@ -29,8 +29,8 @@ pub struct Health {
     /// `false` if the node has failed. It does not recover by itself: restart the process, and find out the reason if
     /// it fails again.
     pub live: bool,
-    /// Whether the node takes part in the cluster, knows a leader, and has applied all committed entries except for at
-    /// most 10,000. If not, [`why`](Self::why) has the reason.
+    /// Whether the node takes part in the cluster, knows a leader, and has at most 10,000 committed entries left to
+    /// apply. If not, [`why`](Self::why) has the reason.
     pub ready: bool,
     /// The current leader, or `None` if this node does not know one.
     pub leader: Option<NodeId>,
@@ -51,8 +51,8 @@ pub enum NotReady {
     /// No leader is known: there is an election, or this node has no connection to the majority.
     #[error("no leader is known")]
     NoLeader,
-    /// The node has more than 10,000 committed entries to apply. Or its program is too old for the version that the
-    /// cluster uses, and it applies nothing until it is started with a newer program.
+    /// The node has more than 10,000 committed entries to apply, or its program is too old for the version that the
+    /// cluster uses. In the latter case, it applies nothing until it is started with a newer program.
     #[error("{unapplied} committed entries are not applied yet")]
     Lagging {
         /// The number of committed entries that are not applied.

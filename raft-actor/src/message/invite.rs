@@ -7,14 +7,15 @@ use raft_core::NodeId;
 
 use crate::MembershipError;
 
-/// Adds a node that waits at an address. A node waits for up to [`Config::join_timeout`](crate::Config::join_timeout)
-/// when it has called [`RaftActor::join`](crate::RaftActor::join) without addresses. Any member accepts this message.
+/// Adds a waiting node to the cluster. First call [`RaftActor::join`](crate::RaftActor::join) without addresses on the
+/// new node, which then waits for up to [`Config::join_timeout`](crate::Config::join_timeout). Any member accepts this
+/// message.
 ///
 /// The response is the id of the new node, and comes when the new membership is committed. The node starts as a
 /// learner, which receives the log. The leader promotes it to a voter as soon as this lets the cluster tolerate more
 /// failures, unless it was added as a permanent [`learner`](Self::learner).
 ///
-/// If the node does not answer at the address, no longer waits, or belongs to another cluster, the response is
+/// If the node does not answer at the address, is no longer waiting, or belongs to another cluster, the response is
 /// [`MembershipError::Unreachable`]. If the leader refuses it, `join` returns the reason on the new node, and the
 /// response to this message is [`MembershipError::TimedOut`]. You can repeat the request: if the node is already a
 /// member, the response is its id.
@@ -45,7 +46,7 @@ impl Invite {
         }
     }
 
-    /// Sets whether the node remains a learner and is never promoted automatically. Off by default. This replaces the
+    /// Sets whether the node remains a learner and is never promoted automatically. Off by default. This overrides the
     /// setting [`Config::learner`](crate::Config::learner) of the new node.
     #[must_use]
     pub fn learner(mut self, on: bool) -> Self {

@@ -39,7 +39,7 @@ pub struct GetStatus;
 /// [margin](crate::SnapshotPolicy::margin_entries). Nodes also take snapshots automatically, as configured with
 /// [`Config::snapshots`](crate::Config::snapshots).
 ///
-/// On a node without a state machine, the snapshot contains only the library's own records, and
+/// On a node without a state machine, the snapshot contains only the library's own records, such as sessions, and
 /// [`Config::retention`](crate::Config::retention) determines how many entries remain.
 ///
 /// The response is the last log entry that the snapshot covers, and comes when the snapshot is on disk.
@@ -60,7 +60,8 @@ pub struct TakeSnapshot;
 pub struct Shutdown;
 
 /// Waits until the node has stopped. The response is `Ok` after [`Shutdown`] or [`Leave`]. If the node has failed, or
-/// could not stop cleanly, it is the reason. A program that cannot work without its node should exit in this case.
+/// could not stop cleanly, the response is a [`NodeFailure`] with the reason. A program that cannot work without its
+/// node should exit in this case.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Message)]
 #[rtype(result = "Result<(), NodeFailure>")]
 pub struct WaitForEnd;

@@ -15,7 +15,7 @@ use crate::{CodecError, ProposalId, ProposeError, SessionId};
 
 /// Proposes a command. Any node accepts it. A follower forwards it to the leader.
 ///
-/// The response comes when the command is committed and the leader has applied it: [`Committed`]. Otherwise, a
+/// The response is [`Committed`] once the command is committed and the leader has applied it. Otherwise, a
 /// [`ProposeError`] says whether the command certainly has no effect, or whether that is
 /// [unknown](ProposeError::Unknown).
 ///
@@ -92,7 +92,7 @@ impl Propose {
     /// Sets how long to wait for the outcome. The default is
     /// [`Config::propose_timeout`](crate::Config::propose_timeout), the maximum 1 day. If the outcome is not known in
     /// this time, the response is [`ProposeError::NoLeader`] or [`ProposeError::Unknown`]. Unlike the default, a
-    /// timeout that is set here also counts the time until a new cluster has started.
+    /// timeout that is set here also runs while a new cluster is still forming.
     #[must_use]
     pub fn timeout(mut self, timeout: Duration) -> Self {
         self.timeout = Some(timeout);
@@ -154,7 +154,7 @@ pub struct Committed {
     pub index: LogIndex,
     /// The term of the command's log entry.
     pub term: Term,
-    /// The response of the state machine, or no bytes if the cluster has no state machine.
+    /// The response of the state machine, or empty if the cluster has no state machine.
     #[serde(with = "crate::serialized::bytes")]
     pub response: Bytes,
 }
@@ -163,7 +163,7 @@ impl Committed {
     /// Decodes the response of a [`StateMachine`](crate::StateMachine), whose response type is `R`.
     ///
     /// # Errors
-    /// [`CodecError::Decode`] if the response has another type, or the cluster has no state machine.
+    /// [`CodecError::Decode`] if the response is not of type `R`, or the cluster has no state machine.
     pub fn response_as<R: DeserializeOwned>(&self) -> Result<R, CodecError> {
         if self.response.is_empty() {
             let why = "there is no response: the cluster has no state machine";
@@ -178,8 +178,8 @@ impl Committed {
 ///
 /// Sessions are part of the replicated state, so a session can be used on every node. It expires when it is unused for
 /// [`Config::session_timeout`](crate::Config::session_timeout). Proposals and [`Cancel`] count as use, but [`Resolve`]
-/// does not. Time without a leader does not count. A cluster can have 10,000 sessions. Above that, the response is
-/// [`ProposeError::TooManySessions`].
+/// does not. Time without a leader does not count towards the timeout. A cluster can have 10,000 sessions. Above that,
+/// the response is [`ProposeError::TooManySessions`].
 ///
 /// If the response is lost, open another session. The unused one expires.
 #[derive(Clone, Copy, Debug, Default, Message)]
@@ -196,7 +196,7 @@ impl OpenSession {
     }
 
     /// Sets how long the session can be unused before it expires. The range is 1 s to 366 days; values outside it are
-    /// replaced by the nearest limit.
+    /// clamped.
     #[must_use]
     pub fn expires_after(mut self, timeout: Duration) -> Self {
         self.timeout = Some(timeout);

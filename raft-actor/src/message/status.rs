@@ -52,7 +52,7 @@ pub struct NodeStatus {
     /// How many voters can fail. It is `None` if this node is not the leader, and can be `None` for two election
     /// timeouts after its election.
     pub tolerance: Option<FailureTolerance>,
-    /// The number of proposals that were sent to this node by its own process and wait for their outcome.
+    /// The number of proposals from this node's own process that are waiting for their outcome.
     pub proposals_waiting: usize,
 }
 
@@ -83,7 +83,7 @@ pub enum Phase {
 pub struct MemberStatus {
     /// The id of the member.
     pub id: NodeId,
-    /// The address at which this node reached the member last, or tries to reach it.
+    /// The address at which this node last reached the member, or is trying to reach it.
     pub address: String,
     /// Whether this node has a connection to the member. For the node itself, it is `true`.
     pub connected: bool,
@@ -93,7 +93,7 @@ pub struct MemberStatus {
     pub queue: Option<PeerStats>,
     /// The role of the member, or `None` if it does not belong to the cluster as far as this node knows.
     pub role: Option<MemberRole>,
-    /// The priority with which the member becomes the leader. The default is 0; see
+    /// The leadership priority of the member. The default is 0; see
     /// [`ChangeMembership::priority`](crate::ChangeMembership::priority).
     pub priority: u32,
     /// The random id of the member's data folder, if it is known.
@@ -117,8 +117,8 @@ pub enum MemberRole {
     /// The member is a learner that is still receiving the log, or is about to become a voter. Only the leader reports
     /// this role; other nodes report [`Learner`](Self::Learner).
     Joining {
-        /// The number of rounds so far (thesis §4.2.1). In each round, the member receives all entries that the log had
-        /// when the round started. It is up to date when a round takes less than an election timeout.
+        /// The number of catch-up rounds so far (thesis §4.2.1). In each round, the member receives all entries that
+        /// the log had when the round started. It is up to date when a round takes less than an election timeout.
         rounds: u32,
     },
     /// The member is being removed: the change is not complete yet, or the member has not received it.
@@ -135,7 +135,7 @@ pub struct Members {
     /// The index of the log entry with the current configuration, or 0 if the members have never changed. If this entry
     /// was removed from the log, it is the last index that the snapshot covers.
     pub index: LogIndex,
-    /// Whether the current configuration is committed. If not, a change of the members is in progress.
+    /// Whether the current configuration is committed. If not, a membership change is in progress.
     pub committed: bool,
     /// Whether the cluster is in a joint configuration (paper §6). This is the case while several voters change. Every
     /// decision then needs a majority of the old voters and a majority of the new ones.

@@ -17,8 +17,8 @@ use serde::de::DeserializeOwned;
 /// A committed command, as a subscriber receives it. Each subscription receives each command once and in log order,
 /// which is the same on every node. This includes commands that the state machine has refused.
 ///
-/// The indexes increase but are not consecutive, because the log also contains entries of the library, and copies of
-/// commands that were already applied.
+/// The indexes increase but are not consecutive, because the log also contains the library's internal entries, and
+/// duplicates of commands that were already applied.
 #[derive(Clone, Debug, PartialEq, Eq, Message)]
 #[rtype(result = "()")]
 pub struct Delivered {
@@ -93,8 +93,8 @@ impl std::fmt::Debug for SnapshotReader {
 /// subscriber does not delay the node or other subscribers.
 ///
 /// An event or a batch is handled when its handler returns. If the handler returns a future, the node also waits for
-/// this future. Of several single events, it waits only for the future of the last one. So if an asynchronous handler
-/// uses a [cursor](Self::from_cursor), it should receive batches.
+/// this future. When the node sends several [`Delivered`] messages in a row, it waits only for the future of the last
+/// one. So if an asynchronous handler uses a [cursor](Self::from_cursor), it should receive batches.
 ///
 /// The subscription ends when the subscriber stops, when the node stops, or when it is
 /// [cancelled](Subscription::cancel).
@@ -177,7 +177,7 @@ impl Subscribe {
     /// missed, but the last ones can be delivered again (at-least-once delivery): after a crash of the node, or if the
     /// subscriber stopped before it had handled all events that it had received.
     ///
-    /// A name has 1 to 255 bytes, and a node stores up to 1,000 names; otherwise, the response is
+    /// A name must be 1 to 255 bytes long, and a node stores up to 1,000 names; otherwise, the response is
     /// [`SubscribeError::Cursor`]. Only one subscription at a time can use a name ([`SubscribeError::CursorInUse`]). To
     /// delete a name, use [`ForgetCursor`].
     #[must_use]
@@ -246,7 +246,7 @@ impl Delivered {
     /// Decodes the command of a [`StateMachine`], whose command type is `C`.
     ///
     /// # Errors
-    /// [`CodecError::Decode`] if the command has another type.
+    /// [`CodecError::Decode`] if the command is not of type `C`.
     pub fn command_as<C: DeserializeOwned>(&self) -> Result<C, CodecError> {
         codec::decode(&self.command)
     }

@@ -6,11 +6,10 @@
 use actix::prelude::*;
 use raft_core::LogIndex;
 
-/// Asks for problems that an operator has to solve, although the node works. The response is empty if there are none,
-/// and also after the node has failed.
+/// Asks for problems that do not stop the node but need an operator's attention. The response is empty if there are
+/// none, and also after the node has failed.
 ///
-/// The thread that applies commands sends the response, so it can take as long as the state machine needs for a
-/// command.
+/// The thread that applies commands sends the response, so a slow command delays it.
 ///
 /// ```
 /// # use actix::prelude::*;
@@ -29,7 +28,7 @@ use raft_core::LogIndex;
 #[rtype(result = "Vec<HealthWarning>")]
 pub struct GetHealthWarnings;
 
-/// A problem that an operator has to solve, although the node works. It does not change whether the node is
+/// A problem that does not stop the node but needs an operator's attention. It does not change whether the node is
 /// [ready](crate::Health::ready): usually, all nodes have the same problem, and a load balancer that avoided them all
 /// would cause an outage.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]

@@ -62,10 +62,10 @@
 //! | `raft_replicas_differ` | gauge | | | 1 if the replicas have computed different responses or states and no majority agrees, else 0 |
 //! | `raft_tls_certificate_expiry_timestamp_seconds` | gauge | s | | Unix time at which the first of the node's certificate and its intermediate certificates expires; absent without TLS |
 //!
-//! Gauges, and the counters with the label `peer`, are updated every 100 ms. [`ALL`] contains this table for programs.
+//! Gauges, and the counters with the label `peer`, are updated every 100 ms. [`ALL`] provides this table as data.
 //!
-//! As text, histograms have the same buckets on all nodes, so you can add them up: from 10 µs to 10 s for durations,
-//! and powers of two for sizes.
+//! In the Prometheus text, histograms have the same buckets on all nodes, so you can aggregate them. The buckets range
+//! from 10 µs to 10 s for durations, and are powers of two for sizes.
 
 // Invariants:
 // - Every metric is in `ALL` and in the table above; a test compares them.
@@ -90,12 +90,12 @@ pub(crate) use node::{ChangeOutcome, NodeMetrics, SnapshotEvent};
 pub(crate) use proposals::Proposals;
 pub(crate) use registry::{Counter, Gauge, Registry};
 
-/// The kind of a metric.
+/// The Prometheus type of a metric.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Kind {
     /// A number that only increases.
     Counter,
-    /// The current value of something.
+    /// A value that can go up and down.
     Gauge,
     /// A distribution of values.
     Histogram,
@@ -104,11 +104,11 @@ pub enum Kind {
 /// The description of a metric, as in the table of this [module](self).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Metric {
-    /// The name of the metric.
+    /// The name under which the metric is exported, such as `raft_term`.
     pub name: &'static str,
-    /// The kind of the metric.
+    /// Whether the metric is a counter, a gauge or a histogram.
     pub kind: Kind,
-    /// The unit of the values.
+    /// The unit of the values: seconds, bytes or a plain count.
     pub unit: Unit,
     /// The labels of the metric, except for `node`, which every metric has.
     pub labels: &'static [&'static str],

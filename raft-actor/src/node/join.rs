@@ -31,16 +31,17 @@ impl RaftActor {
     /// nodes then [`join`](Self::join). The node runs until [`Shutdown`](crate::Shutdown), as after
     /// [`spawn`](Self::spawn).
     ///
-    /// **With an empty data folder, call this only once for each cluster, and by hand.** Each such call creates another
-    /// cluster, and a second one by mistake splits your data. In scripts, call [`join`](Self::join), which also
+    /// **With an empty data folder, call this only once for each cluster, and by hand.** Each such call creates a new
+    /// cluster, and an accidental second cluster splits your data. In scripts, call [`join`](Self::join), which also
     /// continues with an existing folder.
     ///
-    /// The first node has the id 1. Creating the cluster takes at least 1.5 s, in which the node waits for connections:
-    /// if a member of an existing cluster connects, this address belongs to a member that has lost its folder.
+    /// The first node has the id 1. Creating the cluster takes at least 1.5 s, during which the node listens for
+    /// connections: if a member of an existing cluster connects, this address belongs to a member that has lost its
+    /// folder.
     ///
     /// # Errors
-    /// Those of [`spawn`](Self::spawn), and [`JoinError::Expected`] if an existing cluster expects one of its members
-    /// at this address.
+    /// Those of [`spawn`](Self::spawn), [`ConfigError::IdGiven`] if the configuration has an id, and
+    /// [`JoinError::Expected`] if an existing cluster expects one of its members at this address.
     pub async fn lead(config: Config) -> Result<Addr<Self>, StartError> {
         lead(config, None).await
     }

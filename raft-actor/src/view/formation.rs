@@ -18,7 +18,7 @@ const VERSION: u8 = 1;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ClusterFormation {
     /// The random id of the cluster, chosen by its first leader. After a recovery from a lost majority, the cluster has
-    /// another id.
+    /// a new id.
     pub cluster: ClusterId,
     /// The first members of the cluster, each with the random id of its data folder.
     pub members: BTreeMap<NodeId, Incarnation>,

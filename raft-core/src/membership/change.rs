@@ -48,7 +48,7 @@ pub enum Change {
     LeaveJoint,
 }
 
-/// Why a change of the members is invalid.
+/// Why a membership change is invalid.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, thiserror::Error, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum ChangeError {
@@ -61,8 +61,8 @@ pub enum ChangeError {
     /// The cluster is not in a joint configuration, so there is no change to complete.
     #[error("the cluster is not in a joint configuration")]
     NotJoint,
-    /// The change affects this number of voters. Without a joint configuration, only one voter can change at a time,
-    /// because two majorities might not overlap otherwise.
+    /// The change affects more than one voter; the value says how many. Without a joint configuration, only one voter
+    /// can change at a time, because two majorities might not overlap otherwise.
     #[error("changing {0} voters at once requires a joint configuration")]
     TooManyVoters(usize),
     /// The cluster would have no voter left.
@@ -71,17 +71,17 @@ pub enum ChangeError {
     /// The change sets the priority or the address of a node that is not a member.
     #[error("node {0} is not a member")]
     NotAMember(NodeId),
-    /// The cluster would have this number of members, but 256 is the limit.
+    /// The cluster would have more than 256 members; the value says how many.
     #[error("the cluster would have {0} members, but the limit is {MEMBERS_MAX}")]
     TooManyMembers(usize),
-    /// The address or the TLS name of this node is invalid. An address has the form `host:port`; see [`Member`].
+    /// The address or the TLS name of the given node is invalid. An address has the form `host:port`; see [`Member`].
     #[error(
         "the address or the TLS name of node {0} is invalid: an address is host:port with at most {ADDRESS_LEN_MAX} bytes, \
          and a TLS name has at most {TLS_NAME_LEN_MAX} bytes"
     )]
     BadAddress(NodeId),
-    /// This node is known with another data folder. The data folder of a member cannot change; a node with a new folder
-    /// needs a new id.
+    /// A different data folder is already recorded for the given node. The data folder of a member cannot change; a
+    /// node with a new folder needs a new id.
     #[error("node {0} is already known with another data folder")]
     OtherFolder(NodeId),
 }

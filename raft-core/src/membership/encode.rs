@@ -86,8 +86,8 @@ impl Configuration {
     /// Decodes a configuration that [`encode`](Self::encode) has encoded.
     ///
     /// # Errors
-    /// [`DecodeError`] if the bytes are invalid. Even then, this needs no more memory than is proportional to their
-    /// length.
+    /// [`DecodeError`] if the bytes are invalid. Memory use is at most proportional to the length of the input, even
+    /// for invalid input.
     pub fn decode(bytes: &[u8]) -> Result<Self, DecodeError> {
         let decoded = match bytes.first() {
             None | Some(&(IDS | MEMBERS)) => take(bytes).ok_or(DecodeError::Damaged)?,

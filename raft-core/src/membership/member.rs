@@ -21,8 +21,8 @@ pub const TLS_NAME_LEN_MAX: usize = 253;
 pub struct Member {
     /// The id of the data folder, or `None` if it is not known. Once it is known, it never changes.
     pub incarnation: Option<Incarnation>,
-    /// The address (`host:port`) at which other nodes connect to the member. It has at most 261 bytes, and is empty if
-    /// it is not known.
+    /// The address (`host:port`) at which other nodes connect to the member. It is at most 261 bytes long, and is empty
+    /// if it is not known.
     pub address: String,
     /// The DNS name in the certificate of the member, with at most 253 bytes. It is empty for the default name,
     /// `node-<id>`.
@@ -39,8 +39,8 @@ impl Member {
 }
 
 impl Configuration {
-    /// Creates a configuration in which these nodes are the only members, and vote. Their data folders are known, and
-    /// their addresses are not.
+    /// Creates a configuration with these nodes as voters and no other members. Their data folders are known, and their
+    /// addresses are not.
     #[must_use]
     pub fn of_folders(folders: impl IntoIterator<Item = (NodeId, Incarnation)>) -> Self {
         let known = |incarnation| Member {

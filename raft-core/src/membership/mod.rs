@@ -51,8 +51,8 @@ pub struct Configuration {
     /// The learners that the leader may promote automatically: when they are up to date (thesis §4.2.1), and the
     /// cluster can then tolerate more failures.
     pub joining: BTreeSet<NodeId>,
-    /// The priorities of the members as the leader. Members that are not listed have priority 0. The leader transfers
-    /// its leadership to a voter with a higher priority as soon as that voter is nearly up to date.
+    /// The leadership priorities of the members. Members that are not listed have priority 0. The leader transfers its
+    /// leadership to a voter with a higher priority as soon as that voter is nearly up to date.
     pub priorities: BTreeMap<NodeId, u32>,
     /// The addresses and data folders of the members, as far as they are known.
     pub about: BTreeMap<NodeId, Member>,
@@ -71,8 +71,9 @@ impl Configuration {
         }
     }
 
-    /// Returns a configuration in which only `voters` remain as members, and vote. It is for recovery after the loss of
-    /// a majority, when an operator decides and not the cluster. The ids of the removed nodes are not used again.
+    /// Returns a configuration with `voters` as its voters and no other members. It is for recovery after the loss of a
+    /// majority, when an operator chooses the members instead of the cluster. The ids of the removed nodes are not used
+    /// again.
     #[must_use]
     pub fn reduced_to(&self, voters: impl IntoIterator<Item = NodeId>) -> Self {
         let mut reduced = Self {
@@ -111,7 +112,7 @@ impl Configuration {
         all.chain(&self.learners).copied().collect()
     }
 
-    /// Returns the priority of the node as the leader. The default is 0.
+    /// Returns the leadership priority of the node. The default is 0.
     #[must_use]
     pub fn priority(&self, id: NodeId) -> u32 {
         self.priorities.get(&id).copied().unwrap_or(0)
@@ -130,8 +131,9 @@ impl Configuration {
         NodeId(self.highest_id().0.saturating_add(1))
     }
 
-    /// Returns whether the node was a member and was removed. Nodes that have never joined have higher ids than all
-    /// these.
+    /// Returns whether the node counts as removed: it is not a member, and its id is at most
+    /// [`highest_id`](Self::highest_id). This includes unused ids in that range. Nodes that join later receive higher
+    /// ids.
     ///
     /// Call this only on a committed configuration; a removal that is not committed can still be undone.
     #[must_use]

@@ -56,7 +56,7 @@ pub struct RoundTrip {
     /// The time for the last answered ping. If the current ping has been waiting for longer, the time since it was
     /// sent.
     pub last: Duration,
-    /// A moving average, in which each new time counts one eighth.
+    /// An exponential moving average, in which each new measurement has a weight of 1/8.
     pub smoothed: Duration,
 }
 

@@ -25,7 +25,7 @@ macro_rules! reasons {
         Certificate { $($problem_number:literal $problem_name:literal $problem:ident { $($problem_field:ident),* })* }
     ) => {
         impl Refusal {
-            /// Returns the number of the reason, by which nodes send it to each other. A number never changes its
+            /// Returns the number that identifies the reason in the network protocol. A number never changes its
             /// meaning.
             #[must_use]
             pub fn number(&self) -> u8 {
@@ -37,7 +37,7 @@ macro_rules! reasons {
             }
 
             /// Returns a short name for the reason with this number, such as `wrong_cluster`. The metric
-            /// `raft_refused_total` has it as the label `reason`. Unknown numbers are called `other`.
+            /// `raft_refused_total` uses it as the label `reason`. For an unknown number, the name is `other`.
             #[must_use]
             pub fn name_of(number: u8) -> &'static str {
                 match number {

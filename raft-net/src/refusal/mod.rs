@@ -20,8 +20,8 @@ const IDS_TEXT_LEN_MAX: usize = 384;
 const ANEW: &str =
     "if that is lost, move this one away and `join` the cluster again from the same address";
 
-/// Why a node refuses a connection or a request of another node. Both nodes know the reason, and its text says what to
-/// do about it.
+/// Why a node refuses a connection or a request from another node. Both nodes know the reason, and the error message
+/// says what to do about it.
 ///
 /// `ours` is the value of this node and `theirs` that of the other one, whichever of them refuses. If the other node
 /// refuses, it sends only the first eight digits of the ids of its cluster and of data folders; the remaining digits
@@ -56,7 +56,7 @@ pub enum Refusal {
         /// The cluster of this node.
         ours: ClusterId,
     },
-    /// The connection has reached another node than intended, because the address belongs to that node.
+    /// The connection reached the wrong node: the address belongs to a different node than expected.
     #[error(
         "a connection to node {asked} has reached node {am}: check the address of node {asked}"
     )]
@@ -83,8 +83,8 @@ pub enum Refusal {
         /// The unknown id.
         node: NodeId,
     },
-    /// The node has another data folder than the cluster knows. With it, the node could vote twice, or lack entries
-    /// that it has acknowledged.
+    /// The node's data folder is not the one that the cluster has recorded for it. With this folder, the node could
+    /// vote twice, or lack entries that it has acknowledged.
     #[error(
         "node {node} is known by data folder {}, but runs on data folder {}: its disk was wiped, or it was started on another \
          folder. Start it on its own folder or, {ANEW}",
@@ -98,7 +98,8 @@ pub enum Refusal {
         /// The id of the data folder that the node has now.
         shown: Incarnation,
     },
-    /// The node runs on an old copy of its data folder. Each folder counts how often it was started.
+    /// The node runs on an old copy of its data folder. This is detected because each folder records how many times its
+    /// node has started.
     #[error(
         "node {node} runs on an old copy of its data folder: start it on the newest one or, {ANEW}"
     )]
@@ -115,7 +116,7 @@ pub enum Refusal {
         "another process runs as node {node}: stop one of the two, or give each its own id and data folder"
     )]
     DuplicateNode {
-        /// The node that runs twice.
+        /// The id that both processes use.
         node: NodeId,
     },
     /// The two nodes have different lists of peers, and at least one of them has not been part of a cluster yet. They
@@ -132,7 +133,7 @@ pub enum Refusal {
         ours: Vec<NodeId>,
     },
     /// The disk of the node has lost synced data: the node had acknowledged it to another node, and does not have it
-    /// any more. The claim of a single other node is enough for this.
+    /// any more. A report from a single other node is enough to cause this refusal.
     #[error(
         "node {node} has lost synced writes: it had acknowledged term {term} and entries up to {acknowledged}, but its disk \
          now has term {found_term} and a log that ends at {found}. Do not trust this disk: `join` the cluster again from the \
@@ -211,13 +212,13 @@ pub enum Refusal {
         "the accepting node is still joining the cluster, and is not ready for connections yet"
     )]
     Joining,
-    /// New nodes cannot join while this node is the leader, because `Config::accept_joins` is off.
+    /// New nodes cannot join, because `Config::accept_joins` is off on the leader.
     #[error(
         "the cluster does not let nodes join: turn on the setting `accept_joins` on its members"
     )]
     NoJoins,
-    /// A node wants to join, but does not answer at the address that it has given. The other members could not connect
-    /// to it.
+    /// A node wants to join, but does not answer at the address that it has given. The other members would be unable to
+    /// connect to it.
     #[error(
         "the joining node does not answer at {address}: correct its address (`at` or `advertise`), or open the port, so that \
          the members can connect to it"
@@ -245,7 +246,8 @@ pub enum Refusal {
     /// The cluster has 256 members, which is the limit.
     #[error("the cluster has {MEMBERS_MAX} members, which is the limit: remove one first")]
     TooManyMembers,
-    /// Another reason. Usually, the other node runs a newer program, and this program does not know the reason.
+    /// A reason that has no variant of its own. Usually, the other node runs a newer program, and this program does not
+    /// know the reason.
     #[error("{text}")]
     Other {
         /// The [number](Self::number) of the reason.
@@ -294,8 +296,8 @@ impl fmt::Display for Ids<'_> {
 }
 
 impl Refusal {
-    /// The number of the refusal that a node gets when it wants to join with the program of the first release, in a
-    /// cluster that has switched to a later version. That program has no variant for it, so it is sent as
+    /// The [number](Self::number) of the refusal sent to a joining node that runs the first release of this library, if
+    /// the cluster has switched to a later version. That release has no variant for this refusal, so it is sent as
     /// [`Other`](Self::Other).
     pub const PROGRAM_TOO_OLD: u8 = 31;
 

@@ -75,7 +75,7 @@ pub enum TlsFileProblem {
     /// The file cannot be read. This is the error of the operating system.
     #[error("cannot be read: {0}")]
     Unreadable(io::Error),
-    /// The file is longer than 1 MiB, so it is probably another file.
+    /// The file is larger than 1 MiB, so it is probably the wrong file.
     #[error("has {len} bytes, but the limit is {FILE_LEN_MAX}")]
     TooLong {
         /// The length of the file, in bytes.
@@ -87,7 +87,7 @@ pub enum TlsFileProblem {
         /// The permissions of the file, as in `chmod`.
         mode: u32,
     },
-    /// The file does not have the PEM format. The text is the reason.
+    /// The file is not in PEM format. The text is the reason.
     #[error("is not PEM: {0}")]
     NotPem(String),
     /// The file contains no certificate.

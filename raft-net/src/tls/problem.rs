@@ -17,8 +17,8 @@ const UNIX_SECONDS_MAX: u64 = 253_402_300_799;
 /// How many names of a certificate are shown.
 const NAMES_MAX: usize = 4;
 
-/// What is wrong with a certificate. The text continues a sentence that begins with the owner, as in "this node's
-/// certificate has expired".
+/// What is wrong with a certificate. The error message is a sentence fragment, such as "has expired", that follows a
+/// subject such as "this node's certificate".
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum CertificateProblem {
@@ -40,7 +40,7 @@ pub enum CertificateProblem {
          same on all nodes"
     )]
     Name {
-        /// The name that the certificate should contain. If the names in the certificate are known, they follow.
+        /// The name that the certificate should contain, followed by the names that it does contain, if they are known.
         expected: String,
     },
     /// The certificate was not issued by a trusted CA.
@@ -57,7 +57,7 @@ pub enum CertificateProblem {
     /// The certificate cannot be used for another reason.
     #[error("cannot be used: {what}")]
     Unfit {
-        /// The reason.
+        /// The problem as reported by the TLS library or by the other node.
         what: String,
     },
 }

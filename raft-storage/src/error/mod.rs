@@ -93,10 +93,11 @@ pub enum StorageError {
     /// The store refused a write, because it contradicts what is stored. This is a bug in the caller.
     #[error("refused to write: {0}")]
     Refused(InvalidWrite),
-    /// The store was closed before.
+    /// The store has already been closed.
     #[error("the store is closed")]
     Closed,
-    /// The code that writes to the store panicked. The text is the message of the panic. Nothing was written after it.
+    /// The code that writes to the store panicked. The string is the panic message. Nothing was written after the
+    /// panic.
     #[error("the store stopped after a panic: {0}")]
     Panicked(String),
     /// The actor that writes to the store stopped without closing it, for example because the actor system stopped.

@@ -21,7 +21,7 @@ pub enum OpenError {
     #[error("data folder {} is in use by another process, or by another node in this process: stop that node, or use another \
              folder", dir.display())]
     Locked {
-        /// The folder.
+        /// The path that was given as the data folder.
         dir: PathBuf,
     },
     /// The path of the data folder is empty.
@@ -32,7 +32,7 @@ pub enum OpenError {
              {belongs_to}. A node that has joined a cluster is started with its own address, without an id and a list of \
              peers", dir.display())]
     WrongNode {
-        /// The folder.
+        /// The path that was given as the data folder.
         dir: PathBuf,
         /// The node to which the folder belongs.
         belongs_to: NodeId,
@@ -42,7 +42,7 @@ pub enum OpenError {
     /// The folder is not a data folder, and contains other files.
     #[error("{} is neither empty nor a data folder: it contains \"{found}\". Use another folder", dir.display())]
     NotEmpty {
-        /// The folder.
+        /// The path that was given as the data folder.
         dir: PathBuf,
         /// The name of one of these files.
         found: String,
@@ -53,11 +53,12 @@ pub enum OpenError {
          this folder, the node could vote twice or lose acknowledged entries: {ANEW}", dir.display()
     )]
     LogLost {
-        /// The folder.
+        /// The path that was given as the data folder.
         dir: PathBuf,
         /// What the database must contain, according to the mark file.
         marked: Box<DurableState>,
-        /// What the database contains. The position is that of the same index, or the last one.
+        /// What the database contains. Its `position` is the entry at the index that the mark file records, or the last
+        /// entry if the log does not have that index.
         found: Box<DurableState>,
     },
     /// The mark file and the database contain votes for different nodes in the same term.
@@ -65,9 +66,9 @@ pub enum OpenError {
              database a vote for node {found}; {ANEW}",
             dir.display())]
     VotesConflict {
-        /// The folder.
+        /// The path that was given as the data folder.
         dir: PathBuf,
-        /// The term.
+        /// The term in which the votes conflict.
         term: Term,
         /// The vote in the mark file.
         marked: NodeId,
@@ -80,16 +81,16 @@ pub enum OpenError {
         /// The path of the missing file.
         mark: PathBuf,
     },
-    /// Both copies in the mark file are damaged. A power failure alone damages at most one.
+    /// The mark file holds two copies of its record, and both are damaged. A power failure alone damages at most one.
     #[error("{} is damaged in both halves, which a power loss alone cannot cause; {ANEW}", mark.display())]
     MarkDamaged {
         /// The path of the file.
         mark: PathBuf,
     },
-    /// There is a mark file of a database that was in use, but no database.
+    /// The database is missing, although the mark file shows that it has been used.
     #[error("data folder {} has lost its database: its mark file records {marked}; {ANEW}", dir.display())]
     DatabaseMissing {
-        /// The folder.
+        /// The path that was given as the data folder.
         dir: PathBuf,
         /// What the database must contain, according to the mark file.
         marked: DurableState,
@@ -98,7 +99,7 @@ pub enum OpenError {
     #[error("data folder {} contains files of two data folders: its mark file has incarnation {marked}, its database \
              {found}; {ANEW}", dir.display())]
     Mixed {
-        /// The folder.
+        /// The path that was given as the data folder.
         dir: PathBuf,
         /// The id of the data folder in the mark file.
         marked: Incarnation,
@@ -124,7 +125,7 @@ pub enum OpenError {
     /// A stored value is damaged. The folder was not changed.
     #[error("data folder {} cannot be used, and was left unchanged: {cause}{}", dir.display(), mending(cause))]
     Damaged {
-        /// The folder.
+        /// The path that was given as the data folder.
         dir: PathBuf,
         /// What is damaged, and how.
         cause: StorageError,
@@ -132,7 +133,7 @@ pub enum OpenError {
     /// The operating system or the disk returned an error. The data is probably undamaged.
     #[error("{cause}; {}", advice(cause))]
     Refused {
-        /// The error.
+        /// The failed operation and its underlying error.
         cause: StorageError,
     },
     /// The process cannot open as many files as a node needs.
@@ -166,7 +167,7 @@ pub enum OpenError {
         "cannot create a data folder, because the operating system returned no random number: {0}"
     )]
     NoRandomness(getrandom::Error),
-    /// Another error of the log store.
+    /// Any other error from the log store.
     #[error(transparent)]
     Storage(#[from] StorageError),
 }

@@ -89,7 +89,7 @@ impl MemoryDisk {
         Self::default()
     }
 
-    /// Creates an empty disk with this id instead of a random one, for tests that must always run in the same way.
+    /// Creates an empty disk with this id instead of a random one, for deterministic tests.
     #[must_use]
     pub fn with_incarnation(incarnation: Incarnation) -> Self {
         let disk = Self::default();
@@ -196,8 +196,8 @@ impl MemoryDisk {
         drop(waits.unwrap_or_else(PoisonError::into_inner));
     }
 
-    /// Makes the `nth` write from now on fail, and with it the node. 1 is the next write. Nothing of the failed write
-    /// is stored.
+    /// Makes the `nth` write from now fail, which also makes the node fail. Pass 1 for the next write. No part of the
+    /// failed write is stored.
     pub fn fail_write(&self, nth: u64) {
         self.shared.lock().fail_in = Some(nth);
     }

@@ -14,7 +14,7 @@ const LOOK: Duration = Duration::from_millis(100);
 
 impl Raft {
     /// Adds a new node to the cluster and returns its id. First call [`join`](Self::join) without addresses on the new
-    /// node, so that it waits at `address` (`host:port`). You can call `add` on every member; see [`Invite`].
+    /// node, so that it waits at `address` (`host:port`). You can call `add` on any member; see [`Invite`].
     ///
     /// The new node starts as a learner. The leader promotes it to a voter as soon as this lets the cluster tolerate
     /// more failures.
@@ -36,7 +36,7 @@ impl Raft {
         self.invite(Invite::new(address).learner(true)).await
     }
 
-    /// Adds a node with the options of [`Invite`], for example another timeout; see [`add`](Self::add).
+    /// Adds a node with the options of [`Invite`], for example a different timeout; see [`add`](Self::add).
     ///
     /// # Errors
     /// Those of [`add`](Self::add).
@@ -48,9 +48,10 @@ impl Raft {
     /// Replaces the member `old` with the node that waits at `address`, and returns the id of the new node; see
     /// [`add`](Self::add).
     ///
-    /// If `old` has failed, it is removed in the same step in which the new node is added. Otherwise, the new node
-    /// first joins and receives the log. Then a single change makes it a voter and removes `old`, so the cluster never
-    /// tolerates fewer failures than before. In this case, the new node becomes a voter even if `old` was a learner.
+    /// If the leader considers `old` [unhealthy](crate::UnhealthyReason), a single change removes it and adds the new
+    /// node; see [`Invite::replacing`]. Otherwise, the new node first joins and receives the log. Then a single change
+    /// makes it a voter and removes `old`, so the cluster never tolerates fewer failures than before. In this case, the
+    /// new node becomes a voter even if `old` was a learner.
     ///
     /// # Errors
     /// Those of [`add`](Self::add), and [`MembershipError::TimedOut`] if the new node has not received the log within a

@@ -46,15 +46,15 @@ pub(super) async fn channels(
 
 impl CommandSender {
     /// Queues a command, which the node then proposes until it is in the log. If 64 commands are already queued, this
-    /// waits.
+    /// waits until there is room.
     ///
     /// This returns before the command is committed. To see the outcome, wait until you receive the command, or use
     /// [`Raft::propose`] instead. The commands of one sender keep their order, unless the leader changes or the node is
     /// busy.
     ///
     /// If a command cannot be applied, the node logs a warning and drops it. This happens if the state machine refuses
-    /// the command, or if another member accepts only shorter ones. After the last sender has been dropped, the node
-    /// also drops commands whose proposal fails, instead of trying again.
+    /// the command, or if the command exceeds the size limit of another member. After the last sender has been dropped,
+    /// the node also drops commands whose proposal fails, instead of trying again.
     ///
     /// # Errors
     /// [`ProposeError::TooLarge`] if the command exceeds

@@ -32,7 +32,7 @@ pub enum Position {
     Start,
     /// At this log index; see [`Subscribe::from_index`].
     Index(LogIndex),
-    /// At the next command that this node applies. Just after a start, that can be an old one; see
+    /// At the next command that this node applies. Just after the node has started, this may be an old command; see
     /// [`Subscribe::from_now`].
     Now,
     /// Where the last subscription with this name stopped on this node, or at the first command if the name is new; see
@@ -49,8 +49,8 @@ pub enum Event {
     /// produced. Pass it to [`StateMachine::restore`](crate::StateMachine::restore) or
     /// [`read_snapshot`](crate::read_snapshot). Delivery continues after the last entry that the snapshot covers.
     Snapshot(SnapshotReader),
-    /// The next commands were removed from the log. Nothing can replace them, because the node has no state machine and
-    /// therefore no snapshot of a state.
+    /// The next commands were removed from the log. No snapshot can replace them, because the node has no state
+    /// machine.
     Gap {
         /// The index of the first missing entry.
         from: LogIndex,
@@ -64,10 +64,10 @@ pub enum Event {
 /// Receive events with [`recv`](Self::recv), or use this value as a [`Stream`] of `Result<Event, SubscriptionEnd>`,
 /// which ends after its first error.
 ///
-/// The node delivers events in batches, and a batch counts as handled when you ask for the event after its last one.
-/// With [`Position::Cursor`], a batch has up to 512 events or 256 KiB. If the program stops within a batch, the next
-/// subscription with this cursor receives the whole batch again. Without a cursor, a batch has up to 16,384 events or 4
-/// MiB.
+/// The node delivers events in batches, and a batch counts as handled once you have received all of its events and ask
+/// for the next one. With [`Position::Cursor`], a batch has up to 512 events or 256 KiB. If the program stops in the
+/// middle of a batch, the next subscription with this cursor receives the whole batch again. Without a cursor, a batch
+/// has up to 16,384 events or 4 MiB.
 ///
 /// At most one batch is in memory, and a slow program does not delay the node or other subscribers. Dropping this value
 /// ends the subscription. The node keeps running as long as this value exists.
@@ -128,7 +128,7 @@ impl Events {
         poll_fn(|cx| self.poll_recv(cx)).await
     }
 
-    /// Ends the subscription and waits until another one can use its cursor.
+    /// Ends the subscription and waits until its cursor is free for another subscription.
     pub async fn close(self) {
         self.subscribed.cancel();
         self.subscribed.ended().await;

@@ -10,8 +10,8 @@ use crate::{
 };
 
 impl Raft {
-    /// Removes another node from the cluster permanently; see [`ChangeMembership::remove`]. You can call this on every
-    /// node. To remove the node itself, use [`leave`](Self::leave).
+    /// Removes another node from the cluster permanently; see [`ChangeMembership::remove`]. You can call this on any
+    /// node. To remove the local node, use [`leave`](Self::leave).
     ///
     /// # Errors
     /// [`MembershipError`]. You can repeat the request.
@@ -19,8 +19,8 @@ impl Raft {
         self.change(ChangeMembership::new().remove(node)).await
     }
 
-    /// Makes a learner a voter as soon as its log is up to date. This does not wait for that; see
-    /// [`ChangeMembership::promote`].
+    /// Promotes a learner to a voter as soon as its log is up to date. The call does not wait for the learner to catch
+    /// up; see [`ChangeMembership::promote`].
     ///
     /// # Errors
     /// Those of [`remove`](Self::remove).
@@ -28,7 +28,7 @@ impl Raft {
         self.change(ChangeMembership::new().promote(node)).await
     }
 
-    /// Makes a voter a learner, which receives the log but does not vote; see [`ChangeMembership::demote`].
+    /// Demotes a voter to a learner, which receives the log but does not vote; see [`ChangeMembership::demote`].
     ///
     /// # Errors
     /// Those of [`remove`](Self::remove).
@@ -36,8 +36,8 @@ impl Raft {
         self.change(ChangeMembership::new().demote(node)).await
     }
 
-    /// Sets the priority with which a node becomes the leader. The default is 0, and the voter with the highest
-    /// priority leads when it is up to date; see [`ChangeMembership::priority`].
+    /// Sets the leadership priority of a node. The default is 0, and the voter with the highest priority leads when it
+    /// is up to date; see [`ChangeMembership::priority`].
     ///
     /// # Errors
     /// Those of [`remove`](Self::remove).
@@ -50,7 +50,7 @@ impl Raft {
             .await
     }
 
-    /// Makes one or several changes to the members, all in one step; see [`ChangeMembership`].
+    /// Makes one or more membership changes in a single step; see [`ChangeMembership`].
     ///
     /// ```
     /// # use raft_actor::{ChangeMembership, Config, MemberRole, MemoryDisk, MembershipError, NodeId, Raft};

@@ -333,8 +333,8 @@ impl Session {
         cancelled
     }
 
-    /// Closes the session, also for all clones; see [`CloseSession`](crate::CloseSession). Proposals that have not been
-    /// applied yet then fail with [`ProposeError::SessionExpired`].
+    /// Closes the session for this handle and all its clones; see [`CloseSession`](crate::CloseSession). Proposals that
+    /// have not been applied yet then fail with [`ProposeError::SessionExpired`].
     ///
     /// # Errors
     /// Those of [`Raft::close_session`].

@@ -60,8 +60,8 @@ pub struct TypedRaft<M> {
 impl Raft {
     /// Returns a handle to the same node whose methods take and return the types of the state machine `M`.
     ///
-    /// If the node has another state machine, this method still succeeds, but [`apply`](TypedRaft::apply) and the reads
-    /// of the handle return an error.
+    /// If the node's state machine is not `M`, this method still succeeds, but [`apply`](TypedRaft::apply) and the read
+    /// methods of the handle return an error.
     #[must_use]
     pub fn of<M: StateMachine>(&self) -> TypedRaft<M> {
         TypedRaft {
@@ -98,7 +98,7 @@ impl<M: StateMachine> TypedRaft<M> {
         self.raft.read(read).await
     }
 
-    /// Reads the state machine as it is on this node now, which can be old; see [`Raft::read_stale`].
+    /// Reads this node's current state, which may be out of date; see [`Raft::read_stale`].
     ///
     /// # Errors
     /// Those of [`Raft::read_stale`].
@@ -157,7 +157,7 @@ pub enum TypedEvent<C> {
         term: Term,
         /// Whether the command may have been delivered before; see [`Delivered::replay`].
         replay: bool,
-        /// The command.
+        /// The command, decoded from MessagePack.
         command: C,
     },
     /// A committed command that cannot be decoded as `C`, for example because a newer program has proposed it. Usually,
@@ -201,7 +201,7 @@ impl<M: StateMachine> TypedEvents<M> {
         })
     }
 
-    /// Ends the subscription and waits until another one can use its cursor.
+    /// Ends the subscription and waits until its cursor is free for another subscription.
     pub async fn close(self) {
         self.events.close().await;
     }
