@@ -7,7 +7,7 @@ use raft_actor::{Config, Event, NodeId, Phase, Position, Raft};
 async fn main() -> anyhow::Result<()> {
     let id: u64 = std::env::args()
         .nth(1)
-        .context("usage: first 1|2|3")?
+        .context("missing node id: 1, 2 or 3")?
         .parse()?;
     let peers = (1..=3).map(|n| (NodeId(n), format!("127.0.0.1:{}", 7000 + n)));
     let config = Config::new(NodeId(id))

@@ -121,5 +121,7 @@ fn the_documented_limits_are_the_defaults() {
         .iter()
         .map(|row| (row[0].trim_matches('`'), row[1].to_owned()));
     assert_eq!(documented.collect::<Vec<_>>(), expected);
-    assert!(DOCUMENT.contains(&format!("versions {VERSION_MIN} to {VERSION_MAX}")));
+    for version in [VERSION_MIN, VERSION_MAX] {
+        assert!(DOCUMENT.contains(&format!("supports protocol version {version}.")));
+    }
 }
