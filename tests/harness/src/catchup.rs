@@ -1,9 +1,8 @@
-//! A node that was away is sent a big snapshot, three times broken off and resumed, while the others commit at full load:
-//! nobody else is to notice.
+//! A node that was offline receives a large snapshot, which is interrupted and resumed three times, while the others
+//! commit at full load. The transfer must not affect them.
 //!
-//! The same load runs twice: quietly, and with the snapshot. What differs is what the snapshot costs. The node that is
-//! neither sender nor receiver has the same state and the same load, so what the receiver has beyond it, it took for
-//! receiving.
+//! The same load runs twice, without and with the transfer; the difference is its cost. The node that neither sends nor
+//! receives has the same state and load, so any extra memory on the receiver is due to receiving.
 
 use std::collections::BTreeMap;
 use std::process::Command as Process;
@@ -45,7 +44,7 @@ pub(crate) fn run(mib: Option<u64>, mib_per_s: Option<u64>, form: Form) -> Resul
 
 fn measure(report: &mut Report, mib: u64, rate: Option<u64>) -> Result<()> {
     if let Err(why) = connections(1) {
-        report.skip(&format!("the snapshot that is broken off: {why:#}"));
+        report.skip(&format!("the interrupted snapshot: {why:#}"));
         return Ok(());
     }
     let (margin, rate) = (MARGIN.to_string(), rate.map(|rate| rate.to_string()));
@@ -74,7 +73,7 @@ fn measure(report: &mut Report, mib: u64, rate: Option<u64>) -> Result<()> {
     drop(load);
     let hash = |id| replicas.link(id).value(Ask::BulkHash, PATIENCE);
     if hash(leader)? != hash(AWAY)? {
-        report.fault("the node that was away has another state");
+        report.fault("the node that was offline has the wrong state");
     }
 
     let sender = taken.sender_kib.saturating_sub(quiet.sender_kib) >> 10;
@@ -175,7 +174,7 @@ fn with_snapshot(
             breaks += 1;
             break_off(port)?;
             let mib = sent.bytes() >> 20;
-            report.say(&format!("broken off behind {mib} MiB"));
+            report.say(&format!("interrupted after {mib} MiB"));
         }
         let status = replicas.link(AWAY).status().ok();
         if status.is_some_and(|status| status.is_running && status.applied >= before.commit) {
@@ -253,7 +252,9 @@ fn connections(port: u16) -> Result<BTreeMap<String, u64>> {
             .split_whitespace()
             .find_map(|word| word.strip_prefix("bytes_sent:"));
         if let (Some(own), Some(sent)) = (own, sent) {
-            let sent = sent.parse().with_context(|| format!("ss says {line:?}"))?;
+            let sent = sent
+                .parse()
+                .with_context(|| format!("ss printed {line:?}"))?;
             found.insert(own.to_owned(), sent);
         }
     }
@@ -263,7 +264,7 @@ fn connections(port: u16) -> Result<BTreeMap<String, u64>> {
 /// Resets all connections that were dialled to `port`.
 fn break_off(port: u16) -> Result<()> {
     let broken = ss(&["-tnHK"], port)?;
-    ensure!(!broken.trim().is_empty(), "the system resets no connection");
+    ensure!(!broken.trim().is_empty(), "ss did not reset any connection");
     Ok(())
 }
 
@@ -271,7 +272,7 @@ fn ss(flags: &[&str], port: u16) -> Result<String> {
     let filter = format!("( dport = :{port} )");
     let mut ss = Process::new("ss");
     ss.args(flags).args(["state", "established", &filter]);
-    let output = ss.output().context("run ss, of iproute2")?;
+    let output = ss.output().context("run ss (from iproute2)")?;
     if !output.status.success() {
         bail!("{ss:?}: {}", String::from_utf8_lossy(&output.stderr).trim());
     }

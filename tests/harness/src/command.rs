@@ -1,6 +1,6 @@
-//! The subcommands of the program `harness`.
+//! The subcommands of the `harness` program.
 //!
-//! Exit code 0: all is as it must be. 1: it is not, and the last lines say what. 2: wrong arguments.
+//! Exit code 0: all checks passed. 1: a check failed, and the last lines say which. 2: invalid arguments.
 
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -11,7 +11,7 @@ use clap::{Parser, Subcommand};
 use crate::report::Form;
 use crate::{api, catchup, chat, crash, docs, failover, hostile, membership, replicas, upgrade};
 
-/// Runs clusters of real processes, and checks what they promise while they are killed, cut off, attacked and upgraded.
+/// Checks the guarantees of clusters of real processes while they are killed, cut off, attacked and upgraded.
 #[derive(Debug, Parser)]
 struct Arguments {
     #[command(subcommand)]
@@ -20,114 +20,114 @@ struct Arguments {
 
 #[derive(Debug, Subcommand)]
 enum Command {
-    /// A conversation of three nodes, through a kill of the leader.
+    /// Shows a chat between three nodes that continues after the leader is killed.
     Demo {
-        /// The first of three ports.
+        /// The first of three consecutive ports.
         #[arg(long, default_value_t = 7001, value_parser = clap::value_parser!(u16).range(1..=65_533))]
         port: u16,
-        /// A folder that is empty or does not exist [default: demo/script in the target folder].
+        /// The data folder, which must be empty or not exist [default: demo/script in the target folder].
         #[arg(long)]
         data: Option<PathBuf>,
     },
-    /// Messages from three nodes at once, through kills: one order, none lost, none twice.
+    /// Sends from three nodes at once while killing nodes; checks for one order, no losses and no duplicates.
     Order {
-        /// How many messages in each of the three parts; the short form has a tenth of them.
+        /// The number of messages in each of the three parts; --quick sends a tenth as many.
         #[arg(long, default_value_t = 10_000)]
         messages: u64,
         #[command(flatten)]
         form: Form,
     },
-    /// A random node killed under load, again and again.
+    /// Repeatedly kills a random node under load.
     Kill {
-        /// How many times [default: 50, short: 5].
+        /// The number of rounds [default: 50, with --quick: 5].
         #[arg(long)]
         rounds: Option<u64>,
         #[command(flatten)]
         form: Form,
     },
-    /// Data folders after kills, power losses, damages, and failures of the disk: nothing acknowledged may be lost.
+    /// Checks that no acknowledged data is lost after kills, power losses, file corruption and disk failures.
     Crash {
-        /// Only this part [default: all].
+        /// Runs only this part [default: all].
         part: Option<crash::Part>,
-        /// With `unsynced`: the disk confirms syncs that it did not do. This must be noticed, and fail.
+        /// With `unsynced`: the disk confirms syncs without performing them. The run must detect this and fail.
         #[arg(long)]
         lie: bool,
-        /// How many times, in place of what the form has.
+        /// The number of rounds [default: depends on the part and on --quick].
         #[arg(long)]
         rounds: Option<u64>,
         #[command(flatten)]
         form: Form,
     },
-    /// Outcomes, reads, subscriptions and snapshots of a small replicated program, under kills, pauses and cuts.
+    /// Tests outcomes, reads, subscriptions and snapshots of a replicated program under kills, pauses and partitions.
     Api {
-        /// Only this part [default: all but first-from-nothing; in the short form, without first too].
+        /// Runs only this part [default: all except first-from-nothing; --quick also skips first].
         part: Option<api::Part>,
         #[command(flatten)]
         form: Form,
     },
-    /// Members that join, leave and are replaced under load.
+    /// Adds, removes and replaces members under load.
     Cluster {
-        /// Only this part [default: all].
+        /// Runs only this part [default: all].
         part: Option<membership::Part>,
-        /// How many clusters live through `run`; each has the next seed [default: 3, short: 1].
+        /// The number of clusters that `run` tests, with consecutive seeds [default: 3, with --quick: 1].
         #[arg(long)]
         runs: Option<u64>,
         #[command(flatten)]
         form: Form,
     },
-    /// Three nodes upgraded from a released version to this one under load, one after the other, and back.
+    /// Upgrades three nodes under load, one at a time, from a released version to this one, then rolls them back.
     Upgrade {
-        /// The folder with the released programs, as scripts/released prints it.
+        /// The folder that contains the released programs, as printed by scripts/released.
         #[arg(long)]
         released: PathBuf,
         #[command(flatten)]
         form: Form,
     },
-    /// The leader's process is killed, or its host is cut off: how soon the next proposal is committed.
+    /// Measures the time to the next commit after the leader's process is killed or its host is cut off.
     Failover {
-        /// How many leaders are killed, each with the early campaign and without [default: 50, short: 8].
+        /// The number of leaders to kill, both with and without the early campaign [default: 50, with --quick: 8].
         #[arg(long)]
         rounds: Option<u64>,
         #[command(flatten)]
         form: Form,
     },
-    /// A large snapshot is sent to a node that was offline, broken off and resumed, while the cluster commits at full load.
+    /// Sends a large snapshot to a node that was offline, interrupting and resuming it, with the cluster at full load.
     Catchup {
-        /// Its size, in MiB [default: 2048, short: 128].
+        /// The snapshot size in MiB [default: 2048, with --quick: 128].
         #[arg(long)]
         mib: Option<u64>,
-        /// How many MiB of it are sent per second, at most [default: the default of the library].
+        /// The maximum transfer rate in MiB per second [default: the library's default].
         #[arg(long)]
         mib_per_s: Option<u64>,
         #[command(flatten)]
         form: Form,
     },
-    /// Strangers, faulty members and crowds: each is refused with its reason, and the leader stays.
+    /// Checks that non-members, faulty members and floods are refused for the right reason, with no leader change.
     Hostile {
         #[command(flatten)]
         form: Form,
     },
-    /// Runs every command of the README and of the documents.
+    /// Runs every command in the README and the other documents.
     Docs {
-        /// Only these documents, by their paths in the repository [default: all].
+        /// Checks only these documents, given as paths in the repository [default: all].
         documents: Vec<String>,
         #[command(flatten)]
         form: Form,
     },
-    /// Runs a program that was built from the README's first program as three nodes, which must deliver the same commands.
+    /// Runs a build of the README's first program as three nodes, which must deliver the same commands.
     #[command(hide = true)]
     First {
-        /// The program. Its second argument is the port before the first one of the cluster.
+        /// The program to run. Its second argument is the cluster's first port minus one.
         program: PathBuf,
-        /// Where its data folders are made.
+        /// The folder in which to create the data folders.
         folder: PathBuf,
     },
-    /// A node of a small replicated program.
+    /// Runs one node of a small replicated program.
     #[command(hide = true)]
     Replica(Box<replicas::program::Arguments>),
     #[command(flatten)]
     Crashed(crash::Process),
-    /// Runs what stands behind a name in the documents' shells.
+    /// Runs the stand-in for a command in the documents' shells.
     #[command(hide = true)]
     StandIn {
         name: String,
@@ -149,7 +149,7 @@ pub fn main() -> ExitCode {
     }
 }
 
-/// Whether all is as it must be.
+/// Returns whether all checks passed.
 fn run(command: Command) -> Result<bool> {
     match command {
         Command::Demo { port, data } => chat::demo::run(port, data),

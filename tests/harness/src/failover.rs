@@ -1,7 +1,7 @@
-//! How soon a proposal is committed again when the leader's process is killed, or its host is cut off.
+//! Measures how soon proposals commit again after the leader's process is killed or its host is cut off.
 //!
-//! A killed leader is replaced without waiting for the clock, and the run shows what that is worth: it does the same with
-//! the early campaign switched off. A silent host is told from a slow one by nothing but the clock.
+//! A killed leader is replaced without waiting for the election timeout. To show the gain, the run is repeated with the
+//! early campaign disabled. Only a timeout can distinguish a silent host from a slow one.
 
 use std::thread;
 use std::time::{Duration, Instant};
@@ -131,7 +131,7 @@ fn others(replicas: &Replicas, but: u64) -> Vec<u64> {
 /// Waits until all three follow one leader, and are not far behind it.
 fn settled(replicas: &Replicas) -> Result<u64> {
     const BEHIND_MAX: u64 = 100;
-    replicas.wait_within(RECOVERY, "three nodes that keep up", || {
+    replicas.wait_within(RECOVERY, "three up-to-date nodes", || {
         let statuses: Option<Vec<_>> = replicas
             .ids()
             .map(|id| replicas.link(id).status().ok())
@@ -184,7 +184,7 @@ impl std::fmt::Display for Times {
         let rounds = self.rounds();
         write!(
             f,
-            "{rounds} rounds, {least} ms at best, {median} in the middle, {late} for one in ten, {worst} at worst"
+            "{rounds} rounds: best {least} ms, median {median} ms, p90 {late} ms, worst {worst} ms"
         )
     }
 }

@@ -1,14 +1,14 @@
-//! The harness: clusters of real processes that are driven, killed, cut off, attacked and upgraded, and held to what they promise.
+//! The harness drives, kills, cuts off, attacks and upgrades clusters of real processes, and checks their guarantees.
 //!
 //! [`command`] has the subcommands. Each is a module, or a group of them:
 //!
 //! - [`chat`] nodes of demo-chat: `order`, `kill`, `demo`
-//! - [`replicas`] nodes of a small replicated program with a control connection, which the next ones use
+//! - [`replicas`] nodes of a small replicated program with a control connection, used by the modules below
 //! - [`api`] what users of the library rely on; [`linear`] checks histories for linearizability
 //! - [`membership`] (`harness cluster`) nodes that join, leave and are replaced
 //! - [`failover`], [`catchup`], [`hostile`] the network between the nodes
 //! - [`upgrade`] a released version and this one in one cluster
-//! - [`crash`] one data folder at a time, on disks that forget, tear, rot, fail and fill up
+//! - [`crash`] one data folder at a time, on disks that lose, tear or corrupt data, fail and fill up
 //! - [`docs`] the commands in the documents
 //!
 //! All of them share [`report`], [`programs`] and [`random`]; the crate `processes` starts and ends processes.
@@ -16,7 +16,7 @@
 //! Invariants:
 //!
 //! - every wait has a timeout, and its error shows the last lines of the node's log;
-//! - no process outlives the program that started it, however that one ends;
+//! - no process outlives the program that started it, however that program exits;
 //! - no message text is sent twice, so that a delivery identifies its message.
 
 pub mod api;

@@ -1,4 +1,4 @@
-//! Where the programs are: cargo puts all of them into one folder.
+//! Locates the built programs: cargo puts all of them into one folder.
 
 use std::env;
 use std::path::PathBuf;
@@ -9,12 +9,10 @@ use anyhow::{Context as _, Result, ensure};
 
 /// The folder with the programs of the profile in which this one was built.
 pub fn folder() -> Result<PathBuf> {
-    let this = env::current_exe().context("where this program is")?;
+    let this = env::current_exe().context("locate this program")?;
     // Tests are one folder deeper.
     let folder = this.ancestors().skip(1).find(|at| !at.ends_with("deps"));
-    Ok(folder
-        .context("this program is in no folder")?
-        .to_path_buf())
+    Ok(folder.context("this program has no folder")?.to_path_buf())
 }
 
 /// The harness, which starts itself for replicas and for what is crashed.
@@ -36,7 +34,7 @@ pub fn demo_chat() -> Result<PathBuf> {
     };
     ensure!(
         program.is_file(),
-        "{} does not exist. Build it first (make programs), or name it by DEMO_CHAT=",
+        "{} does not exist. Build it first (make programs), or set DEMO_CHAT to its path",
         program.display(),
     );
     Ok(program)

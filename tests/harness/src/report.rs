@@ -1,7 +1,6 @@
-//! What a subcommand has shown: what it says on the way, its faults, what it had to skip, and its figures.
+//! The report of a subcommand: its progress lines, faults, skipped parts and figures.
 //!
-//! A run works in a folder of its own in the target folder. When something was wrong, that is kept until the next run of the same
-//! subcommand.
+//! Each run has its own folder under the target folder. After a failure, it is kept until that subcommand runs again.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -22,10 +21,10 @@ const TRIES: u32 = 3;
 /// How a subcommand is run.
 #[derive(Clone, Copy, Debug, clap::Args)]
 pub(crate) struct Form {
-    /// The short form.
+    /// Runs the short form of the test.
     #[arg(long)]
     quick: bool,
-    /// Repeats the random choices of an earlier run, which printed it.
+    /// Repeats the random choices of the earlier run that printed this seed.
     #[arg(long)]
     seed: Option<u64>,
 }
@@ -89,7 +88,7 @@ impl Report {
         }
         let dir = folder.join(format!("{own}{}", std::process::id()));
         empty(&dir)?;
-        let form = if quick { "the short form, " } else { "" };
+        let form = if quick { "short form, " } else { "" };
         println!("{name}: {form}seed {seed}");
         Ok(Self {
             quick,
@@ -229,7 +228,7 @@ pub(crate) fn empty(folder: &Path) -> Result<()> {
     if folder.exists() {
         fs::remove_dir_all(folder).with_context(|| format!("cannot empty {}", folder.display()))?;
     }
-    fs::create_dir_all(folder).with_context(|| format!("cannot make {}", folder.display()))
+    fs::create_dir_all(folder).with_context(|| format!("cannot create {}", folder.display()))
 }
 
 /// Runs something, and if it is a short form again where it is only too slow: three times at the most. True when all is as
@@ -237,7 +236,9 @@ pub(crate) fn empty(folder: &Path) -> Result<()> {
 fn patiently(quick: bool, mut run: impl FnMut() -> Result<Verdict>) -> Result<bool> {
     for _ in 1..TRIES {
         match run()? {
-            Verdict::Slow if quick => println!("only too slow: again, the machine may be busy"),
+            Verdict::Slow if quick => {
+                println!("too slow: retrying, the machine may be busy")
+            }
             verdict => return Ok(verdict == Verdict::Ok),
         }
     }

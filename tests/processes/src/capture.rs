@@ -1,5 +1,5 @@
-//! What a process writes, in a file that can be read while it is written. No thread and no pipe: a process that writes much
-//! waits for nobody, and what it wrote before it was killed is there.
+//! Captures a process's output in a file that can be read while it is written. There is no thread or pipe, so heavy
+//! output never blocks the process, and output written before a kill is preserved.
 
 use std::fs::File;
 use std::os::unix::fs::FileExt as _;

@@ -1,5 +1,5 @@
-//! The numbers that a run is judged by, each on a line: `FIGURE area.name value unit floor ok|missed`, and behind that the target,
-//! if it has one.
+//! The figures that decide whether a run passes, one per line: `FIGURE area.name value unit floor ok|missed`, followed
+//! by the target if there is one.
 
 use std::fmt::{self, Display, Write as _};
 use std::path::{Path, PathBuf};
@@ -140,7 +140,7 @@ pub fn figures_folder(target: &Path) -> PathBuf {
 /// Writes a file to the folder for figures.
 pub fn write_figures(name: &str, text: &str, target: &Path) -> Result<()> {
     let folder = figures_folder(target);
-    fs::create_dir_all(&folder).with_context(|| format!("cannot make {}", folder.display()))?;
+    fs::create_dir_all(&folder).with_context(|| format!("cannot create {}", folder.display()))?;
     let file = folder.join(name);
     fs::write(&file, text).with_context(|| format!("cannot write {}", file.display()))
 }

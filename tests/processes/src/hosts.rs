@@ -1,7 +1,7 @@
-//! Hosts in a network of their own: network namespaces on a bridge, each of which can be cut off from the others.
+//! Hosts on a private network: network namespaces on a bridge, each of which can be cut off from the others.
 //!
-//! This process is on the bridge too and is never cut off, so it can talk to a host that the others cannot reach. It must be root.
-//! The network is removed when the value is dropped. What a killed run has left is removed by the next run.
+//! This process, which must run as root, is also on the bridge and is never cut off, so it can reach an isolated host.
+//! The network is removed on drop. The next run removes whatever a killed run left behind.
 
 use std::fs;
 use std::io::Write as _;

@@ -1,14 +1,14 @@
-//! The processes of tests and benchmarks: how they are started, ended, watched, and cut off from each other.
+//! Starts, stops, monitors and partitions the processes of tests and benchmarks.
 //!
-//! - [`command`], [`Process`]: a program that ends with the one that started it, however that ends
-//! - [`run`]: a program that is expected to end by itself
-//! - [`Capture`]: what a program has written, in a file or in memory
-//! - [`free_ports`]: ports that nobody listens on
+//! - [`command`], [`Process`]: a program that is killed when its parent exits for any reason
+//! - [`run`]: a program that is expected to exit on its own
+//! - [`Capture`]: a program's output, in a file or in memory
+//! - [`free_ports`]: ports that are not in use
 //! - [`Proxy`]: the connections from one process to another, which can be cut
 //! - [`Hosts`]: network namespaces, each of which can be cut off from the others
-//! - [`Figures`]: the numbers by which all programs that start processes judge them
+//! - [`Figures`]: the measurements that decide whether a run passes, in all programs that start processes
 //!
-//! Every wait in here has a timeout.
+//! Every wait in this crate has a timeout.
 
 mod capture;
 mod figures;

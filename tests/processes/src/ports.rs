@@ -27,7 +27,7 @@ pub fn free_ports(count: usize) -> Result<Vec<u16>> {
         .map(|start| (FIRST + start..FIRST + start + count).map(|port| port as u16))
         .find(|ports| ports.clone().all(|port| is_free(&port)))
         .map(Iterator::collect)
-        .with_context(|| format!("no {count} free ports in a row from {FIRST} on"))
+        .with_context(|| format!("no {count} consecutive free ports at or above {FIRST}"))
 }
 
 #[cfg(test)]

@@ -1,9 +1,9 @@
-//! A program that is killed when the one that started it ends, however that ends.
+//! A program that is killed when its parent exits for any reason.
 //!
-//! `setpriv` of util-linux asks the kernel for that (`PR_SET_PDEATHSIG`) and then becomes the program, so that the process id
-//! stays. The parent may have ended before the request was made: a line of shell looks whether it is still there.
+//! `setpriv` from util-linux requests this from the kernel (`PR_SET_PDEATHSIG`) and then execs the program, keeping the
+//! process id. The parent may have exited before the request, so a line of shell checks that it is still alive.
 //!
-//! The kernel's "parent" is the *thread* that started the process, so one thread that never ends starts all of them.
+//! To the kernel, the parent is the *thread* that started the process, so one thread that never exits starts them all.
 
 use std::ffi::OsStr;
 use std::os::unix::process::CommandExt as _;
@@ -48,7 +48,7 @@ fn spawn(command: Command) -> Result<Child> {
     let sent = spawner.send((command, answer)).ok();
     let spawned = sent.and_then(|()| spawned.recv().ok());
     let spawned = spawned.context("the thread that starts processes has ended")?;
-    spawned.context("setpriv of util-linux")
+    spawned.context("setpriv from util-linux")
 }
 
 /// A process that was started here. Dropped, it is killed and waited for.

@@ -1,8 +1,8 @@
 //! A TCP proxy from one process to another, which can be cut.
 //!
-//! Cut, it drops no bytes and closes no connections: what is sent waits, as it does in a network that has lost a link, and new
-//! connections are accepted and receive nothing. When the proxy is restored, it closes all connections that were made before, and
-//! both sides dial again.
+//! While cut, it drops no bytes and closes no connections: data waits, as it does when a network link is down, and new
+//! connections are accepted but receive nothing. When the proxy is restored, it closes all existing connections, and
+//! both sides reconnect.
 
 use std::io::{self, Read as _, Write as _};
 use std::net::{Ipv4Addr, Shutdown, SocketAddr, TcpListener, TcpStream};

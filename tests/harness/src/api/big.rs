@@ -1,5 +1,5 @@
-//! A big state is snapshotted, handed to a new subscriber and to a node that was away, and restored at a start, in little
-//! more memory than it has itself, while proposals go on.
+//! A large state is snapshotted, sent to a new subscriber and to a node that was offline, and restored at startup,
+//! while proposals continue. This must take little more memory than the state itself.
 
 use std::time::{Duration, Instant};
 
@@ -53,7 +53,7 @@ pub(crate) fn run(report: &mut Report) -> Result<()> {
     let taken = done?;
     let gap = seen.longest_gap();
     report.say(&format!(
-        "{} proposals meanwhile, at most {} ms between two answers",
+        "{} concurrent proposals, at most {} ms between two responses",
         seen.committed.len(),
         gap.as_millis()
     ));
@@ -91,7 +91,7 @@ fn steps(
 
     let applied = |id| Ok::<_, anyhow::Error>(replicas.place(id).status()?.applied);
     let pass = |from: u64| {
-        replicas.wait_within(PATIENCE, "the log to go on", || {
+        replicas.wait_within(PATIENCE, "the log to advance", || {
             (applied(leader).ok()? > from + PASSED).then_some(())
         })
     };
@@ -110,7 +110,7 @@ fn steps(
         stalled: false,
     };
     replicas.link(leader).ask(ask, SOON).context("subscribe")?;
-    let handed = replicas.wait_within(PATIENCE, "a snapshot to be handed over", || {
+    let handed = replicas.wait_within(PATIENCE, "a snapshot to be delivered", || {
         let events = sink::read(&file).ok()?;
         events.into_iter().find(|event| *event != Event::Life)
     })?;
@@ -120,12 +120,12 @@ fn steps(
         ..
     } = &handed
     else {
-        anyhow::bail!("a new subscriber was handed {handed:?} in place of a snapshot");
+        anyhow::bail!("a new subscriber received {handed:?} instead of a snapshot");
     };
     let is_whole = *had == chunks as usize && *of == format!("{hash:016x}");
     ensure!(
         is_whole,
-        "a new subscriber was handed another state: {handed:?}"
+        "a new subscriber received the wrong state: {handed:?}"
     );
     note("big_subscriber_extra", extra(pid, rest)?, started);
 
@@ -139,7 +139,7 @@ fn steps(
     caught_up(replicas, away, from + PASSED)?;
     ensure!(
         bulk_hash(replicas, away)? == hash,
-        "the node that was away has another state"
+        "the node that was offline has the wrong state"
     );
     note("big_sender_extra", extra(pid, rest)?, started);
     note(
@@ -154,7 +154,7 @@ fn steps(
     caught_up(replicas, away, applied(leader)?)?;
     ensure!(
         bulk_hash(replicas, away)? == hash,
-        "the restarted node has another state"
+        "the restarted node has the wrong state"
     );
     note(
         "big_restart_extra",

@@ -1,9 +1,9 @@
-//! A subscriber that is killed, with its whole process or alone, resumes from its cursor: without a gap, in order, and
-//! nothing twice within a life, while the log is compacted all the time.
+//! A subscriber that is killed, alone or with its process, resumes from its cursor while the log is continuously
+//! compacted: without gaps, in order, and without duplicates within one subscription.
 //!
-//! What it was handed is compared with what a subscriber on another node was, which nobody touches. Every command adds
-//! one, so that the counter in a snapshot says which commands it stands for; and most of them are in the log twice, so
-//! that a copy which is delivered shows.
+//! Its events are compared with those of an undisturbed reference subscriber on another node. Every command adds one,
+//! so the counter in a snapshot shows which commands it covers. Most commands are in the log twice, so that the
+//! delivery of a duplicate is detected.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -63,7 +63,7 @@ pub(crate) fn run(report: &mut Report, mut random: Random) -> Result<()> {
     done?;
     replicas.converge(RECOVERY)?;
     let last = |events: &[Event]| events.iter().rev().find_map(index);
-    replicas.wait_within(SOON, "the subscribers to be handed everything", || {
+    replicas.wait_within(SOON, "the subscribers to receive everything", || {
         let [untouched, killed] = [&reference, &killed].map(|file| sink::read(file).ok());
         let (untouched, killed) = (last(&untouched?), last(&killed?));
         (untouched.is_some() && untouched <= killed).then_some(())
@@ -76,7 +76,7 @@ pub(crate) fn run(report: &mut Report, mut random: Random) -> Result<()> {
         report.fault(fault);
     }
     report.say(&format!(
-        "{} commands, {} handed over in {} lives, {} snapshots among them",
+        "{} commands, {} delivered in {} subscriptions, including {} snapshots",
         truth.len(),
         found.commands,
         found.lives,
@@ -135,12 +135,12 @@ fn truth(reference: &[Event], acknowledged: &Seen) -> Result<Truth> {
             index, term, hash, ..
         } = event
         else {
-            anyhow::bail!("the subscriber that nobody touched was handed {event:?}");
+            anyhow::bail!("the reference subscriber received {event:?}");
         };
         let before = truth.last().map_or(0, |last| last.0);
         ensure!(
             *index > before,
-            "the subscriber that nobody touched was handed {index} behind {before}"
+            "the reference subscriber received {index} after {before}"
         );
         truth.push((*index, *term, hash.clone()));
     }
@@ -148,10 +148,7 @@ fn truth(reference: &[Event], acknowledged: &Seen) -> Result<Truth> {
         let is_there = truth
             .binary_search_by_key(index, |command| command.0)
             .is_ok();
-        ensure!(
-            is_there,
-            "entry {index} was acknowledged, and not delivered"
-        );
+        ensure!(is_there, "entry {index} was acknowledged but not delivered");
     }
     Ok(truth)
 }
@@ -185,14 +182,14 @@ fn judge(truth: &[(u64, u64, String)], handed: &[Event]) -> Found {
                 if *counter != place as u64 {
                     found.wrong += 1;
                     found.faults.push(format!(
-                        "the snapshot through {index} counts {counter}, and there were {place} commands"
+                        "the snapshot through {index} counts {counter}, but there were {place} commands"
                     ));
                 }
                 if at.is_some_and(|at| place < at) {
                     found.disorder += 1;
-                    found
-                        .faults
-                        .push(format!("a snapshot through {index} behind command {at:?}"));
+                    found.faults.push(format!(
+                        "a snapshot through {index} came after command {at:?}"
+                    ));
                 }
                 at = Some(place);
                 covered = covered.max(place);
@@ -206,7 +203,7 @@ fn judge(truth: &[(u64, u64, String)], handed: &[Event]) -> Found {
                     found.wrong += 1;
                     found
                         .faults
-                        .push(format!("{event:?} is a copy, or was never committed"));
+                        .push(format!("{event:?} is a duplicate or was never committed"));
                     continue;
                 }
                 // Where a life goes on; a new one anywhere at or before what was covered.
@@ -221,7 +218,7 @@ fn judge(truth: &[(u64, u64, String)], handed: &[Event]) -> Found {
                 if place < next {
                     found.disorder += 1;
                     found.faults.push(format!(
-                        "{index} came again, or late, in life {}",
+                        "{index} was repeated or late in subscription {}",
                         found.lives
                     ));
                 }
@@ -233,7 +230,7 @@ fn judge(truth: &[(u64, u64, String)], handed: &[Event]) -> Found {
     if covered < truth.len() {
         found.gaps += 1;
         found.faults.push(format!(
-            "the last {} commands never came",
+            "the last {} commands never arrived",
             truth.len() - covered
         ));
     }

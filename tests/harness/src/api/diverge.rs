@@ -1,5 +1,5 @@
-//! A replica whose state machine answers one command with one other bit names itself within a second, and stops serving;
-//! the others go on. The leader is tried as well as a follower.
+//! A replica whose state machine gets one bit of one response wrong reports its own divergence within a second and
+//! stops serving. The others continue. Both the leader and a follower are tested.
 
 use std::thread;
 use std::time::{Duration, Instant};
@@ -39,7 +39,7 @@ pub(crate) fn run(report: &mut Report) -> Result<()> {
             thread::sleep(Duration::from_millis(500));
             replicas.link(victim).ask(Ask::Flip, SOON).context("flip")?;
             let flipped = Instant::now();
-            let what = format!("{of}, node {victim}, to find that it differs");
+            let what = format!("{of}, node {victim}, to detect its divergence");
             let diverged = || {
                 replicas
                     .link(victim)
@@ -67,9 +67,9 @@ pub(crate) fn run(report: &mut Report) -> Result<()> {
         slowest = slowest.max(after);
         if serves(&replicas, victim) {
             served += 1;
-            report.fault(&format!("{of}, node {victim}, differs and serves"));
+            report.fault(&format!("{of}, node {victim}, diverged but serves"));
         }
-        let goes_on = replicas.wait_within(RECOVERY, "the others to go on", || {
+        let goes_on = replicas.wait_within(RECOVERY, "the others to continue", || {
             let proposed =
                 |id: &u64| propose(&replicas.link(*id), &Command::Add(1), Name::Node, SOON).is_ok();
             others.iter().all(proposed).then_some(())

@@ -1,7 +1,7 @@
-//! The README's first program, as a newcomer has it: an empty project, its dependencies, three processes that deliver.
+//! Tests the README's first program like a new user: an empty project, its dependencies, three processes that deliver.
 //!
-//! It is built as it stands there but for the ports, which may be in use here. With the prebuilt archive, as the README
-//! says; or from nothing, where cargo compiles RocksDB.
+//! Only the ports are changed, because they may be in use here. The program is built either with the prebuilt archive,
+//! as the README describes, or from scratch, in which case cargo compiles RocksDB.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -31,7 +31,7 @@ pub(crate) fn run(report: &mut Report, with_archive: bool) -> Result<()> {
     let readme = fs::read_to_string(root.join("README.md")).context("read README.md")?;
     let program = block(&readme, "```rust", "fn main").context("the README has no program")?;
     let dependencies = block(&readme, "```toml", "[dependencies]");
-    let dependencies = dependencies.context("the README says not what to depend on")?;
+    let dependencies = dependencies.context("the README lists no dependencies")?;
     let lines = program.lines().count() as u64;
     report
         .figures
@@ -50,9 +50,9 @@ pub(crate) fn run(report: &mut Report, with_archive: bool) -> Result<()> {
         "{lines} lines, built in {} s{}, delivered by three nodes {} ms later",
         built.as_secs(),
         if report.quick {
-            ", if not built before"
+            ", possibly from cache"
         } else {
-            " from nothing"
+            " from scratch"
         },
         delivered.as_millis()
     ));
@@ -100,18 +100,18 @@ fn block(text: &str, fence: &str, word: &str) -> Option<String> {
 /// Writes the project.
 fn write(project: &Path, root: &Path, program: &str, dependencies: &str) -> Result<()> {
     let source = project.join("src");
-    fs::create_dir_all(&source).with_context(|| format!("make {}", source.display()))?;
+    fs::create_dir_all(&source).with_context(|| format!("create {}", source.display()))?;
     let [fixed, argument] = PORTS;
     ensure!(
         program.contains(fixed),
-        "the README's program has other ports than {fixed}"
+        "the README's program does not use the ports {fixed}"
     );
     fs::write(source.join("main.rs"), program.replace(fixed, argument)).context("write main.rs")?;
     let library = root.join("raft-actor");
     let path = "path = \"../raft-actor/raft-actor\"";
     ensure!(
         dependencies.contains(path),
-        "the README depends on raft-actor by another path"
+        "the README uses an unexpected path to raft-actor"
     );
     let dependencies = dependencies.replace(path, &format!("path = {library:?}"));
     let manifest = format!(
@@ -140,7 +140,7 @@ fn build(project: &Path, root: &Path, with_archive: bool) -> Result<()> {
     let tail: Vec<_> = tail.into_iter().rev().collect();
     ensure!(
         output.status.success(),
-        "it does not build:\n{}",
+        "the build failed:\n{}",
         tail.join("\n")
     );
     Ok(())
@@ -153,7 +153,7 @@ pub(crate) fn deliver(program: &Path, folder: &Path) -> Result<Duration> {
     if data.exists() {
         fs::remove_dir_all(&data).with_context(|| format!("remove {}", data.display()))?;
     }
-    fs::create_dir_all(folder).with_context(|| format!("make {}", folder.display()))?;
+    fs::create_dir_all(folder).with_context(|| format!("create {}", folder.display()))?;
     let base = free_ports(NODES as usize)?[0] - 1;
     let started = Instant::now();
     let mut nodes = Vec::new();

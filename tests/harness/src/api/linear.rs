@@ -1,5 +1,5 @@
-//! Histories of registers, of nine clients at three replicas, under kills, pauses and cuts: with ReadIndex, and with
-//! leases. With stale reads, which are switched on deliberately, the checker must find what they broke.
+//! Checks register histories from nine clients on three replicas under kills, pauses and partitions, with ReadIndex and
+//! with leases. When stale reads are deliberately enabled, the checker must find the violation.
 
 use std::fs;
 use std::io::Write as _;
@@ -79,7 +79,7 @@ pub(crate) fn run(report: &mut Report, mut random: Random) -> Result<()> {
     let history = live(report, &way, &mut random)?;
     let verdict = judge(report, "stale", &history);
     if let Verdict::Violated(violation) = &verdict {
-        report.say(&format!("stale reads are found: {violation}"));
+        report.say(&format!("stale read detected: {violation}"));
     }
     let found = u64::from(matches!(verdict, Verdict::Violated(_)));
     report
@@ -93,7 +93,7 @@ fn judge(report: &Report, name: &str, history: &[Operation]) -> Verdict {
     let verdict = check(history, Limits::default());
     let unknown = history.iter().filter(|o| o.answer.is_none()).count();
     report.say(&format!(
-        "{name}: {} operations, {unknown} of unknown outcome, judged in {} ms",
+        "{name}: {} operations, {unknown} with unknown outcome, checked in {} ms",
         history.len(),
         started.elapsed().as_millis()
     ));
@@ -103,7 +103,7 @@ fn judge(report: &Report, name: &str, history: &[Operation]) -> Verdict {
 /// Writes a history down for somebody to look at.
 fn keep(report: &Report, name: &str, history: &[Operation]) -> Result<()> {
     let file = report.dir().join(format!("{name}.history"));
-    let mut out = fs::File::create(&file).with_context(|| format!("make {}", file.display()))?;
+    let mut out = fs::File::create(&file).with_context(|| format!("create {}", file.display()))?;
     for o in history {
         let answered = o.answer.map_or(0, |(at, _)| at);
         writeln!(out, "{} {} {} {answered} {o}", o.key, o.client, o.called)?;

@@ -1,4 +1,4 @@
-//! Drives a small replicated program as its users would, and holds the API to what it promises.
+//! Drives a small replicated program as its users would, and checks the guarantees of the API.
 
 mod big;
 mod cursor;
@@ -14,20 +14,20 @@ use clap::ValueEnum;
 use crate::replicas::cluster::{Network, Replicas};
 use crate::report::{self, Form, Report};
 
-/// One thing that is shown.
+/// A part of the test.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub(crate) enum Part {
-    /// Increments that are retried on every error: each counts once.
+    /// Increments that are retried on every error count exactly once.
     Once,
-    /// Histories of registers are linearizable, and a stale read is found.
+    /// Register histories are linearizable, and a stale read is detected.
     Linear,
     /// A subscriber that is killed resumes from its cursor.
     Cursor,
-    /// A subscriber that handles nothing costs little memory, and slows nobody down.
+    /// A stalled subscriber uses little memory and does not slow down proposals.
     Slow,
-    /// A large state is snapshotted, handed over and restored in little memory.
+    /// A large state is snapshotted, transferred and restored with little extra memory.
     Big,
-    /// A replica that differs names itself and stops serving.
+    /// A replica that diverges reports it and stops serving.
     Diverge,
     /// The README's first program, in an empty project, with the prebuilt archive.
     First,

@@ -1,8 +1,8 @@
-//! Exactly once: increments from three clients that retry on every error, while leaders are killed, stopped and cut off.
+//! Exactly once: three clients retry increments on every error while leaders are killed, paused and cut off.
 //!
-//! Each client has one session and several increments under way. Its patience is short, so that many attempts are
-//! repeated at another node while the first is still on its way. Without sessions the same clients count too much: that
-//! shows that the test can fail.
+//! Each client has one session and several increments in flight. Its timeout is short, so many attempts are retried on
+//! another node while the first is still in flight. Without sessions the same clients overcount, which shows that the
+//! test can fail.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::thread;
@@ -33,7 +33,7 @@ pub(crate) fn run(report: &mut Report, mut random: Random) -> Result<()> {
     let lived = live(report, increments, faults, true, &mut random)?;
     if lived.counted != increments {
         report.fault(&format!(
-            "{increments} increments counted {}",
+            "{increments} increments counted as {}",
             lived.counted
         ));
     }
@@ -54,7 +54,7 @@ pub(crate) fn run(report: &mut Report, mut random: Random) -> Result<()> {
         loose = live(report, increments, faults, false, &mut random)?;
     }
     report.say(&format!(
-        "without sessions, {increments} increments counted {}",
+        "without sessions, {increments} increments counted as {}",
         loose.counted
     ));
     let differs = u64::from(loose.counted > increments);
@@ -163,7 +163,7 @@ fn increment(
         if let Trouble::Refused(refused) = &trouble {
             ensure!(
                 !refused.for_good,
-                "an increment lost its name: {}",
+                "an increment was permanently refused: {}",
                 refused.why
             );
         }
@@ -189,7 +189,7 @@ fn count(replicas: &Replicas) -> Result<u64> {
     let first = counted[0];
     ensure!(
         counted.iter().all(|other| *other == first),
-        "the nodes counted {counted:?}: linearizable and stale, one after the other"
+        "the counters differ: {counted:?} (linearizable and stale reads alternate)"
     );
     Ok(first)
 }

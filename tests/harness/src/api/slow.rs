@@ -1,8 +1,8 @@
-//! A subscriber that handles nothing for a minute: its node's memory stays bounded, nobody waits longer for a proposal,
-//! and it has lost nothing when it goes on.
+//! A subscriber stalls for a minute. Its node's memory must stay bounded, proposals must not slow down, and the
+//! subscriber must have lost nothing when it resumes.
 //!
-//! Two clusters are driven by turns of half a second: one with such a subscriber, one without. So whatever else the machine
-//! does weighs on both alike; and each of them has it once.
+//! The load alternates every half second between two clusters, one with such a subscriber and one without, so other
+//! activity on the machine affects both equally. Each cluster has the stalled subscriber once.
 
 use std::thread;
 use std::time::{Duration, Instant};
@@ -93,11 +93,11 @@ pub(crate) fn run(report: &mut Report) -> Result<()> {
             .context("unsubscribe")?;
     }
     if lost > 0 {
-        report.fault(&format!("{lost} commands were lost, or out of order"));
+        report.fault(&format!("{lost} commands were lost or out of order"));
     }
     let (slow, fast) = (with.median_micros(), without.median_micros());
     report.say(&format!(
-        "median with it {slow} us of {}, without {fast} us of {}",
+        "median {slow} us ({} commits) with the stalled subscriber, {fast} us ({}) without",
         with.committed.len(),
         without.committed.len()
     ));

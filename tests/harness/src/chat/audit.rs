@@ -1,10 +1,10 @@
-//! What was sent and answered against what was delivered: the verdict.
+//! Compares the messages sent and their outcomes with what was delivered.
 //!
-//! - One order: every life of every node delivered a beginning of the same history, compared as whole lines
-//!   (index, sender, text). So a replay after a restart equals what was delivered live before it.
-//! - An `ack` stands in the history at its index. An `err` does not stand in it. An `unknown`, and a message whose
-//!   process was killed before it answered, may.
-//! - Nothing stands in it twice, and nothing that nobody sent.
+//! - One order: every run of every node delivered a prefix of the same history, compared as whole lines (index, sender,
+//!   text). So a replay after a restart equals what was delivered live before it.
+//! - An `ack` appears in the history at its index. An `err` does not appear. An `unknown` may appear, and so may a
+//!   message whose process was killed before it answered.
+//! - No message appears twice, and none appears that was never sent.
 
 use std::collections::HashMap;
 use std::fmt;
@@ -120,7 +120,7 @@ impl Audit {
         if delivered != whole {
             self.findings
                 .differences
-                .add(|| format!("{name} delivered {delivered} messages of {whole}"));
+                .add(|| format!("{name} delivered {delivered} of {whole} messages"));
         }
     }
 
@@ -157,7 +157,7 @@ impl Audit {
             if at.len() > 1 {
                 found
                     .duplicates
-                    .add(|| format!("{text:?} of {by} stands at {at:?}"));
+                    .add(|| format!("{text:?} from {by} appears at {at:?}"));
             }
             match outcome {
                 Some(Outcome::Ack(index)) => {
@@ -165,7 +165,7 @@ impl Audit {
                     if !at.contains(index) {
                         found.lost_acks.add(|| {
                             format!(
-                                "{text:?} of {by} was acknowledged at {index} and stands at {at:?}"
+                                "{text:?} from {by} was acknowledged at {index} but appears at {at:?}"
                             )
                         });
                     }
@@ -175,7 +175,7 @@ impl Audit {
                     if !at.is_empty() {
                         let answer = format!("err ({reason})");
                         found.errs_in_log.add(|| {
-                            format!("{text:?} of {by} was answered {answer} and stands at {at:?}")
+                            format!("{text:?} from {by} was answered with {answer} but appears at {at:?}")
                         });
                     }
                 }
@@ -183,13 +183,13 @@ impl Audit {
                 None if *killed => found.cut += 1,
                 None => found
                     .unanswered
-                    .add(|| format!("{text:?} of {by} was never answered")),
+                    .add(|| format!("{text:?} from {by} was never answered")),
             }
         }
         for ((from, text), at) in places {
             found
                 .never_sent
-                .add(|| format!("{text:?} of {from} stands at {at:?}, and nobody sent it"));
+                .add(|| format!("{text:?} from {from} appears at {at:?} but was never sent"));
         }
         found
     }
@@ -259,7 +259,7 @@ impl fmt::Display for Findings {
         } = self;
         write!(
             f,
-            "{sent} sent: {acks} acknowledged, {errs} refused, {unknowns} unknown, {cut} without an answer by a kill; {delivered} delivered"
+            "{sent} sent: {acks} acknowledged, {errs} refused, {unknowns} unknown, {cut} unanswered because of a kill; {delivered} delivered"
         )?;
         for (name, breach) in self.breaches() {
             if breach.count > 0 {

@@ -1,6 +1,6 @@
-//! Several nodes with ports and folders of their own.
+//! Several nodes, each with its own port and folder.
 //!
-//! The cluster's folder is removed when all went well, and kept, and named, when something did not.
+//! The cluster's folder is removed on success. On failure it is kept and its path is printed.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -37,7 +37,8 @@ pub struct Cluster {
 impl Cluster {
     /// A cluster with a node at each of `ports`, none of them started. Its folder stays.
     pub fn new(demo_chat: &Path, folder: &Path, ports: &[u16]) -> Result<Self> {
-        fs::create_dir_all(folder).with_context(|| format!("cannot make {}", folder.display()))?;
+        fs::create_dir_all(folder)
+            .with_context(|| format!("cannot create {}", folder.display()))?;
         let peers: Vec<_> = (1..)
             .zip(ports)
             .map(|(id, port)| format!("{id}=127.0.0.1:{port}"))
@@ -170,7 +171,7 @@ impl Cluster {
             for (node, status) in self.nodes.values().zip(&statuses) {
                 seen += &format!("node {}: {status:?}\n{}", node.spec.id, node.tail(10));
             }
-            bail!("waited {timeout:?} in vain for one leader of all:\n{seen}")
+            bail!("the nodes did not agree on a leader within {timeout:?}:\n{seen}")
         })
     }
 
@@ -199,7 +200,7 @@ impl Cluster {
             }
             ensure!(
                 Instant::now() < deadline,
-                "waited {timeout:?} in vain for all nodes to deliver as much as each other: they delivered {before:?}"
+                "the nodes' delivery counts still differ after {timeout:?}: {before:?}"
             );
         }
     }
@@ -245,7 +246,7 @@ fn ended_well(node: &Node) -> Result<()> {
     let status = node.wait_exit(RECOVERY)?;
     ensure!(
         status.code() == Some(0),
-        "node {} was sent SIGTERM and ended with {status}\n{}",
+        "node {} was sent SIGTERM and exited with {status}\n{}",
         node.spec.id,
         node.tail(15)
     );

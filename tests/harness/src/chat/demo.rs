@@ -1,5 +1,5 @@
-//! A conversation of three nodes, told as a story: messages from all three, kill -9 of the leader, more messages,
-//! its restart, and the histories of all three.
+//! A scripted chat between three nodes: all three send messages, the leader is killed with kill -9, the others
+//! continue, the old leader restarts, and the three histories are compared.
 
 use std::fs;
 use std::path::PathBuf;
@@ -18,21 +18,21 @@ const BEFORE: [(u64, &str); 6] = [
     (1, "hello, is anybody there?"),
     (
         2,
-        "I am. Every line here is on three disks before you read it",
+        "I am. Every line is on at least two disks before you read it",
     ),
     (3, "and in the same order for all of us"),
     (1, "who decides the order?"),
-    (2, "whoever leads. Right now"),
-    (3, "the leader is about to be killed"),
+    (2, "the leader does"),
+    (3, "and it is about to be killed"),
 ];
 const DURING: [&str; 3] = [
     "did you hear that?",
-    "two of three are enough",
-    "so we go on",
+    "two out of three is enough",
+    "so we keep chatting",
 ];
 const AFTER: [&str; 3] = [
     "I am back. What did I miss?",
-    "nothing: you have it all from the log",
+    "nothing: you got it all from the log",
     "good",
 ];
 
@@ -43,7 +43,7 @@ pub(crate) fn run(port: u16, data: Option<PathBuf>) -> Result<bool> {
             let mut entries = fs::read_dir(&folder).into_iter().flatten();
             ensure!(
                 entries.next().is_none(),
-                "{} is not empty: it must be, or not exist",
+                "{} is not empty: use an empty or new folder",
                 folder.display()
             );
             folder
@@ -72,21 +72,21 @@ fn tell(cluster: &mut Cluster, port: u16) -> Result<bool> {
         cluster.folder.display()
     );
     let leader = cluster.start_all()?;
-    println!("demo: {} (node {leader}) is elected", name(leader));
+    println!("demo: {} (node {leader}) is elected leader", name(leader));
     let mut said = Vec::new();
     for (id, text) in BEFORE {
         say(cluster, id, text, &mut said)?;
     }
 
     println!(
-        "demo: kill -9 of {} (node {leader}), who leads",
+        "demo: killing the leader, {} (node {leader}), with kill -9",
         name(leader)
     );
     let killed = cluster.kill(&[leader])?;
     let started = Instant::now();
     let next = cluster.wait_leader(RECOVERY)?;
     println!(
-        "demo: {} (node {next}) is elected, {} ms later",
+        "demo: {} (node {next}) is elected leader {} ms later",
         name(next),
         started.elapsed().as_millis()
     );
@@ -103,7 +103,7 @@ fn tell(cluster: &mut Cluster, port: u16) -> Result<bool> {
     cluster.wait_leader(RECOVERY)?;
     wait_for_all(cluster, said.len())?;
     println!(
-        "demo: {} (node {leader}) is back, and has all {} messages",
+        "demo: {} (node {leader}) is back and has all {} messages",
         name(leader),
         said.len()
     );
@@ -125,7 +125,7 @@ fn tell(cluster: &mut Cluster, port: u16) -> Result<bool> {
         for (at, wanted) in said.iter().enumerate() {
             if history.get(at) != Some(wanted) {
                 println!(
-                    "demo: node {id}: {:?} where {wanted:?} was said",
+                    "demo: node {id}: delivered {:?}, expected {wanted:?}",
                     history.get(at)
                 );
                 ok = false;
@@ -133,7 +133,7 @@ fn tell(cluster: &mut Cluster, port: u16) -> Result<bool> {
         }
         if history.len() > said.len() {
             println!(
-                "demo: node {id}: more than was said: {:?}",
+                "demo: node {id}: delivered more than was sent: {:?}",
                 &history[said.len()..]
             );
             ok = false;

@@ -1,15 +1,14 @@
-//! Three nodes under load from all; each round kills with -9 and restarts: a random node, the leader, two, or all.
+//! Three nodes, all under load. Each round kills (-9) and restarts a random node, the leader, two nodes, or all three.
 //!
-//! Each life is driven at a pace of its own, and in one of six rounds the leader is first stopped for a while
-//! (SIGSTOP) and goes on when others may have replaced it, so that refusals and unknown outcomes come from a node that
-//! lives to say them.
+//! Each process is driven at its own rate. In one round out of six, the leader is first paused (SIGSTOP) and resumes
+//! when it may have been replaced, so that a node survives to report refusals and unknown outcomes.
 //!
-//! A round is over when every node has had a message acknowledged that was sent after the restart. One in six rounds
-//! does not wait for that, so that the next kill falls into the recovery.
+//! A round ends when every node has acknowledged a message sent after the restart. One round out of six does not wait
+//! for that, so that the next kill happens during recovery.
 //!
-//! That it can fail was tried with a leader that commits what it alone has (`committed_index` taking the largest index
-//! instead of a majority's): the random kills passed that, on one machine, and the rounds with a lonely leader lost
-//! thousands of acknowledgements.
+//! The test was shown to fail with a leader that commits unreplicated entries (`committed_index` taking the largest
+//! index instead of a majority's). On one machine the random kills missed that bug, but the rounds with an isolated
+//! leader lost thousands of acknowledged messages.
 
 use std::thread;
 use std::time::{Duration, Instant};
@@ -89,7 +88,7 @@ impl<'a> Run<'a> {
             let restarted = Instant::now();
             let impatient = round < rounds && self.load.random.below(6) == 0;
             let then = if impatient {
-                "not waited for".to_owned()
+                "did not wait".to_owned()
             } else {
                 self.load.recovered()?;
                 format!("recovered in {} ms", restarted.elapsed().as_millis())
@@ -136,7 +135,7 @@ impl<'a> Run<'a> {
         self.load.cluster.wait_leader(RECOVERY)?;
         self.load.restart(leader)?;
         Ok(format!(
-            "the leader [{leader}], its followers stopped, and then all"
+            "the leader [{leader}] with its followers paused, then all nodes"
         ))
     }
 

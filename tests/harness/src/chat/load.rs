@@ -1,7 +1,7 @@
-//! Messages from many nodes at once.
+//! Sends messages from many nodes at once.
 //!
-//! A loader feeds one life of one node: as many messages as its window allows are on their way, and no more are
-//! sent in a second than its rate. It ends when it is told to, when its process ends, or with its work.
+//! A loader feeds one process. Its window limits the messages in flight, and its rate limits the messages per second.
+//! It stops on request, when the process exits, or when it has sent everything.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};

@@ -1,10 +1,10 @@
 //! Nodes of demo-chat, driven over their standard input and output.
 //!
-//! - [`output`] what a node prints, parsed as it comes
-//! - [`node`] one process: a life of a node, from its start to its end
-//! - [`cluster`] several nodes with ports and folders of their own
-//! - [`load`] messages from many nodes at once, and [`under_load`] a cluster that takes them while something is done to it
-//! - [`audit`] compares what was sent and answered with what was delivered
+//! - [`output`] parses a node's output as it arrives
+//! - [`node`] one process: a single run of a node, from start to exit
+//! - [`cluster`] several nodes, each with its own port and folder
+//! - [`load`] sends messages from many nodes at once; [`under_load`] keeps a cluster loaded while it is disrupted
+//! - [`audit`] compares the messages sent and their outcomes with what was delivered
 //! - [`order`], [`kill`], [`demo`] the subcommands
 
 pub mod audit;

@@ -1,4 +1,4 @@
-//! One process: a life of a node, from its start to its end.
+//! One process: a single run of a node (a `Life`), from start to exit.
 
 use std::fs::{self, File};
 use std::io::Write as _;
@@ -172,11 +172,11 @@ impl Node {
         let started = Instant::now();
         self.output.wait(timeout, look).ok_or_else(|| {
             anyhow!(
-                "{}: waited {:.1} s in vain for {what}{}\n{}",
+                "{}: timed out after {:.1} s waiting for {what}{}\n{}",
                 self.process.name(),
                 started.elapsed().as_secs_f64(),
                 if self.output.lock().ended == 2 {
-                    "; the process has ended"
+                    "; the process has exited"
                 } else {
                     ""
                 },
@@ -213,7 +213,7 @@ impl Node {
         self.command(command);
         let (done, failed) = (format!("done {command}: "), format!("failed {command}: "));
         let is_it = |line: &&String| line.starts_with(&done) || line.starts_with(&failed);
-        self.wait(timeout, &format!("what comes of {command}"), |printed| {
+        self.wait(timeout, &format!("the result of {command}"), |printed| {
             printed.log.iter().find(is_it).cloned()
         })
     }
@@ -244,7 +244,7 @@ impl Node {
         let words: Vec<String> = words.iter().map(|w| w.to_lowercase()).collect();
         self.wait(
             timeout,
-            &format!("a line of its log with {words:?}"),
+            &format!("a log line containing {words:?}"),
             |printed| {
                 let holds = |line: &&String| words.iter().all(|w| line.to_lowercase().contains(w));
                 printed.log.iter().find(holds).cloned()
@@ -284,9 +284,7 @@ impl Node {
         let mut faults = Vec::new();
         let name = &self.spec.name;
         for line in printed.not_deliveries {
-            faults.push(format!(
-                "{name} printed a line that is no delivery: {line:?}"
-            ));
+            faults.push(format!("{name} printed a malformed delivery: {line:?}"));
         }
         for number in printed.answered_twice {
             faults.push(format!("{name} answered message {number} twice"));
@@ -301,7 +299,7 @@ impl Node {
             .collect();
         for number in printed.outcomes.into_keys() {
             faults.push(format!(
-                "{name} answered message {number} of {}",
+                "{name} answered message {number}, but only {} were sent",
                 sent.len()
             ));
         }
@@ -340,7 +338,8 @@ impl Drop for Node {
 /// A program that is expected to end by itself: its exit code and what it wrote on standard error.
 pub fn run_to_end(spec: Spec, timeout: Duration) -> Result<(Option<i32>, String)> {
     if let Some(folder) = spec.log.parent() {
-        fs::create_dir_all(folder).with_context(|| format!("cannot make {}", folder.display()))?;
+        fs::create_dir_all(folder)
+            .with_context(|| format!("cannot create {}", folder.display()))?;
     }
     let node = Node::start(spec)?;
     let status = node.wait_exit(timeout)?;

@@ -1,7 +1,7 @@
-//! Messages from three nodes at once: in calm, with the leader killed in the middle, with all killed at once.
+//! Three nodes send messages at once: without failures, with the leader killed midway, and with all killed at once.
 //!
-//! Each part has a fresh cluster. At its end all nodes are ended in order and started once more, so that every
-//! node's replay from its own log is compared with what it delivered live.
+//! Each part uses a fresh cluster. At the end all nodes are shut down cleanly and restarted, so that every node's
+//! replay from its own log is compared with what it delivered live.
 
 use std::thread;
 use std::time::Duration;
@@ -62,7 +62,7 @@ fn order(report: &mut Report, messages: u64) -> Result<()> {
         };
         if found.acks < wanted {
             let acks = found.acks;
-            report.fault(&format!("{title}: {acks} acks, and not {wanted}"));
+            report.fault(&format!("{title}: {acks} acks, expected {wanted}"));
         }
         total.merge(found);
     }
@@ -86,7 +86,7 @@ fn part(cluster: &mut Cluster, messages: u64, victims: Victims) -> Result<Findin
     if !killed.is_empty() {
         let is_time = || (load.sent() >= messages * 2 / 5).then_some(());
         let sent = wait_for(limit(messages), is_time);
-        sent.context("two fifths of the messages were not even sent")?;
+        sent.context("fewer than two fifths of the messages were sent")?;
         load.kill(&killed)?;
         if victims == Victims::Leader {
             thread::sleep(Duration::from_millis(700));

@@ -1,9 +1,9 @@
-//! What a node prints, parsed as it comes.
+//! Parses a node's output as it arrives.
 //!
 //! Standard output carries deliveries, `index<TAB>from<TAB>text`, and nothing else. Standard error carries
 //! outcomes (`ack n index`, `err n REASON`, `unknown n REASON`), a JSON line for each `/status`, and logs.
 //!
-//! A line without its newline is what a kill left behind: it is not read, because a number may be cut in it.
+//! A line without a newline was cut short by a kill. It is ignored, because it may contain a truncated number.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::fs::File;

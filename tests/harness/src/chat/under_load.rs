@@ -1,7 +1,6 @@
-//! A cluster that takes messages from all its nodes while something is done to it.
+//! A cluster whose nodes all send messages while it is disrupted.
 //!
-//! Every life of every node goes into one audit. A message without an answer is accepted only of a node that was ended while
-//! it was under load.
+//! One audit covers every run of every node. A message may go unanswered only if its node was terminated under load.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -1,4 +1,4 @@
-//! What a folder holds, found out by a process of its own: one that ends by itself, panics or never ends is seen too.
+//! Reads a folder's contents in a separate process, so that an unexpected exit, a panic or a hang is detected too.
 
 use std::path::Path;
 use std::time::Duration;
@@ -69,7 +69,7 @@ fn read_all(opened: OpenedStore) -> Result<Found, StorageError> {
         for found in reader.read(next, recovered.last.index, PIECE_BYTES)? {
             let (term, index) = (found.id.term.0, found.id.index.0);
             if found.id.index != next {
-                return Ok(Found::Wrong(format!("entry {index} in place of {next}")));
+                return Ok(Found::Wrong(format!("entry {index} instead of {next}")));
             }
             if found != entry(term, index) {
                 return Ok(Found::Wrong(format!(
@@ -85,7 +85,7 @@ fn read_all(opened: OpenedStore) -> Result<Found, StorageError> {
     }
     if read != held {
         return Ok(Found::Wrong(format!(
-            "it says that it holds {held:?}, and {read:?} was read"
+            "the store reports {held:?}, but {read:?} was read"
         )));
     }
     // What the snapshot covers may be told or not.
@@ -98,7 +98,7 @@ fn read_all(opened: OpenedStore) -> Result<Found, StorageError> {
     configurations.retain(|(at, _)| *at > covered);
     if told != configurations {
         return Ok(Found::Wrong(
-            "the configurations that were told are not those of the log".to_owned(),
+            "the reported configurations differ from those in the log".to_owned(),
         ));
     }
     let behind = recovered.tail.last().map(|entry| entry.id);

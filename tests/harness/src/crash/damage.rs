@@ -1,7 +1,7 @@
-//! Any file of a stopped node's folder damaged: a bit flipped, a range zeroed, cut, swapped, the file removed.
+//! Damages any file in a stopped node's folder: flips a bit, zeroes or swaps ranges, truncates or removes the file.
 //!
-//! The answer must be one of two: everything acknowledged is there and can be read to the last byte, or a refusal
-//! that names the folder or file, the reason and what to do.
+//! Only two results are allowed: all acknowledged data is present and fully readable, or the folder is refused with an
+//! error that names the folder or file, the reason and what to do.
 
 use std::fs;
 use std::path::PathBuf;
@@ -23,11 +23,11 @@ const PREPARED: [(&str, &[&[&str]]); 5] = [
         &[&["--steps", "40", "--killed"]],
     ),
     (
-        "several lives, closed in order",
+        "several runs, closed cleanly",
         &[&["--steps", "60"], &["--steps", "60"], &["--steps", "60"]],
     ),
     (
-        "several lives, the last one killed",
+        "several runs, the last one killed",
         &[
             &["--steps", "150"],
             &["--steps", "100", "--killed"],
@@ -35,7 +35,7 @@ const PREPARED: [(&str, &[&[&str]]); 5] = [
         ],
     ),
     (
-        "a long life, compacted",
+        "a long run, compacted",
         &[&["--steps", "900"], &["--steps", "200", "--killed"]],
     ),
     (
@@ -80,7 +80,7 @@ pub(crate) fn run(report: &mut Report, mut random: Random) -> Result<()> {
         }
         if round % 50 == 0 || round == rounds {
             report.say(&format!(
-                "{round} of {rounds}: whole {whole}, refused {refused}"
+                "{round} of {rounds}: {whole} intact, {refused} refused"
             ));
         }
     }

@@ -1,14 +1,13 @@
-//! A disk that forgets: what a file system holds after the power failed, and not what was written to it.
+//! A simulated disk that loses unsynced data: it models what a file system contains after a power loss.
 //!
-//! What it promises is what ext4 promises (journal in order, data in writeback or ordered mode), and nothing more:
-//! - `fsync` and `fdatasync` of a file make its bytes and its size durable, and its name as it was created.
-//! - Making, renaming, removing and resizing are written to a journal, in order. A power loss keeps a prefix of
-//!   it: at least up to what the last sync of a concerned file or folder needed.
-//! - Of what was written and not synced, each page (or each sector of 512 bytes) is on the disk or not, each for
-//!   itself, in any order. A file that grew without a sync has its new size or not, with zeros where pages
-//!   were lost.
+//! It gives the guarantees of ext4 (ordered journal, data in writeback or ordered mode) and no more:
+//! - `fsync` and `fdatasync` make a file's contents, its size and the name it was created with durable.
+//! - Creating, renaming, removing and resizing are journaled in order. A power loss keeps a prefix of the journal, at
+//!   least as much as the last sync of an affected file or folder required.
+//! - Each unsynced page (or 512-byte sector) survives or is lost independently, in any order. A file that grew without
+//!   a sync may or may not have its new size, with zeros where pages were lost.
 //!
-//! Invariant: a power loss leaves no trace of how it was chosen but in the bytes: what survives is then the synced state.
+//! Invariant: the surviving bytes are the only trace of a power loss, and they become the synced state.
 
 mod file;
 
@@ -424,7 +423,7 @@ impl Disk {
         self.durable = folders;
         (self.committed, self.cut_at, self.off, self.lies) = (0, None, false, false);
         format!(
-            "{loss:?}: {kept} of {open} changes of names and sizes kept, {lost} of {dirty} dirty pages lost or torn"
+            "{loss:?}: {kept} of {open} name and size changes kept, {lost} of {dirty} dirty pages lost or torn"
         )
     }
 }

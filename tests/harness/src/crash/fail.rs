@@ -1,8 +1,8 @@
-//! The k-th system call of a whole node fails, or stalls for ten seconds.
+//! The k-th system call of a complete node fails, or stalls for ten seconds.
 //!
-//! A node whose write or sync has failed must end within a second, by name, acknowledge nothing behind that, and its
-//! folder must hold all that it had acknowledged. One whose sync stalls acknowledges nothing meanwhile, and goes on
-//! when it is over.
+//! After a failed write or sync, the node must exit within a second, report the cause and acknowledge nothing more. Its
+//! folder must contain everything it acknowledged. While a sync stalls, the node acknowledges nothing; afterwards it
+//! resumes.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -79,7 +79,7 @@ pub(crate) fn run(report: &mut Report, mut random: Random) -> Result<()> {
             }
         }
         report.say(&format!(
-            "{}: {each} calls failed, {starts} of them at a start",
+            "{}: {each} calls failed, {starts} of them at startup",
             kind.call
         ));
     }
@@ -178,7 +178,7 @@ impl Node {
         let aborted = ended.words.contains("pthread lock: Invalid argument");
         if aborted {
             // It is rare, so that the short form only says it.
-            report.say(&format!("ABORTED at its exit, {what}: {:?}", ended.words));
+            report.say(&format!("ABORTED on exit, {what}: {:?}", ended.words));
             report.count("aborted_exits", u64::from(!report.quick));
         }
         if !(aborted || matches!(code, Some(FAILED | NOT_STARTED))) || !by_name {
@@ -218,21 +218,21 @@ impl Node {
         if during > 0 {
             report.fault_of(
                 "acks_after_failure",
-                &format!("{what}: {during} during it"),
+                &format!("{what}: {during} acks during it"),
                 Some(&self.dir),
             );
             right = false;
         }
         if !goes_on {
             let words = format!(
-                "{what}: it did not go on: {:?} {}",
+                "{what}: did not resume: {:?} {}",
                 ended.tampered, ended.words
             );
             report.fault_of("other_faults", &words, Some(&self.dir));
             right = false;
         }
         report.say(&format!(
-            "{what}: {} acknowledged, none of them during it",
+            "{what}: {} acknowledged, none during the stall",
             ended.acks.len()
         ));
         Ok(right)

@@ -1,10 +1,9 @@
-//! The disk that forgets as a file system: mounted by FUSE, served by this process.
+//! Exposes the simulated disk as a FUSE file system that this process serves.
 //!
-//! The kernel keeps no dirty pages of it (no write-back cache): every write, sync and change of a name reaches the
-//! [`Disk`] at once and in order, so that one lock there is all that orders them.
+//! The kernel keeps no dirty pages for it (no write-back cache). Every write, sync and name change reaches the [`Disk`]
+//! immediately and in order, so a single lock there orders them.
 //!
-//! Invariant: it is unmounted when it is dropped, and what this process did not live to unmount, its
-//! [sweeper](crate::crash::mounts) does.
+//! Invariant: it is unmounted on drop. If this process dies first, the [sweeper](crate::crash::mounts) unmounts it.
 
 use std::ffi::OsStr;
 use std::path::{Path, PathBuf};

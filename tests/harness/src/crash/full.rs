@@ -1,4 +1,4 @@
-//! A disk without space: the writer ends by name, loses nothing, and goes on when there is space again.
+//! A full disk: the writer exits and reports the cause, loses nothing, and resumes once space is freed.
 
 use std::fs;
 
@@ -29,7 +29,7 @@ pub(crate) fn run(report: &mut Report, mut random: Random) -> Result<()> {
         while_full += u64::from(opened);
     }
     report.say(&format!(
-        "{rounds} disks filled, {while_full} folders opened while theirs was full"
+        "{rounds} disks filled, {while_full} folders opened on a full disk"
     ));
     report.figures.exactly("full_disks", right, "count", rounds);
     Ok(())
@@ -71,7 +71,7 @@ fn one(report: &mut Report, random: &mut Random, round: u64) -> Result<(bool, bo
         && ended.words.contains(&*dir.to_string_lossy())
         && !ended.words.contains("panicked");
     if !matches!(ended.status.code(), Some(FAILED | REFUSED)) || !by_name {
-        let words = format!("{what}: ended with {}: {:?}", ended.status, ended.words);
+        let words = format!("{what}: exited with {}: {:?}", ended.status, ended.words);
         report.fault_of("nameless_refusals", &words, None);
         right = false;
     }
@@ -100,7 +100,7 @@ fn one(report: &mut Report, random: &mut Random, round: u64) -> Result<(bool, bo
         Verdict::Whole { starts, held } => known.opened(starts, held),
         verdict => {
             right = false;
-            let words = format!("{what}, with space again: {verdict}");
+            let words = format!("{what}, after freeing space: {verdict}");
             if accept(report, &verdict, &words, &dir) {
                 report.fault_of("wrong_refusals", &words, Some(&dir));
             }
@@ -113,7 +113,7 @@ fn one(report: &mut Report, random: &mut Random, round: u64) -> Result<(bool, bo
     right &= consistent(report, &mut known, &what);
     if !known.closed || known.acks < before + 30 {
         right = false;
-        let words = format!("{what}: no writes with space again: {}", ended.words);
+        let words = format!("{what}: no writes after freeing space: {}", ended.words);
         report.fault_of("other_faults", &words, None);
     }
     let verdict = judge(look(&dir, 1)?, &known, &dir);

@@ -1,4 +1,4 @@
-//! Damages to a file, each chosen by a seed and told in words.
+//! Ways to damage a file. Each is chosen by a seed and returns a description.
 
 use std::fs::{self, File};
 use std::ops::Range;
@@ -17,7 +17,7 @@ pub const TEARS: [&str; 6] = [
     "zeros to the file's end",
     "an inner page of zeros",
     "garbage to its end",
-    "what an older record left to its end",
+    "leftovers of an older record to its end",
 ];
 
 /// Tears what lies in `range`, behind which nothing counts, in the given way. Says where; none if that changes no byte.
@@ -56,7 +56,7 @@ pub fn tear(
     }
     rewrite(file, &bytes)?;
     Ok(Some(format!(
-        "{} at byte {at} of {} (record from {} on)",
+        "{} at byte {at} of {} (record starts at {})",
         TEARS[kind],
         before.len(),
         range.start
@@ -123,7 +123,7 @@ fn rewrite(file: &Path, bytes: &[u8]) -> Result<()> {
 
 /// Copies a stopped node's folder. Table files, which are never written again, are shared with the original.
 pub fn copy(from: &Path, to: &Path) -> Result<()> {
-    fs::create_dir_all(to).with_context(|| format!("make {}", to.display()))?;
+    fs::create_dir_all(to).with_context(|| format!("create {}", to.display()))?;
     for file in fs::read_dir(from).with_context(|| format!("list {}", from.display()))? {
         let file = file?;
         let (source, target) = (file.path(), to.join(file.file_name()));

@@ -1,10 +1,9 @@
-//! What a store must hold: the model that a writer and its judge share.
+//! The expected contents of a store: the model shared by the writer and the checker.
 //!
-//! A writer says each step before it takes it, and says when it is durable. So at any moment the store may hold
-//! exactly one of two things: what was acknowledged, or that with the one step under way. A write is atomic, so
-//! there is no third.
+//! A writer announces each step before taking it and again once it is durable. Writes are atomic, so the store is
+//! always in one of two states: the acknowledged state, or that state plus the one step in progress.
 //!
-//! Invariant: an entry's bytes are a function of its term and index, so that nobody has to remember them.
+//! Invariant: an entry's bytes are a function of its term and index, so the model does not need to store them.
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,4 @@
-//! kill -9 at any moment: while the folder is made, while it is opened, between any two calls of a write.
+//! kill -9 at any moment: while the folder is being created or opened, or between any two calls of a write.
 
 use std::thread;
 use std::time::Duration;
@@ -36,7 +36,7 @@ pub(crate) fn run(report: &mut Report, mut random: Random) -> Result<()> {
         known = ended.known;
         let what = format!("round {round}");
         if ended.status.code().is_some() {
-            let words = format!("{what}: ended by itself, {}: {}", ended.status, ended.words);
+            let words = format!("{what}: exited early, {}: {}", ended.status, ended.words);
             report.fault_of("other_faults", &words, Some(&dir));
         }
         killed += 1;
@@ -62,7 +62,7 @@ pub(crate) fn run(report: &mut Report, mut random: Random) -> Result<()> {
         }
         if round % 10 == 0 || round == rounds {
             report.say(&format!(
-                "{round} of {rounds}: {within_writes} within a write, opened {opened}; {acks} steps acknowledged, the log ends at {}",
+                "{round} of {rounds}: {within_writes} during a write, {opened} opened; {acks} steps acknowledged, the log ends at {}",
                 known.acked.last()
             ));
         }

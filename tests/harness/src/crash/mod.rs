@@ -1,17 +1,17 @@
-//! Data folders after crashes: processes killed while they write, disks that forget, tear, rot, fail, stall and fill up.
+//! Data folders after crashes: killed writers, lost, torn or corrupt data, and disks that fail, stall or fill up.
 //!
-//! The parts, each a kind of crash: [`opening`], [`kill`], [`unsynced`], [`tear`], [`damage`], [`fail`], [`full`]. What they use, in
-//! the order in which to read it:
+//! Each part tests one kind of crash: [`opening`], [`kill`], [`unsynced`], [`tear`], [`damage`], [`fail`], [`full`].
+//! The supporting modules, in reading order:
 //!
-//! - [`held`] what a store must hold, and what a writer does to it;
-//! - [`writer`] the process that writes what nodes write, and says each step before and after it;
-//! - [`watch`] the harness's view of it: what was acknowledged, and what is under way;
+//! - [`held`] the expected contents of a store, and how a writer changes them;
+//! - [`writer`] a process that writes as a node does, and reports before and after each step;
+//! - [`watch`] the harness's view of the writer: what is acknowledged and what is in progress;
 //! - [`check`] a process that opens a folder and reads all of it;
-//! - [`verdict`] what was found against what must be there;
-//! - [`disk`] a disk that forgets what was not synced, [`forgetful`] the same as a file system, [`mounts`] what
-//!   keeps mounts from outliving the program;
-//! - [`wal`] where the last record of a log file lies, [`harm`] damages of files;
-//! - [`node`] a whole node that proposes to itself, [`strace`] the system calls of it that fail.
+//! - [`verdict`] compares the actual contents with the expected ones;
+//! - [`disk`] a disk that loses unsynced data, [`forgetful`] that disk as a file system; [`mounts`] keeps mounts from
+//!   outliving the program;
+//! - [`wal`] locates the last record of a log file; [`harm`] damages files;
+//! - [`node`] a complete node that proposes its own commands; [`strace`] makes its system calls fail.
 
 pub mod check;
 mod damage;
@@ -63,36 +63,36 @@ const KINDS: [&str; 9] = [
 /// One kind of crash.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub(crate) enum Part {
-    /// Folders of others, of nobody, of newer versions, and in use.
+    /// Folders that belong to another node or to none, have a newer format, or are in use.
     Opening,
     /// Writers killed with SIGKILL.
     Kill,
-    /// Power losses: everything that was not synced is gone, or any part of it.
+    /// Power losses that discard some or all unsynced data.
     Unsynced,
-    /// The last record of the log cut or torn.
+    /// A truncated or torn last record in the log.
     Tear,
-    /// Any file of a stopped node damaged.
+    /// Damage to any file of a stopped node.
     Damage,
-    /// System calls of a node that fail or stall.
+    /// Failing or stalling system calls in a node.
     Fail,
     /// Full disks.
     Full,
 }
 
-/// The processes that are crashed, and those that look after them.
+/// The processes that the tests crash, and those that check and clean up afterwards.
 #[derive(Debug, Subcommand)]
 pub(crate) enum Process {
-    /// The process that is crashed.
+    /// Runs the writer that the tests crash.
     #[command(hide = true)]
     Write(Writing),
-    /// Says what a folder holds.
+    /// Prints the contents of a data folder.
     #[command(hide = true)]
     Check {
         dir: PathBuf,
         #[arg(long)]
         node: u64,
     },
-    /// A node that proposes to itself.
+    /// Runs a single node that proposes its own commands.
     #[command(hide = true)]
     Node {
         dir: PathBuf,
@@ -101,10 +101,10 @@ pub(crate) enum Process {
         #[arg(long)]
         first: u64,
     },
-    /// Says which commands a node's folder holds.
+    /// Prints the commands stored in a node's folder.
     #[command(hide = true)]
     Commands { dir: PathBuf },
-    /// Unmounts when its standard input ends.
+    /// Unmounts everything under a folder when standard input closes.
     #[command(hide = true)]
     Sweep { dir: PathBuf },
 }

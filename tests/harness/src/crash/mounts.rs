@@ -1,6 +1,6 @@
-//! Mounts that do not outlive the program, however it ends.
+//! Mounts that do not outlive the program, however it exits.
 //!
-//! A [`sweeper`] is a small process that waits for the end of this one, and unmounts what is still mounted below the working folder.
+//! A [`sweeper`] is a small process that waits for this one to exit, then unmounts everything under the working folder.
 
 use std::fs;
 use std::io::Read as _;

@@ -1,8 +1,8 @@
-//! A node of a cluster of one, which proposes to itself without a pause and says what was committed.
+//! A single-node cluster that proposes continuously and reports what was committed.
 //!
-//! On standard output, a line each: `ack N INDEX TERM MICROS` for its N-th command, with the time of the day, and
-//! `unknown N` for one whose outcome it was not told. One command at a time: the next is proposed when the one before
-//! is said to be committed, so that an acknowledgement behind a failed write cannot be one from before it.
+//! It prints one line per command to standard output: `ack N INDEX TERM MICROS` for the N-th command, with the
+//! wall-clock time, or `unknown N` if the outcome is unknown. It proposes a command only after reporting the previous
+//! one as committed, so an acknowledgement that follows a failed write cannot belong to an earlier write.
 
 use std::io::{Read as _, Write as _};
 use std::path::Path;
@@ -175,7 +175,7 @@ pub fn commands(dir: &Path) -> Result<Vec<Command>, String> {
             let n = n.filter(|n| command(*n) == data[..]);
             found.push(Command {
                 n: n.ok_or(format!(
-                    "entry {} is no command that was proposed",
+                    "entry {} is not a proposed command",
                     entry.id.index
                 ))?,
                 index: entry.id.index.0,

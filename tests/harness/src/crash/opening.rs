@@ -1,4 +1,4 @@
-//! Folders that are somebody else's, nobody's, newer than this program, or in use: each is what it is, by name.
+//! Opens folders that belong to another node or to none, have a newer format, or are in use. Each must be identified.
 
 use std::fs;
 use std::path::Path;
@@ -26,7 +26,7 @@ pub(crate) fn run(report: &mut Report, mut random: Random) -> Result<()> {
     let ended = Writer::start(&dir, Known::default(), &arguments)?.end(PATIENCE)?;
     ensure!(
         ended.known.closed,
-        "a writer that nothing was done to: {}",
+        "an undisturbed writer failed: {}",
         ended.words
     );
 
@@ -89,7 +89,7 @@ pub(crate) fn run(report: &mut Report, mut random: Random) -> Result<()> {
         thread::sleep(Duration::from_millis(5));
     }
     let goes_on = writer.known().acks > acks && !writer.has_ended();
-    right += said(report, goes_on, "the first process goes on");
+    right += said(report, goes_on, "the first process keeps running");
     writer.kill();
     writer.end(PATIENCE)?;
 
@@ -119,7 +119,7 @@ fn refused(report: &mut Report, found: Found, dir: &Path, what: &str, words: &[&
 
 fn said(report: &mut Report, is_so: bool, what: &str) -> u64 {
     if !is_so {
-        report.fault_of("other_faults", &format!("not so: {what}"), None);
+        report.fault_of("other_faults", &format!("check failed: {what}"), None);
     }
     u64::from(is_so)
 }
@@ -130,10 +130,7 @@ fn make_newer(mark: &Path) -> Result<()> {
     for at in SLOT_AT {
         let slot = &mut bytes[at..at + SLOT_LEN];
         let (magic, sealed) = slot.split_at_mut(MAGIC.len());
-        ensure!(
-            magic == MAGIC,
-            "the mark's format is another one than this part knows"
-        );
+        ensure!(magic == MAGIC, "this part does not know the mark's format");
         sealed[0] += 1;
         let sum = crc32c::crc32c_append(crc32c::crc32c(MAGIC), &sealed[..1]);
         let sum = crc32c::crc32c_append(sum, &sealed[5..]);

@@ -1,6 +1,6 @@
-//! System calls that fail, or stall, on purpose: strace's fault injection around a whole node.
+//! Makes system calls fail or stall by running a complete node under strace's fault injection.
 //!
-//! strace counts the calls of each thread for itself: the k-th call of a thread is the one that fails.
+//! strace counts calls per thread: the k-th call of a thread is the one that fails.
 
 use std::fs;
 use std::path::{Path, PathBuf};

@@ -1,9 +1,9 @@
-//! The last record of the log, cut at any byte or torn, behind what the mark claims and before it.
+//! Truncates the log's last record at any byte or tears it, both when the mark covers the record and when it does not.
 //!
-//! A writer is killed behind its last step, and its folder is copied twice for each tear. In one copy the mark claims
-//! the last record: that it is torn must be noticed, and refused by name. In the other the mark is the one from
-//! just before that step, as if the writer had been killed between the two files: the step was never acknowledged,
-//! and the folder must open with everything before it.
+//! A writer is killed after its last step, and its folder is copied twice for each tear. In one copy the mark covers
+//! the last record, so the tear must be detected and the folder refused for that reason. The other copy has the mark
+//! from just before that step, as if the writer had been killed between writing the two files. There the step was never
+//! acknowledged, and the folder must open with everything before it.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -115,7 +115,7 @@ fn life(dir: &Path, known: Known, random: &mut Random, arguments: &[&str]) -> Re
     let contradiction = ended.known.contradiction.clone();
     ensure!(
         contradiction.is_none() && ended.words.is_empty(),
-        "a writer that nothing was done to: {contradiction:?} {}",
+        "an undisturbed writer failed: {contradiction:?} {}",
         ended.words
     );
     Ok(ended.known)

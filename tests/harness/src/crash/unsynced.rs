@@ -1,7 +1,7 @@
-//! Power losses: what was not synced is gone, or any part of it, on one node or on three of them at once.
+//! Power losses: some or all unsynced data is lost, on one node or on three at once.
 //!
-//! The writers write to a disk that this process serves, and whose power fails at a chosen call: in the middle of a
-//! write, between a write and its sync, while the folder is made, while the log is recovered from the loss before.
+//! The writers use a disk that this process serves. It loses power at a chosen call: during a write, between a write
+//! and its sync, while the folder is being created, or during recovery from the previous power loss.
 
 use std::fs;
 use std::path::Path;
@@ -54,7 +54,7 @@ struct Losses<'r> {
 impl<'r> Losses<'r> {
     fn new(report: &'r mut Report, random: Random, lies: bool) -> Result<Self> {
         let point = report.dir().join("mnt");
-        fs::create_dir_all(&point).with_context(|| format!("make {}", point.display()))?;
+        fs::create_dir_all(&point).with_context(|| format!("create {}", point.display()))?;
         Ok(Self {
             report,
             random,
@@ -94,7 +94,7 @@ impl<'r> Losses<'r> {
             self.report.say(&format!(
                 "{round} of {rounds}: power lost at call {calls} of {} nodes; {lost}; {}, ending at {ends:?}",
                 self.nodes.len(),
-                if is_good { "opened" } else { "NOT AS IT MUST BE" },
+                if is_good { "opened" } else { "FAILED THE CHECK" },
             ));
         }
         reused += lock(&self.disk).logs_reused();

@@ -1,7 +1,7 @@
-//! Whether what was found is what must be there.
+//! Compares a folder's actual contents with the expected ones.
 //!
-//! Invariant: every found folder is either whole, or refused by a sentence that says which, why and what to do, or
-//! a fault that is counted; nothing falls between.
+//! Invariant: every folder is either intact, refused with a message that names it and says why and what to do, or
+//! counted as a fault. There is no other outcome.
 
 use std::fmt;
 use std::path::Path;
@@ -46,7 +46,7 @@ pub enum Verdict {
 impl fmt::Display for Verdict {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Whole { held, .. } => write!(f, "whole, with {} entries", held.last()),
+            Self::Whole { held, .. } => write!(f, "intact, with {} entries", held.last()),
             Self::Refused(why) => write!(f, "refused: {why}"),
             Self::Faulty(fault, why) => write!(f, "{fault:?}: {why}"),
         }
@@ -81,7 +81,7 @@ fn refusal(why: String, dir: &Path) -> Verdict {
     let lacking = match (named, advised) {
         (false, _) => "names neither folder nor file",
         (_, false) => "does not say what to do",
-        _ => "is no sentence",
+        _ => "is not a one-line message",
     };
     Verdict::Faulty(Fault::NamelessRefusal, format!("{lacking}: {why}"))
 }
@@ -90,7 +90,7 @@ fn refusal(why: String, dir: &Path) -> Verdict {
 fn lost(held: &Held, known: &Known, starts: u64) -> Option<(Fault, String)> {
     let Known { acked, pending, .. } = known;
     if starts <= known.starts {
-        let why = format!("start {starts}, after {} was counted", known.starts);
+        let why = format!("start counter {starts} is not above {}", known.starts);
         return Some((Fault::SilentLoss, why));
     }
     if held == acked || pending.as_ref() == Some(held) {
@@ -100,7 +100,7 @@ fn lost(held: &Held, known: &Known, starts: u64) -> Option<(Fault, String)> {
     let voted = pending.as_ref().map(votes);
     if votes(held) != votes(acked) && Some(votes(held)) != voted {
         let why = format!(
-            "term and vote {:?}, acknowledged were {:?}, under way {voted:?}",
+            "term and vote {:?}, acknowledged {:?}, in progress {voted:?}",
             votes(held),
             votes(acked)
         );
@@ -115,7 +115,7 @@ fn lost(held: &Held, known: &Known, starts: u64) -> Option<(Fault, String)> {
     let mut why = differences(held, acked);
     if let Some(pending) = pending {
         why = format!(
-            "{why}; and from what was under way: {}",
+            "{why}; compared with the step in progress: {}",
             differences(held, pending)
         );
     }
@@ -128,7 +128,7 @@ fn differences(found: &Held, wanted: &Held) -> String {
     let mut differ = |name: &str, found: &dyn fmt::Debug, wanted: &dyn fmt::Debug| {
         let (found, wanted) = (format!("{found:?}"), format!("{wanted:?}"));
         if found != wanted {
-            all.push(format!("{name} is {found} in place of {wanted}"));
+            all.push(format!("{name} is {found} instead of {wanted}"));
         }
     };
     differ("term", &found.term, &wanted.term);

@@ -1,9 +1,9 @@
-//! Where the last record of a RocksDB write-ahead log lies.
+//! Locates the last record of a RocksDB write-ahead log.
 //!
-//! Blocks of 32 KiB; in each, pieces with a header of 7 bytes: checksum (4), length (2), kind (1), little-endian. A
-//! record is one piece that is whole, or a first, any number in the middle, and a last. In a file that may be written
-//! over an old one the header goes on with the file's number (4), and the kinds are others: behind the last record
-//! stand pieces of the old file. What does not fit into a block is padded with zeros.
+//! The log consists of 32 KiB blocks of fragments, each with a 7-byte little-endian header: checksum (4), length (2),
+//! kind (1). A record is one full fragment, or a first, any number of middle ones, and a last. In a recyclable file the
+//! header also has the file's number (4) and the kinds differ, because fragments of the old file follow the last
+//! record. Unusable space at the end of a block is padded with zeros.
 
 use std::fs;
 use std::ops::Range;

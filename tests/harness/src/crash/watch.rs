@@ -1,4 +1,4 @@
-//! A writer as the harness sees it: a process, and what it has said so far.
+//! The harness's view of a writer: its process and what it has reported so far.
 
 use std::path::Path;
 use std::process::{ExitStatus, Stdio};
@@ -35,7 +35,7 @@ impl Known {
         let (word, rest) = line.split_once(' ').unwrap_or((line, ""));
         match word {
             "opened" => {
-                let (starts, held) = rest.split_once(' ').context("a start and what is held")?;
+                let (starts, held) = rest.split_once(' ').context("malformed `opened` line")?;
                 self.opened(starts.parse()?, serde_json::from_str(held)?);
             }
             "about" => {
@@ -43,7 +43,7 @@ impl Known {
                 self.pending = Some(self.acked.after(&step));
             }
             "ack" => {
-                let acked = self.pending.take().context("an ack of nothing")?;
+                let acked = self.pending.take().context("an ack without a step")?;
                 self.before_last = std::mem::replace(&mut self.acked, acked);
                 self.acks += 1;
             }
@@ -58,7 +58,7 @@ impl Known {
         let expected = held == self.acked || self.pending.as_ref() == Some(&held);
         if !expected || starts <= self.starts {
             self.contradiction.get_or_insert(format!(
-                "start {starts} after {}: found {held:?}, acknowledged {:?}, under way {:?}",
+                "start {starts} after {}: found {held:?}, acknowledged {:?}, in progress {:?}",
                 self.starts, self.acked, self.pending
             ));
         }

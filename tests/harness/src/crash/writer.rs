@@ -1,8 +1,8 @@
-//! The process that is crashed: writes what nodes write, and says what it does.
+//! The process that the tests crash. It writes as a node does and reports each step.
 //!
-//! On standard output, a line each: `opened STARTS HELD` when its folder is open, `about STEP` before a call to the
-//! store, `ack` when that has returned, `closed` after an orderly end. What is in the pipe when it is killed is
-//! still there for who reads it.
+//! It prints these lines to standard output: `opened STARTS HELD` once its folder is open, `about STEP` before a call
+//! to the store, `ack` when the call returns, and `closed` after a clean shutdown. Lines that are in the pipe when it
+//! is killed can still be read.
 
 use std::fs;
 use std::io::Write as _;
@@ -23,33 +23,33 @@ pub const REFUSED: i32 = 4;
 /// Exit code: the store failed.
 pub const FAILED: i32 = 3;
 
-/// How a writer writes.
+/// The options of a writer.
 #[derive(Clone, Debug, clap::Args)]
 pub struct Writing {
     /// The data folder.
     pub dir: PathBuf,
-    /// Whose it is.
+    /// The id of the node that owns the folder.
     #[arg(long, default_value_t = 1)]
     pub node: u64,
-    /// What it writes, together with what it finds.
+    /// The seed that, together with the folder's contents, determines what is written.
     #[arg(long)]
     pub seed: u64,
-    /// After so many steps it closes the store; without, it writes until it is killed.
+    /// Closes the store after this many steps [default: writes until killed].
     #[arg(long)]
     pub steps: Option<u64>,
-    /// At most so many entries in a batch.
+    /// The maximum number of entries in a batch.
     #[arg(long, default_value_t = 150)]
     pub batch: u64,
-    /// Every batch is as large as it may be.
+    /// Gives every batch the maximum size.
     #[arg(long)]
     pub full: bool,
     /// Ends with kill -9 instead of closing the store.
     #[arg(long)]
     pub killed: bool,
-    /// Keeps the mark as it was before the last step, which then is one record of the log file, and cuts nothing.
+    /// Saves the mark here before the last step. That step is then a single log record and truncates nothing.
     #[arg(long)]
     pub mark_aside: Option<PathBuf>,
-    /// Never records what it knows of its cluster.
+    /// Never persists information about the cluster.
     #[arg(long)]
     pub no_records: bool,
 }

@@ -1,7 +1,6 @@
-//! The README tells users how their own project links the RocksDB archive. This does what it says, and looks at what cargo
-//! links.
+//! Follows the README's instructions for linking the RocksDB archive into a project, and checks what cargo links.
 //!
-//! Only the package that would compile RocksDB is built: its build script decides, and says what is linked.
+//! Only the package that would compile RocksDB is built: its build script decides and reports what is linked.
 
 use std::fs;
 use std::os::unix::fs::symlink;

@@ -1,4 +1,4 @@
-//! Goes through the documents, and says what is not as they say.
+//! Checks the documents and reports where they differ from the actual behavior.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -166,12 +166,12 @@ fn untrue<'a>(
                     targets.insert(target);
                     continue;
                 }
-                None => format!("{target} is no target of the Makefile"),
+                None => format!("{target} is not a make target"),
             },
             Thing::Rust if repository.compiles(name) => continue,
             Thing::Rust => "no doctest includes this document".to_owned(),
             Thing::File(file) if folder.join(file).exists() => continue,
-            Thing::File(file) => format!("{file} is not there"),
+            Thing::File(file) => format!("{file} does not exist"),
         };
         report.fault(&format!("{name}:{}: {wrong}", mention.line));
     }
@@ -265,7 +265,9 @@ impl Shells<'_> {
             let terminal = Terminal::open(command, &self.folder.join("work"), &control)?;
             self.open.insert(number, terminal);
         }
-        self.open.get_mut(&number).context("it was opened")
+        self.open
+            .get_mut(&number)
+            .context("the terminal is not open")
     }
 
     /// What has ended by itself did so as it should.

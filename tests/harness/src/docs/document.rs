@@ -1,20 +1,20 @@
-//! What a document says is to be run, in its order.
+//! Parses a document into the sequence of commands to run.
 //!
-//! A fence of `sh` is run; a fence of `text` under `<!-- typed -->` is typed. A comment before a fence says more about it:
+//! An `sh` code block is run; a `text` block after `<!-- typed -->` is typed. Comments before a block control how:
 //!
-//! | comment | means |
+//! | comment | meaning |
 //! |---|---|
-//! | `<!-- terminal 2 -->` | in a shell of its own; every document begins with terminal 1 |
-//! | `<!-- goes on -->` | its last command does not end; `expect` says when it is on its way |
-//! | `<!-- typed -->` | these lines are typed into what goes on in the terminal |
-//! | `<!-- expect: TEXT -->` | the terminal shows this text then, at the latest after a minute |
-//! | `<!-- until: TEXT -->` | it is run, or typed, again and again until the terminal shows this text |
-//! | `<!-- exit: 3 -->` | it ends with this code, and not with 0 |
+//! | `<!-- terminal 2 -->` | use a separate shell; every document starts in terminal 1 |
+//! | `<!-- goes on -->` | the last command keeps running; `expect` tells when it is ready |
+//! | `<!-- typed -->` | type these lines into the program that is running in the terminal |
+//! | `<!-- expect: TEXT -->` | the terminal must show this text within a minute |
+//! | `<!-- until: TEXT -->` | run or type the block repeatedly until the terminal shows this text |
+//! | `<!-- exit: 3 -->` | the block must exit with this code instead of 0 |
 //!
-//! `<!-- ctrl-c in terminal 2 -->` and `<!-- ctrl-\ in terminal 2 -->` stand for themselves.
+//! `<!-- ctrl-c in terminal 2 -->` and `<!-- ctrl-\ in terminal 2 -->` need no code block.
 //!
-//! Invariant: nothing is left out in silence. A comment that is none of these, one that no fence follows, and a fence that does
-//! not say its language are mistakes, each with its line.
+//! Invariant: nothing is skipped silently. An unknown comment, a comment with no block after it, and a block without a
+//! language are errors, each reported with its line number.
 
 use anyhow::{Context as _, Result, bail, ensure};
 
@@ -107,7 +107,7 @@ impl Document {
                 loop {
                     let (_, text) = lines
                         .next()
-                        .with_context(|| format!("line {line}: the fence does not end"))?;
+                        .with_context(|| format!("line {line}: unclosed code block"))?;
                     if text.starts_with("```") {
                         break;
                     }
@@ -128,7 +128,7 @@ impl Document {
                 }));
             } else if let Some(comment) = text.strip_prefix("<!--") {
                 let comment = comment.strip_suffix("-->").with_context(|| {
-                    format!("line {line}: the comment does not end in its line")
+                    format!("line {line}: the comment does not end on this line")
                 })?;
                 if let Some((terminal, key)) = pressed(comment.trim()) {
                     let action = Action::Press(key);
@@ -160,13 +160,13 @@ impl Remarks {
         let (word, rest) = comment.split_once([':', ' ']).unwrap_or((comment, ""));
         let rest = rest.trim();
         match word {
-            "terminal" => self.terminal = Some(rest.parse().context("which terminal?")?),
+            "terminal" => self.terminal = Some(rest.parse().context("invalid terminal")?),
             "expect" if !rest.is_empty() => self.expect.push(rest.to_owned()),
             "until" if !rest.is_empty() => self.until = Some(rest.to_owned()),
-            "exit" => self.exit = Some(rest.parse().context("which exit code?")?),
+            "exit" => self.exit = Some(rest.parse().context("invalid exit code")?),
             "goes" if rest == "on" => self.goes_on = true,
             "typed" if rest.is_empty() => self.typed = true,
-            _ => bail!("not understood: <!-- {comment} -->"),
+            _ => bail!("unknown marker: <!-- {comment} -->"),
         }
         Ok(())
     }
@@ -175,7 +175,7 @@ impl Remarks {
     fn end(&self) -> Result<()> {
         match self.line {
             None => Ok(()),
-            Some(line) => bail!("line {line}: no fence follows this comment"),
+            Some(line) => bail!("line {line}: no code block follows this comment"),
         }
     }
 
@@ -192,14 +192,14 @@ impl Remarks {
         let terminal = terminal.unwrap_or(1);
         let word = language.split(',').next().unwrap_or_default();
         if word == "sh" {
-            ensure!(!typed, "what is typed is a fence of text");
+            ensure!(!typed, "`typed` needs a `text` code block");
             ensure!(
                 !goes_on || !expect.is_empty(),
-                "what goes on must be expected to say something"
+                "a block marked `goes on` needs an `expect` marker"
             );
             ensure!(
                 until.is_none() || (expect.is_empty() && exit.is_none() && !goes_on),
-                "what is repeated until it says something has no other expectation"
+                "`until` cannot be combined with `expect`, `exit` or `goes on`"
             );
             return Ok(Some((
                 terminal,
@@ -214,13 +214,13 @@ impl Remarks {
         }
         ensure!(
             NOT_RUN.contains(&word),
-            "a fence of {word:?}: neither sh, which is run, nor one of {NOT_RUN:?}"
+            "language {word:?} is neither sh, which is run, nor one of {NOT_RUN:?}"
         );
         if typed {
-            ensure!(word == "text", "what is typed is a fence of text");
+            ensure!(word == "text", "`typed` needs a `text` code block");
             ensure!(
                 exit.is_none() && !goes_on,
-                "how a program ends is said where it is started"
+                "`exit` and `goes on` belong on the block that starts the program"
             );
             return Ok(Some((
                 terminal,
@@ -231,7 +231,7 @@ impl Remarks {
                 },
             )));
         }
-        ensure!(line.is_none(), "a comment before a fence that is not run");
+        ensure!(line.is_none(), "a comment before a block that is not run");
         Ok(None)
     }
 }
@@ -354,18 +354,18 @@ mod tests {
     #[test]
     fn what_would_be_left_out_is_a_mistake() {
         for (text, mistake) in [
-            ("```sh\na\n", "line 1: the fence does not end"),
-            ("```\na\n```", "line 1: a fence of \"\""),
-            ("```bash\na\n```", "line 1: a fence of \"bash\""),
-            ("<!-- skip -->\n```sh\n```", "line 1: not understood"),
-            ("<!-- expect: -->\n```sh\n```", "line 1: not understood"),
-            ("<!-- exit: no -->\n```sh\n```", "line 1: which exit code?"),
-            ("\n<!-- exit: 1 -->\nprose", "line 2: no fence follows"),
-            ("<!-- exit: 1 -->", "line 1: no fence follows"),
+            ("```sh\na\n", "line 1: unclosed code block"),
+            ("```\na\n```", "line 1: language \"\""),
+            ("```bash\na\n```", "line 1: language \"bash\""),
+            ("<!-- skip -->\n```sh\n```", "line 1: unknown marker"),
+            ("<!-- expect: -->\n```sh\n```", "line 1: unknown marker"),
+            ("<!-- exit: no -->\n```sh\n```", "line 1: invalid exit code"),
+            ("\n<!-- exit: 1 -->\nprose", "line 2: no code block"),
+            ("<!-- exit: 1 -->", "line 1: no code block"),
             ("<!-- exit: 1\n-->", "line 1: the comment does not end"),
             ("<!-- exit: 1 -->\n```text\n```", "line 2: a comment before"),
-            ("<!-- goes on -->\n```sh\n```", "line 2: what goes on must"),
-            ("<!-- typed -->\n```sh\n```", "line 2: what is typed"),
+            ("<!-- goes on -->\n```sh\n```", "line 2: a block marked"),
+            ("<!-- typed -->\n```sh\n```", "line 2: `typed` needs"),
         ] {
             let error = format!("{:#}", Document::parse(text).unwrap_err());
             assert!(error.starts_with(mistake), "{text:?}: {error}");

@@ -1,8 +1,8 @@
-//! Runs every command of README and of the documents, and looks at what they say of the repository.
+//! Runs every command in the README and the other documents, and checks their references to the repository.
 //!
-//! Document by document, each in an empty folder, in bash, with the built programs behind all others in PATH and the documents'
-//! ports moved to free ones; [`document`] says how a document steers it. The Rust in the documents is compiled by
-//! `cargo test`: see the end of this package's `src/lib.rs`.
+//! Each document runs in bash in an empty folder, with the built programs last in PATH and its ports mapped to free
+//! ones. [`document`] describes the markers that control the run. `cargo test` compiles the Rust code in the documents:
+//! see the end of this package's `src/lib.rs`.
 
 #[cfg(test)]
 mod archive;

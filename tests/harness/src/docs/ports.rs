@@ -1,4 +1,4 @@
-//! Ports of this run's own in the place of those that the documents name, so that two runs do not collide.
+//! Replaces the ports in the documents with ports specific to this run, so that two runs do not collide.
 
 use anyhow::Result;
 use processes::free_ports;

@@ -1,9 +1,9 @@
-//! What `make` and `cargo` are in the documents' shells: the repository's own, on what has been built already.
+//! Stand-ins for `make` and `cargo` in the documents' shells. They use the repository and its existing build.
 //!
-//! - `make X` is refused unless X is a target. It is run in the repository in its short form, with the profile that this program
-//!   was built in; what `make test` runs anyway is not run once more.
-//! - `cargo run -p P --bin B` runs the built program B, of that profile whatever the command says: `--release` would build
-//!   the workspace once more. `cargo build` has nothing to do.
+//! - `make X` is refused unless X is a target. It runs the short form in the repository, with the profile this program
+//!   was built with. Targets that `make test` already runs are skipped.
+//! - `cargo run -p P --bin B` runs the built program B from that profile, whatever the command asks for, because
+//!   `--release` would rebuild the workspace. `cargo build` does nothing.
 
 use std::collections::BTreeSet;
 use std::env;
@@ -148,7 +148,7 @@ impl Repository {
         let target = target_of(&said).with_context(|| format!("{said}: no target"))?;
         ensure!(
             self.targets().contains(target),
-            "{target} is no target of the Makefile"
+            "{target} is not a make target"
         );
         if self.tested().contains(target) {
             println!("docs: make {target} is run by make test");
@@ -184,10 +184,10 @@ impl Repository {
             let place = own.iter().position(|word| word == option)?;
             own.get(place + 1)
         };
-        let package = behind("-p").context("which package? -p")?;
+        let package = behind("-p").context("missing -p PACKAGE")?;
         ensure!(
             self.root.join(package).join("Cargo.toml").is_file(),
-            "{package} is no package of the workspace"
+            "{package} is not a workspace package"
         );
         match own.first().map(String::as_str) {
             Some("build") => Ok(None),
@@ -198,7 +198,7 @@ impl Repository {
                 command.args(handed_on);
                 Ok(Some(command))
             }
-            _ => bail!("cargo {}: only build and run", arguments.join(" ")),
+            _ => bail!("cargo {}: use build or run", arguments.join(" ")),
         }
     }
 }

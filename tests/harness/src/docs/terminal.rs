@@ -1,13 +1,13 @@
-//! A shell that is typed into, as a reader of the document would; what it and its programs print is kept.
+//! A shell that the harness types into as a reader of the document would. All output is captured.
 //!
-//! The commands of a fence are typed as one line that sources them from a file, so a program that they start has the terminal
-//! for itself: what is typed while it runs is its input.
+//! The commands of a code block are sourced from a file by a single typed line. A program that they start therefore has
+//! the terminal to itself, and receives whatever is typed while it runs.
 //!
 //! Invariants:
 //!
-//! - the shell and all that it started are one process group, which ends with this value, and with this process, however
-//!   that ends: a watcher beside them waits for the end of its input;
-//! - every wait has an end.
+//! - the shell and everything it started form one process group, which is killed when this value is dropped or this
+//!   process exits for any reason: a separate watcher process waits for the end of its input;
+//! - every wait has a timeout.
 
 use std::fs;
 use std::io::{Read as _, Write as _};
@@ -151,7 +151,7 @@ impl Terminal {
             let code = self.source(script, false)?;
             let ended = Instant::now() + ENDING;
             while self.ended(&code)?.is_none() {
-                ensure!(Instant::now() < ended, "it has not ended in {ENDING:?}");
+                ensure!(Instant::now() < ended, "still running after {ENDING:?}");
                 thread::sleep(LOOK);
             }
             thread::sleep(PAUSE);
@@ -160,7 +160,7 @@ impl Terminal {
             }
             ensure!(
                 Instant::now() < deadline,
-                "it does not say {text:?} in {EXPECTED:?}"
+                "{text:?} did not appear within {EXPECTED:?}"
             );
         }
     }
@@ -172,7 +172,7 @@ impl Terminal {
         expect: &[String],
         until: Option<&str>,
     ) -> Result<()> {
-        let (code, _) = self.going.clone().context("nothing goes on here")?;
+        let (code, _) = self.going.clone().context("no program is running")?;
         let deadline = Instant::now() + EXPECTED;
         let from = self.place();
         loop {
@@ -186,18 +186,18 @@ impl Terminal {
                 return Ok(());
             }
             if let Some(code) = self.ended(&code)? {
-                bail!("it ended, with {code}");
+                bail!("exited with {code}");
             }
             ensure!(
                 Instant::now() < deadline,
-                "{text:?} is not seen in {EXPECTED:?}"
+                "{text:?} did not appear within {EXPECTED:?}"
             );
         }
     }
 
     /// Presses a key that ends what goes on, and waits until it has.
     pub(crate) fn press(&mut self, key: Key) -> Result<()> {
-        ensure!(self.going.is_some(), "nothing goes on here");
+        ensure!(self.going.is_some(), "no program is running");
         let signal = match key {
             Key::CtrlC => Signal::INT,
             Key::CtrlBackslash => Signal::QUIT,
@@ -258,10 +258,10 @@ impl Terminal {
     }
 
     fn type_in(&mut self, text: &str) -> Result<()> {
-        let input = self.input.as_mut().context("its input is closed")?;
+        let input = self.input.as_mut().context("stdin is closed")?;
         input
             .write_all(text.as_bytes())
-            .context("the shell has ended")
+            .context("the shell has exited")
     }
 
     fn wait_for_end(&mut self, code: &Path, exit: i32, within: Duration) -> Result<()> {
@@ -269,11 +269,11 @@ impl Terminal {
         let ended = loop {
             match self.ended(code)? {
                 Some(code) => break code,
-                None => ensure!(Instant::now() < deadline, "it has not ended in {within:?}"),
+                None => ensure!(Instant::now() < deadline, "still running after {within:?}"),
             }
             thread::sleep(LOOK);
         };
-        ensure!(ended == exit, "it ended with {ended}, and not with {exit}");
+        ensure!(ended == exit, "exited with {ended}, expected {exit}");
         Ok(())
     }
 
@@ -297,11 +297,11 @@ impl Terminal {
         for text in expect {
             while !self.shows(from, text) {
                 if let Some(code) = goes_on.map(|code| self.ended(code)).transpose()?.flatten() {
-                    bail!("{text:?} is not seen: it ended, with {code}");
+                    bail!("{text:?} did not appear: exited with {code}");
                 }
                 ensure!(
                     Instant::now() < deadline,
-                    "{text:?} is not seen in {within:?}"
+                    "{text:?} did not appear within {within:?}"
                 );
                 thread::sleep(LOOK);
             }

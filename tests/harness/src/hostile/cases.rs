@@ -1,4 +1,4 @@
-//! One thing that is sent a hundred times, and the name under which each must be counted as refused.
+//! A test case: an input that is sent a hundred times, and the reason under which each refusal must be counted.
 
 use std::net::TcpStream;
 
@@ -75,7 +75,7 @@ impl Case {
         let _open = match self.send(scene, times) {
             Ok(open) => open,
             Err(error) => {
-                report.fault(&format!("while {} was sent: {error:#}", self.name));
+                report.fault(&format!("while sending {}: {error:#}", self.name));
                 None
             }
         };
@@ -84,7 +84,7 @@ impl Case {
         let exactly = counted == times;
         if !exactly {
             report.fault(&format!(
-                "{}: of {times}, {counted} were counted as {} refused for {}",
+                "{}: sent {times} times, {counted} counted as refused ({}, reason {})",
                 self.name, self.what, self.reason
             ));
         }
@@ -94,7 +94,7 @@ impl Case {
     fn send(&self, scene: &Scene<'_>, times: u64) -> Result<Option<TcpStream>> {
         let replicas = scene.replicas;
         let leader = replicas.leader(Some(super::scene::BORROWED));
-        let leader = leader.context("nobody leads")?.number;
+        let leader = leader.context("no leader")?.number;
         let now = Now::of(leader, &replicas.place(leader).status()?);
         let nodes = scene.nodes();
         let mut open: Option<TcpStream> = None;

@@ -1,4 +1,4 @@
-//! Crowds: who comes slowly, who comes and stays, and who comes ten thousand times.
+//! Connection floods: clients that send slowly, hold connections open, or connect ten thousand times.
 
 use std::io::{Read as _, Write as _};
 use std::net::TcpStream;
@@ -134,7 +134,7 @@ impl Crowd<'_> {
             // The machine may have been faster before than after, or slower.
             let calm = before.median_micros().max(after.median_micros()).max(1);
             report.say(&format!(
-                "median of a commit: {} µs quiet, {} µs with {attempts} attempts, {} µs after",
+                "median commit latency: {} µs before, {} µs during {attempts} attempts, {} µs after",
                 before.median_micros(),
                 during.median_micros(),
                 after.median_micros()

@@ -1,4 +1,4 @@
-//! Frames as nobody who works would send them, made byte by byte: a header, and a body of MessagePack.
+//! Builds frames that no correct node would send, byte by byte: a header and a MessagePack body.
 
 use std::io::{Read as _, Write as _};
 use std::net::{Shutdown, SocketAddr, TcpStream};
@@ -194,7 +194,7 @@ impl Introduction {
 
     /// What says back the number that this `Welcome` asks for.
     pub fn confirm(&self) -> Result<Vec<u8>> {
-        let number = self.extra.first_chunk().context("it asks for nothing")?;
+        let number = self.extra.first_chunk().context("no number to confirm")?;
         let body = Body::array(1).uint(u64::from_be_bytes(*number));
         Ok(body.frame(kind::CONFIRM))
     }
@@ -207,7 +207,7 @@ impl Introduction {
         let (members, address, extra) = (fields.12, fields.13, fields.14);
         Ok(Self {
             versions: (min, max),
-            cluster: cluster.context("it is not born")?.into_vec(),
+            cluster: cluster.context("no cluster id")?.into_vec(),
             from,
             to,
             incarnation: incarnation.into_vec(),
@@ -235,7 +235,7 @@ pub fn connect(address: SocketAddr) -> Result<TcpStream> {
 pub fn read_frame(stream: &mut TcpStream) -> Result<(u8, Vec<u8>)> {
     let mut header = [0; HEADER_LEN];
     stream.read_exact(&mut header).context("a frame's header")?;
-    ensure!(&header[..4] == b"rAFt", "what came is no frame");
+    ensure!(&header[..4] == b"rAFt", "received a malformed frame");
     let len = u32::from_be_bytes([header[16], header[17], header[18], header[19]]);
     let mut body = vec![0; len as usize];
     stream.read_exact(&mut body).context("a frame's body")?;
@@ -256,9 +256,9 @@ pub fn wait_end(stream: &mut TcpStream) -> Result<Vec<u8>> {
         match stream.read(&mut buffer) {
             Ok(0) => break,
             Ok(len) if started.elapsed() < AT_ONCE => said.extend(&buffer[..len]),
-            Ok(_) => bail!("it goes on talking"),
+            Ok(_) => bail!("the node keeps sending"),
             Err(error) if error.kind() == std::io::ErrorKind::ConnectionReset => break,
-            Err(error) => return Err(error).context("wait for the end of a connection"),
+            Err(error) => return Err(error).context("wait for the connection to close"),
         }
     }
     // It is over on both sides.

@@ -1,4 +1,4 @@
-//! A member that reads nothing of what it is sent, and acknowledges all of it: what that costs the leader.
+//! Measures the cost to the leader of a member that acknowledges everything but reads nothing.
 
 use std::io::Write as _;
 use std::net::{TcpListener, TcpStream};
@@ -24,7 +24,7 @@ const BESIDE_MIB: u64 = 32;
 pub(crate) fn run(report: &mut Report, scene: &Scene<'_>) -> Result<()> {
     let replicas = scene.replicas;
     let leader = replicas.leader(Some(BORROWED));
-    let leader = leader.context("nobody leads")?.number;
+    let leader = leader.context("no leader")?.number;
     let pid = replicas.place(leader).pid()?;
     let length = Duration::from_secs(report.form(300, 20));
     let nodes = [leader];
@@ -49,7 +49,7 @@ pub(crate) fn run(report: &mut Report, scene: &Scene<'_>) -> Result<()> {
         Ok((most?, seen))
     })?;
     report.say(&format!(
-        "commits in a second: {} without, {} with a peer that reads nothing; {} and {} MiB",
+        "commits per second: {} without, {} with a peer that reads nothing; {} and {} MiB",
         quiet.committed.len() as u64 / (length.min(Duration::from_secs(20)) / 2).as_secs().max(1),
         loud.committed.len() as u64 / length.as_secs().max(1),
         before >> 10,

@@ -1,4 +1,4 @@
-//! What comes over a connection of a member, and no working node says.
+//! Messages that no correct node would send, arriving over a member's connection.
 
 use anyhow::{Result, ensure};
 
@@ -12,13 +12,13 @@ pub(crate) const CASES: &[Case] = &[
     frames("a heartbeat of term 2^64 - 1", "number", |_| {
         heartbeat(u64::MAX, 1, 1)
     }),
-    frames("entries behind index 2^64 - 1", "number", |now| {
+    frames("entries after index 2^64 - 1", "number", |now| {
         append(now.term, (1, u64::MAX), 1, &[])
     }),
     frames("an acknowledgement of index 2^63", "number", |now| {
         accepted(now.term, 1 << 63)
     }),
-    frames("entries that end behind index 2^63", "number", |now| {
+    frames("entries that end beyond index 2^63", "number", |now| {
         append(now.term + 1, (1, (1 << 63) - 1), 1, &[(1, 1, b"x")])
     }),
     messages("a term of 2^63 - 1", "term_beyond", |_| {
@@ -41,7 +41,7 @@ pub(crate) const CASES: &[Case] = &[
     messages("a commit index beyond the log", "commit", |now| {
         heartbeat(now.term + 1, 1 << 40, 1)
     }),
-    messages("a second leader, with one", "another_leads", |now| {
+    messages("a second leader's bad commit", "another_leads", |now| {
         append(now.term, (0, 0), now.commit + (1 << 20), &[])
     }),
     messages("a second leader's heartbeat", "another_leads", |now| {
@@ -58,11 +58,11 @@ pub(crate) const CASES: &[Case] = &[
         let body = Body::array(5).uints(&[now.term + 1, now.term, now.commit, 1]);
         body.list(1_000_000).frame(kind::APPEND_ENTRIES)
     }),
-    frames("entries of falling terms", "entry_term", |now| {
+    frames("entries of decreasing terms", "entry_term", |now| {
         let entries = [(now.term + 1, 1, &b"x"[..]), (now.term, 1, b"x")];
         append(now.term + 1, (now.term, now.commit), 1, &entries)
     }),
-    frames("an entry of no known kind", "entry_kind", |now| {
+    frames("an entry of unknown kind", "entry_kind", |now| {
         append(
             now.term + 1,
             (now.term, now.commit),
@@ -104,13 +104,13 @@ pub(crate) const CASES: &[Case] = &[
         Way::Own(second_hello),
     ),
     // Bytes.
-    frames("a value a thousand deep", "body", |_| {
+    frames("a value nested 1000 deep", "body", |_| {
         Body::default().nested(1000).frame(kind::HEARTBEAT)
     }),
-    frames("answers a thousand deep", "body", |_| {
+    frames("answers nested 1000 deep", "body", |_| {
         Body::array(1).nested(1000).frame(kind::ANSWERS)
     }),
-    frames("a lying length", "too_long", |_| {
+    frames("a false length", "too_long", |_| {
         frame(1, kind::HEARTBEAT, u32::MAX, &[0; 64])
     }),
     frames("a wrong checksum", "checksum", |now| {
@@ -125,7 +125,7 @@ pub(crate) const CASES: &[Case] = &[
     }),
     frames("zero length", "body", |_| frame(1, kind::HEARTBEAT, 0, &[])),
     Case::new(
-        "a lie that the receiver's disk is lost",
+        "a false claim that the receiver's disk is lost",
         "refusal",
         "lost_acknowledged",
         Way::Own(lost),
@@ -187,7 +187,7 @@ pub(crate) const CASES: &[Case] = &[
         )
     }),
     snapshots(
-        "a snapshot from who does not lead",
+        "a snapshot from a non-leader",
         "failed",
         |scene, now, node| {
             offered(
@@ -218,7 +218,7 @@ pub(crate) const CASES: &[Case] = &[
             )
         },
     ),
-    snapshots("a snapshot that is none", "failed", |scene, now, node| {
+    snapshots("an invalid snapshot", "failed", |scene, now, node| {
         chunk(scene, now, node, false)
     }),
     snapshots(

@@ -1,16 +1,16 @@
-//! Strangers, broken members and crowds, against three real processes under load: each is refused by its name and
-//! counted, nothing of it reaches the protocol, and the leader stays.
+//! Tests three real processes under load against non-members, faulty members and connection floods. Each input is
+//! refused for the right reason and counted, none reaches the protocol, and the leader does not change.
 //!
-//! The figures, all of the whole run where nothing else is said:
-//! - `hostile_refused`: of all that was sent, what was counted under the name that it must have.
-//! - `hostile_in_core`: messages that the protocol took in from the node whose identity was borrowed.
-//! - `hostile_elections`: leaders that anybody learned of after the first, and terms that anybody entered.
-//! - `hostile_connection_memory`: of a connection in the middle of its handshake, as the kernel counts the process.
-//! - `hostile_crowd_latency`: the median of a commit while ten thousand strangers come, of that when none does.
-//! - `hostile_slow_cut`: the longest time that one byte a second was suffered.
-//! - `hostile_hung_memory`: what the leader takes more when a peer reads nothing.
+//! The figures cover the whole run unless stated otherwise:
+//! - `hostile_refused`: how much of the input was counted under the expected reason.
+//! - `hostile_in_core`: messages that the protocol accepted from the impersonated node.
+//! - `hostile_elections`: leaders that any node saw after the first, and new terms that any node entered.
+//! - `hostile_connection_memory`: process memory per connection in mid-handshake, as reported by the kernel.
+//! - `hostile_crowd_latency`: median commit latency while ten thousand non-members connect, relative to when none do.
+//! - `hostile_slow_cut`: the longest time that a connection sending one byte per second stayed open.
+//! - `hostile_hung_memory`: the leader's extra memory when a peer reads nothing.
 //!
-//! And those of `hostile_tls`, of three nodes with mutual TLS (`tls.rs`).
+//! The `hostile_tls` figures come from three nodes with mutual TLS (`tls.rs`).
 
 mod cases;
 mod crowd;
@@ -178,12 +178,12 @@ fn survivors(report: &mut Report, replicas: &Replicas, nodes: &[u64], figure: &s
         let log = replicas.place(*id).log();
         let panics = log.lines().filter(|line| line.contains("panicked")).count();
         if panics > 0 {
-            report.fault(&format!("node {id}'s log tells of {panics} panics"));
+            report.fault(&format!("node {id}'s log shows {panics} panics"));
             hurt += 1;
         }
     }
     let stopped = replicas.ids().find(|id| !nodes.contains(id));
-    ensure!(replicas.leader(stopped).is_some(), "nobody leads");
+    ensure!(replicas.leader(stopped).is_some(), "no leader");
     report.figures.exactly(figure, hurt, "count", 0);
     Ok(())
 }

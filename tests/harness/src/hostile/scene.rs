@@ -1,5 +1,5 @@
-//! The cluster under attack, and the member that is not what it says: node 3 is stopped, and this program speaks with its
-//! identity, which it has from what the others say to it.
+//! The cluster under attack and the impersonated member. Node 3 is stopped, and this program uses its identity, which
+//! it learns from what the other nodes send to it.
 
 use std::collections::BTreeMap;
 use std::net::{TcpListener, TcpStream};
@@ -79,7 +79,7 @@ impl<'r> Scene<'r> {
                     }
                 }
                 Err(_) if Instant::now() < until => std::thread::sleep(Duration::from_millis(5)),
-                Err(_) => bail!("nobody dials node {BORROWED}"),
+                Err(_) => bail!("no node dialled node {BORROWED}"),
             }
         }
         Ok(Self {

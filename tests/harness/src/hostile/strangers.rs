@@ -1,4 +1,4 @@
-//! What comes from who is no member, or not the one that it says it is.
+//! Input from peers that are not members or that claim a false identity.
 
 use super::cases::{Case, Way};
 use super::forge::{Body, connect, frame, kind, send, wait_end};
@@ -7,7 +7,7 @@ use super::scene::Scene;
 /// All of them, in the order in which they are sent.
 pub(crate) const CASES: &[Case] = &[
     connection("garbage", "malformed", Way::Stranger(garbage)),
-    connection("a lying length", "malformed", Way::Stranger(lying_length)),
+    connection("a false length", "malformed", Way::Stranger(lying_length)),
     connection("zero length", "malformed", Way::Stranger(zero_length)),
     connection(
         "an unknown kind of frame",
@@ -25,12 +25,12 @@ pub(crate) const CASES: &[Case] = &[
         Way::Stranger(other_cluster),
     ),
     connection(
-        "a node that is not listed, and not born",
+        "an unlisted node without a cluster id",
         "unknown_node",
         Way::Stranger(unknown_node),
     ),
     connection(
-        "a node that is no member any more",
+        "a node that is no longer a member",
         "removed",
         Way::Stranger(removed),
     ),
@@ -66,7 +66,7 @@ pub(crate) const CASES: &[Case] = &[
         Way::Stranger(future_version),
     ),
     connection(
-        "a visit of another shape",
+        "a visit with the wrong structure",
         "malformed",
         Way::Stranger(shapeless_visit),
     ),

@@ -1,7 +1,7 @@
-//! Three nodes with mutual TLS, and those who have no right to speak: each refused by its name, at a bounded cost.
+//! Three nodes with mutual TLS must refuse each unauthorized peer for the right reason and at a bounded cost.
 //!
-//! A TLS handshake costs the node a signature and a key exchange for whoever asks. So the crowd asks for it in full here, and
-//! the figures of memory and latency are measured again: `hostile_tls_connection_memory`, `hostile_tls_crowd_latency`.
+//! Any peer can make a node spend a signature and a key exchange on a TLS handshake. This flood triggers that full
+//! cost, and memory and latency are measured again: `hostile_tls_connection_memory`, `hostile_tls_crowd_latency`.
 
 use std::fs::{self, OpenOptions};
 use std::io::{self, Read, Write};
@@ -187,7 +187,7 @@ fn cases(ca: &Authority) -> Result<[Case; 8]> {
             client(ca.node(3, Valid::Ended))?,
         ),
         case(
-            "a certificate of the future",
+            "a not yet valid certificate",
             "certificate_not_yet_valid",
             client(ca.node(3, Valid::Later))?,
         ),
@@ -203,7 +203,7 @@ fn cases(ca: &Authority) -> Result<[Case; 8]> {
         ),
         case("a recorded session", "malformed", Way::Bytes(recorded(ca)?)),
         case(
-            "garbage that begins as TLS does",
+            "garbage that starts like TLS",
             "malformed",
             Way::Bytes([&[0x16, 3, 1, 0, 64][..], &[7; 64]].concat()),
         ),
@@ -232,7 +232,7 @@ impl Case {
         let counted = wait_counted(replicas, &counter, before + TIMES)? - before;
         if counted != TIMES {
             report.fault(&format!(
-                "TLS, {}: of {TIMES}, {counted} were counted as refused for {}",
+                "TLS, {}: sent {TIMES} times, {counted} counted as refused (reason {})",
                 self.name, self.reason
             ));
         }

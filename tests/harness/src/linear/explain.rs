@@ -1,13 +1,13 @@
-//! Why a history is impossible, in as few operations as can be found.
+//! Explains why a history is not linearizable, using as few operations as possible.
 //!
-//! What is left out is left out only where that cannot make a possible history impossible:
+//! Operations are removed only where that cannot make a linearizable history non-linearizable:
 //!
-//! - what was called behind the answer at which the search was stuck; what was answered behind it loses its answer;
+//! - those called after the response at which the search got stuck; those answered after it lose their response;
 //! - an operation that changes nothing;
-//! - a write whose value nobody that is left saw, once no failed comparison is left (such a one may owe its failure
-//!   to any write).
+//! - a write whose value no remaining operation saw, once no failed comparison remains (any write could have caused
+//!   such a failure).
 //!
-//! So what is left, being impossible, is why the whole is.
+//! So if the remainder is not linearizable, it explains why the whole history is not.
 
 use std::fmt;
 use std::time::{Duration, Instant};
@@ -123,7 +123,7 @@ impl fmt::Display for Violation {
         let some: Vec<_> = values.iter().take(8).map(u64::to_string).collect();
         writeln!(
             f,
-            "register {key}: client {} was told \"{operation}\", and until then the register can only have held {}{}",
+            "register {key}: client {} observed \"{operation}\", but until then the register can only have held {}{}",
             operation.client,
             some.join(" or "),
             if values.len() > some.len() {
@@ -134,7 +134,7 @@ impl fmt::Display for Violation {
         )?;
         writeln!(
             f,
-            "of its {of} operations, these {} have no order (microseconds from the first call on):",
+            "of its {of} operations, these {} have no valid order (microseconds since the first call):",
             core.len()
         )?;
         let zero = core.iter().map(|o| o.called).min().unwrap_or(0);

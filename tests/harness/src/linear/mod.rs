@@ -1,23 +1,23 @@
-//! Whether a history of registers could have happened one operation at a time: linearizability (Herlihy and Wing,
+//! Checks whether a register history could have happened one operation at a time: linearizability (Herlihy and Wing,
 //! 1990), by key.
 //!
 //! Read in this order:
 //!
 //! - this file: what a history is, and the verdict;
-//! - [`search`] the question for one register: Wing and Gong's search, with Lowe's just-in-time linearization and
+//! - [`search`] checks one register: Wing and Gong's search, with Lowe's just-in-time linearization and
 //!   memoized configurations;
-//! - [`explain`] the smallest part of a history that is as impossible as the whole.
+//! - [`explain`] finds the smallest part of a history that is still not linearizable.
 //!
 //! Invariants:
 //!
 //! - an operation takes effect once, at one moment between its call and its answer; one without an answer at any
-//!   moment behind its call, or never;
+//!   moment after its call, or never;
 //! - an operation that certainly failed is not part of a history, and neither is a read without an answer;
 //! - calls and answers at the same nanosecond are concurrent: the checker never invents an order;
 //! - memory and time are bounded, and what is not decided within them is [`Verdict::Undecided`], which is a failure.
 //!
 //! Registers are independent of each other, and linearizability is local: a history is linearizable if and only if
-//! each register's own part of it is. So each is decided alone.
+//! each register's own part of it is. So each register is checked separately.
 
 pub mod explain;
 pub mod search;
@@ -122,7 +122,7 @@ impl fmt::Display for Operation {
             (Call::Write(value), Some(Answer::Written)) => write!(f, "write {value}"),
             (Call::Cas(from, to), Some(Answer::Swapped(true))) => write!(f, "cas {from} -> {to}"),
             (Call::Cas(from, to), Some(Answer::Swapped(false))) => {
-                write!(f, "cas {from} -> {to}: it was another")
+                write!(f, "cas {from} -> {to}: mismatch")
             }
             (call, answer) => write!(f, "{call:?}: {answer:?}"),
         }

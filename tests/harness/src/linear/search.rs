@@ -1,18 +1,18 @@
-//! The search for an order of one register's operations.
+//! The search for a valid order of one register's operations.
 //!
-//! It goes through calls and answers in the order of time, and keeps every **configuration** that the register can be
-//! in: its value, and which of the operations under way have taken effect. At an answer, and not before (Lowe's
-//! just-in-time linearization), the configurations in which that operation has not taken effect are carried on, one
-//! operation after the other, until it has; those that cannot are given up. None left: there is no order.
+//! It processes calls and responses in time order and keeps every possible **configuration** of the register: its
+//! value, and which in-flight operations have taken effect. Only at a response (Lowe's just-in-time linearization) are
+//! the configurations in which that operation has not taken effect extended, one operation at a time, until it has.
+//! Those that cannot be extended are dropped. If none remains, there is no valid order.
 //!
-//! What keeps their number small, and loses no order:
+//! Two rules keep the number of configurations small without losing a valid order:
 //!
-//! - an operation that changes nothing takes effect as soon as it can: that is never worse than later;
-//! - of two configurations with the same value, in which the same answered writes have taken effect, the one in which
-//!   more reads and fewer operations of unknown outcome have is at least as good, and the other is dropped.
+//! - an operation that changes nothing takes effect as soon as it can, which is never worse than later;
+//! - if two configurations have the same value and have applied the same answered writes, the one that has applied more
+//!   reads and fewer operations of unknown outcome is at least as good, and the other is dropped.
 //!
-//! Memory follows the number of operations under way, not the length of the history. An operation of unknown outcome
-//! is under way for ever.
+//! Memory use depends on the number of operations in flight, not on the length of the history. An operation of unknown
+//! outcome stays in flight forever.
 
 use std::collections::HashMap;
 use std::time::Instant;
@@ -214,11 +214,11 @@ pub fn search(operations: &[Operation], limit: usize, deadline: Instant) -> Foun
     }];
     for (_, is_answer, place) in events {
         if Instant::now() > deadline {
-            return Found::Limit("its time was up");
+            return Found::Limit("timed out");
         }
         if !is_answer {
             let Some(slot) = under_way.begin(&operations[place]) else {
-                return Found::Limit("too many operations were under way at once");
+                return Found::Limit("too many operations were in flight at once");
             };
             slots.insert(place, slot);
             if under_way.pure.has(slot) {
@@ -280,7 +280,7 @@ fn answered(
     while let Some(from) = ahead.pop() {
         steps += 1;
         if steps.is_multiple_of(1024) && Instant::now() > deadline {
-            return Err("its time was up");
+            return Err("timed out");
         }
         for to in under_way.steps(from) {
             if look(to, &mut ahead) > limit {

@@ -1,4 +1,4 @@
-//! The checker against two others: one that tries every order, and porcupine-rs, which somebody else wrote.
+//! Compares the checker with two others: one that tries every order, and the independently written porcupine-rs.
 
 use std::time::{Duration, Instant};
 

@@ -1,5 +1,5 @@
-//! A process is killed at each step of a join and of a leave: who joins or leaves, the leader, or a node that is asked. It
-//! is started again as it was, the call is made again, and all is as if nothing had happened.
+//! Kills a process at each step of a join and of a leave: the joining or leaving node, the leader, or the contacted
+//! node. It restarts unchanged and the call is retried. The result must be the same as without the kill.
 
 use std::collections::BTreeSet;
 use std::os::unix::process::ExitStatusExt as _;
@@ -64,7 +64,7 @@ pub(crate) fn run(report: &mut Report) -> Result<()> {
         Ok(())
     })?;
     report.say(&format!(
-        "{killed} steps, {} marks, {} lost, {} twice; without an answer at most: {}",
+        "{killed} steps, {} marks, {} lost, {} duplicated; longest wait for a response: {}",
         seen.marks,
         seen.lost,
         seen.twice,
@@ -163,7 +163,7 @@ impl Cluster<'_> {
         let killed = status.signal() == Some(9);
         ensure!(
             killed,
-            "{place} did not die but ended with {status}: {}",
+            "{place} was not killed but exited with {status}: {}",
             place.tail()
         );
         Ok(())
@@ -206,7 +206,7 @@ impl Cluster<'_> {
         let leader = self.members.wait_leader()?;
         let mut voters = self.present.iter().take(3);
         let follower = voters.find(|place| place.number != leader.number);
-        follower.cloned().context("nobody follows")
+        follower.cloned().context("no follower found")
     }
 
     /// Who is in `leaver` leaves, though `victim` dies of it, and is started again.
@@ -226,7 +226,7 @@ impl Cluster<'_> {
 
     /// The last that came leaves, so that there are three.
     fn one_goes(&mut self) -> Result<()> {
-        let place = self.present.pop().context("somebody is there")?;
+        let place = self.present.pop().context("no node is left")?;
         self.members.insist(&place, &Ask::Leave)?;
         let status = place.wait_exit()?;
         ensure!(
@@ -257,7 +257,7 @@ impl Cluster<'_> {
             // In order, or because it had left before.
             Some(status) => {
                 let well = status.success() || status.code() == Some(DEPARTED);
-                ensure!(well, "{place} ended with {status}: {}", place.tail());
+                ensure!(well, "{place} exited with {status}: {}", place.tail());
                 self.is_out(place)
             }
             None => {
@@ -273,7 +273,7 @@ impl Cluster<'_> {
         let status = place.wait_exit()?;
         ensure!(
             status.code() == Some(DEPARTED),
-            "a node that has left was started and ended with {status}: {}",
+            "a node that had left was restarted and exited with {status}: {}",
             place.tail()
         );
         Ok(())
@@ -283,7 +283,7 @@ impl Cluster<'_> {
     fn is_new(&mut self, id: u64) -> Result<()> {
         ensure!(
             id > self.highest,
-            "node {} was there before node {id}",
+            "id {} was already assigned before id {id}",
             self.highest
         );
         self.highest = id;
@@ -296,7 +296,7 @@ impl Cluster<'_> {
         for place in self.present.iter().chain(more.iter().copied()) {
             ids.insert(self.members.wait_running(place)?);
         }
-        let now = self.members.wait("no change to be under way", || {
+        let now = self.members.wait("pending changes to finish", || {
             self.members.membership().ok().filter(|all| all.settled)
         })?;
         let phantoms = now
@@ -330,7 +330,7 @@ impl Cluster<'_> {
         self.died(&place)?;
         let all = self.members.membership().context("the members")?;
         let Some(id) = all.members.iter().map(|member| member.id).max() else {
-            bail!("nobody is a member");
+            bail!("there are no members");
         };
         let remove = Ask::Change {
             remove: vec![id],

@@ -1,5 +1,5 @@
-//! A cluster's life under load: one node, three, five, another one in the place of each, without its leader, three; and all
-//! of them restarted at once.
+//! A cluster's life cycle under load: it grows from one node to three and five, replaces every node, loses its leader
+//! and shrinks to three. Then all nodes restart at once.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -28,9 +28,9 @@ pub(crate) fn run(report: &mut Report, runs: u64) -> Result<()> {
         let members = new_cluster(report, &format!("life{seed}"))?;
         let started = Instant::now();
         let seen = live(&members, report.quick, Random::new(seed));
-        let seen = seen.with_context(|| format!("the life of seed {seed}"))?;
+        let seen = seen.with_context(|| format!("the run with seed {seed}"))?;
         report.say(&format!(
-            "seed {seed}: {} marks, {} lost, {} twice, {:.0} s; without an answer at most: {}",
+            "seed {seed}: {} marks, {} lost, {} duplicated, {:.0} s; longest wait for a response: {}",
             seen.marks,
             seen.lost,
             seen.twice,
@@ -136,7 +136,7 @@ impl Life<'_> {
     fn came(&mut self, place: Arc<Place>) -> Result<()> {
         let id = wait_member(self.members, &place)?;
         let known = self.ids();
-        ensure!(!known.contains(&id), "node {id} is there twice: {known:?}");
+        ensure!(!known.contains(&id), "duplicate node id {id}: {known:?}");
         self.present.push((place, id));
         Ok(())
     }
@@ -154,7 +154,7 @@ impl Life<'_> {
         // Nobody's join was broken off, so that no id was left out.
         ensure!(
             new == (first..first + new.len() as u64).collect::<Vec<_>>(),
-            "ids {ids:?}, up to {} were given before",
+            "unexpected ids {ids:?}: the highest id so far was {}",
             self.highest
         );
         self.highest += new.len() as u64;
@@ -218,12 +218,12 @@ impl Life<'_> {
         let (by, _) = &self.present[self.present.len() - 1];
         self.members.insist(by, &remove)?;
         self.members
-            .wait(&format!("node {id} to know that it was removed"), || {
+            .wait(&format!("node {id} to learn of its removal"), || {
                 let status = place.link.status().ok()?;
                 status.is_removed.then_some(())
             })?;
         place.kill()?;
-        fs::remove_dir_all(&place.data).context("remove the folder of a node that is out")?;
+        fs::remove_dir_all(&place.data).context("remove the folder of a former member")?;
         self.is_settled()
     }
 
@@ -232,7 +232,7 @@ impl Life<'_> {
         let leader = self.members.wait_leader()?;
         let mut present = self.present.iter();
         let at = present.position(|(place, _)| place.number == leader.number);
-        at.context("the leader is no member")
+        at.context("the leader is not a member")
     }
 
     fn leader_leaves(&mut self) -> Result<()> {
@@ -272,7 +272,7 @@ impl Life<'_> {
         let ids = self.ids();
         let whole = (ids.len() as u64 - 1) / 2;
         self.members
-            .wait(&format!("{whole} nodes that may fail"), || {
+            .wait(&format!("a fault tolerance of {whole}"), || {
                 let all = self.members.membership().ok()?;
                 let are: BTreeSet<_> = all.members.iter().map(|member| member.id).collect();
                 (are == ids && all.tolerance == Some(whole)).then_some(())

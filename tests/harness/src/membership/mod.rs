@@ -1,4 +1,4 @@
-//! Clusters whose members come and go: under load, killed at every step of it, and nodes that must not be admitted.
+//! Tests membership changes under load and with a kill at every step, and nodes that must not be admitted.
 
 mod kills;
 mod life;
@@ -15,14 +15,14 @@ use crate::replicas::place::Place;
 use crate::replicas::protocol::Membership;
 use crate::report::{self, Form, Report};
 
-/// One thing that is shown.
+/// A part of the test.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub(crate) enum Part {
-    /// Under load: joining, leaving, removing, replacing, and the restart of all.
+    /// Nodes join, leave, are removed and replaced, and all restart, under load.
     Run,
     /// A process is killed at each step of a join and of a leave.
     Kills,
-    /// Nodes that must not be admitted, each with the reason that it must be given.
+    /// Nodes that must not be admitted are refused for the right reason.
     Refusals,
 }
 

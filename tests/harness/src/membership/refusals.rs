@@ -1,4 +1,4 @@
-//! Those who must not come in: each is told why, by name, and the cluster goes on as if it had not been asked.
+//! Nodes that must not be admitted. Each is refused with a specific reason, and the cluster is unaffected.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -33,24 +33,24 @@ pub(crate) fn run(report: &mut Report) -> Result<()> {
         report.say(&format!("refused: {what}"));
         Ok(())
     };
-    does("a joiner that nobody reaches", ours.unreachable())?;
+    does("an unreachable joining node", ours.unreachable())?;
     does(
-        "one that takes the place of the living",
+        "a replacement for a node that is running",
         ours.replaces_the_living(),
     )?;
     does(
         "the folder of another cluster",
         ours.of_another_cluster(&other),
     )?;
-    does("a cluster that lets nobody join", closed(report))?;
-    does("a folder that was removed, and its id", ours.removed())?;
+    does("a join while joins are disabled", closed(report))?;
+    does("a removed node's folder and id", ours.removed())?;
     does(
-        "a founder that lost its folder, and founds again",
+        "a founder that lost its folder and creates a cluster again",
         ours.founds_again(),
     )?;
     does("an old copy of a folder", ours.old_copy())?;
     does("a folder that is in use", ours.in_use())?;
-    does("two folders swapped: found where they are", ours.swapped())?;
+    does("swapped folders (found at new addresses)", ours.swapped())?;
     report.figures.exactly("refusals", refused, "count", 9);
     Ok(())
 }
@@ -66,7 +66,7 @@ type Course = (u64, u64, u64);
 
 impl Ours<'_> {
     fn course(&self) -> Result<Course> {
-        let all = self.members.wait("no change to be under way", || {
+        let all = self.members.wait("pending changes to finish", || {
             self.members.membership().ok().filter(|all| all.settled)
         })?;
         Ok((all.leader, all.term, all.index))
@@ -79,7 +79,7 @@ impl Ours<'_> {
         let after = self.course()?;
         ensure!(
             before == after,
-            "leader, term and membership were {before:?}, and are {after:?}"
+            "leader, term and membership changed from {before:?} to {after:?}"
         );
         Ok(done)
     }
@@ -144,7 +144,7 @@ impl Ours<'_> {
         self.undisturbed(|| {
             self.members.start(&place, &[])?;
             self.members
-                .wait(&format!("node {id} to know that it was removed"), || {
+                .wait(&format!("node {id} to learn of its removal"), || {
                     let status = place.link.status().ok()?;
                     status.is_removed.then_some(())
                 })?;
@@ -180,12 +180,12 @@ impl Ours<'_> {
         let place = &self.founder;
         let lost = place.data.with_extension("lost");
         place.kill()?;
-        fs::rename(&place.data, &lost).context("lose a folder")?;
+        fs::rename(&place.data, &lost).context("move a folder away")?;
         // So that it is not the leader that is missed.
         self.members.wait_leader()?;
         self.refused(place, &["--lead"], "expects node 1 at this address")?;
         place.wipe()?;
-        fs::rename(&lost, &place.data).context("find a folder")?;
+        fs::rename(&lost, &place.data).context("restore a folder")?;
         self.members.start(place, &[])?;
         self.members.wait_running(place).map(drop)
     }
@@ -201,7 +201,7 @@ impl Ours<'_> {
         // Two starts that the copy knows nothing of: what it shows as its next was seen.
         for _ in 0..2 {
             self.members.start(&place, &[])?;
-            self.members.wait("it to be known to both others", || {
+            self.members.wait("both peers to be connected", || {
                 (place.link.status().ok()?.connected == 2).then_some(())
             })?;
             place.kill()?;
@@ -250,10 +250,10 @@ impl Ours<'_> {
         self.members.start(two, &[])?;
         ensure!(
             (id(two)?, id(one)?) == before,
-            "they are others than before"
+            "the ids did not move with the folders"
         );
         let ids = BTreeSet::from([id(&self.founder)?, before.0, before.1]);
-        self.members.wait("all to be healthy where they are", || {
+        self.members.wait("healthy nodes after the swap", || {
             let all = self.members.membership().ok()?;
             let are: BTreeSet<_> = all.members.iter().map(|member| member.id).collect();
             let at = |place: &Place, id| {
@@ -295,7 +295,7 @@ fn refused(
     let said = place.tail();
     ensure!(
         status.code() == Some(code) && said.contains(why),
-        "it ended with {status}, and did not say {why:?}, but:\n{said}"
+        "the node exited with {status}; expected {why:?} in:\n{said}"
     );
     Ok(())
 }

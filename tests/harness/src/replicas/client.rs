@@ -1,4 +1,4 @@
-//! Who asks the replicas: connections that come and go with them, and sessions that outlive both.
+//! Clients of the replicas: connections that last as long as a replica's process, and sessions that outlive both.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::io::{BufRead as _, BufReader, Write as _};
@@ -29,7 +29,7 @@ pub enum Trouble {
 impl std::fmt::Display for Trouble {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match self {
-            Self::Gone => f.write_str("the replica is not there"),
+            Self::Gone => f.write_str("the replica is unreachable"),
             Self::Late => f.write_str("no answer in time"),
             Self::Refused(refused) => f.write_str(&refused.why),
         }

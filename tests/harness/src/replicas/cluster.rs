@@ -1,4 +1,4 @@
-//! A cluster of replicas: three that begin together, or members that come and go.
+//! A cluster of replicas: either three that start together, or members that join and leave.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -232,7 +232,7 @@ impl Replicas {
 
     /// Waits until one leads.
     pub fn wait_leader(&self) -> Result<Arc<Place>> {
-        self.wait("a leader of most", || self.leader(None))
+        self.wait("a leader with a majority", || self.leader(None))
     }
 
     /// One that runs and does not lead.
@@ -240,7 +240,7 @@ impl Replicas {
         let leader = self.wait_leader()?;
         let mut others = self.running().into_iter();
         let other = others.find(|at| at.number != leader.number);
-        other.context("nobody but the leader runs")
+        other.context("only the leader is running")
     }
 
     /// Waits until the node in `place` takes part; gives its id.
@@ -298,7 +298,7 @@ impl Replicas {
 
     /// Waits until all that run have applied as much as the one that has committed most; up to which entry that is.
     pub fn converge(&self, timeout: Duration) -> Result<u64> {
-        self.wait_within(timeout, "all to have applied as much", || {
+        self.wait_within(timeout, "equal applied indexes", || {
             let statuses = self.running().into_iter().map(|at| at.link.status().ok());
             let statuses = statuses.collect::<Option<Vec<_>>>()?;
             let most = statuses.iter().map(|status| status.commit).max()?;
@@ -320,7 +320,12 @@ impl Replicas {
         look: impl FnMut() -> Option<T>,
     ) -> Result<T> {
         let found = wait_for(timeout, look);
-        found.with_context(|| format!("waited {timeout:?} in vain for {what}:\n{}", self.seen()))
+        found.with_context(|| {
+            format!(
+                "timed out after {timeout:?} waiting for {what}:\n{}",
+                self.seen()
+            )
+        })
     }
 
     /// What all that run say of themselves, for an error message.

@@ -1,4 +1,4 @@
-//! Faults of a leader while clients use its cluster: it is killed, stopped, or cut off.
+//! Injects leader faults while clients use the cluster: the leader is killed, paused or cut off.
 
 use std::thread;
 use std::time::{Duration, Instant};

@@ -1,4 +1,4 @@
-//! Clients that propose while something else happens, and what they saw.
+//! Clients that propose in the background and record the results.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};

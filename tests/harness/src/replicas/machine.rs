@@ -1,7 +1,7 @@
-//! The state machine that is replicated: registers, a counter, and a bulk of any size.
+//! The replicated state machine: registers, a counter, and bulk data of any size.
 //!
-//! The bulk is in chunks behind `Arc`, so that a capture copies pointers; what a capture is written from is what it
-//! was, whatever is filled anew meanwhile. A restore drops the old bulk before it reads the new one, chunk by chunk.
+//! The bulk data is in chunks behind `Arc`, so a capture copies only pointers and is unaffected by later writes. A
+//! restore drops the old data before it reads the new data, chunk by chunk.
 
 use std::collections::BTreeMap;
 use std::io::{self, Read, Write};
@@ -217,7 +217,7 @@ fn read_head(from: &mut dyn Read) -> io::Result<Head> {
     from.read_exact(&mut len)?;
     let len = u64::from_be_bytes(len);
     if len > HEAD_BYTES_MAX {
-        return Err(io::Error::other("no head of a snapshot"));
+        return Err(io::Error::other("invalid snapshot header"));
     }
     let mut head = vec![0; len as usize];
     from.read_exact(&mut head)?;
@@ -235,7 +235,7 @@ pub fn survey(from: &mut dyn Read) -> io::Result<(usize, u64, u64)> {
     }
     match from.read(&mut piece)? {
         0 => Ok((head.chunks, hash.0, head.counter)),
-        _ => Err(io::Error::other("more than a snapshot")),
+        _ => Err(io::Error::other("extra bytes after the snapshot")),
     }
 }
 

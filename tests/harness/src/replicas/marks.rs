@@ -1,7 +1,7 @@
-//! Clients that mark numbers while something else happens.
+//! Clients that mark numbers in the background.
 //!
-//! Each client proposes a number until it is answered, at whichever node runs, under the same name in its own session. At the
-//! end every node must have each number exactly once. The longest time without an answer is kept for each phase.
+//! Each client retries a number on any running node, with the same request id in its own session, until it is answered.
+//! Finally every node must have each number exactly once. The longest wait for a response is recorded per phase.
 
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -152,7 +152,7 @@ pub fn under_load(
         twice = twice.max(found.twice.len() as u64);
         ensure!(
             first.as_ref().is_none_or(|first| *first == found),
-            "{place} has other marks than the first: {found:?}"
+            "{place} and the first node have different marks: {found:?}"
         );
         first.get_or_insert(found);
     }
@@ -188,7 +188,7 @@ fn mark(
                 }
             };
             if let Trouble::Refused(refused) = &trouble {
-                ensure!(!refused.for_good, "a mark lost its name: {}", refused.why);
+                ensure!(!refused.for_good, "mark refused for good: {}", refused.why);
             }
             ensure!(
                 Instant::now() < deadline,

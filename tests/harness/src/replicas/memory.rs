@@ -1,4 +1,4 @@
-//! What a process takes of the machine's memory, as the kernel says.
+//! The memory usage of a process, as reported by the kernel.
 
 use std::fs;
 

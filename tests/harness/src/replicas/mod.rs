@@ -2,17 +2,16 @@
 //!
 //! Read in this order:
 //!
-//! - [`machine`] the state machine: registers, a counter, and a bulk of any size;
-//! - [`protocol`] what a replica is asked over its control connection, and what it answers;
-//! - [`program`] one node in a process of its own (`harness replica`), and [`sink`] its subscribers, which write down what they
-//!   receive;
+//! - [`machine`] the state machine: registers, a counter, and bulk data of any size;
+//! - [`protocol`] the requests and responses on a replica's control connection;
+//! - [`program`] one node in its own process (`harness replica`); [`sink`] its subscribers, which record their events;
 //! - [`client`] connections to replicas, and sessions, in the harness's process;
-//! - [`place`] where one replica runs, and [`cluster`] several of them;
-//! - [`faults`] a leader that is killed, stopped or cut off;
-//! - [`load`] clients that propose meanwhile, and [`marks`] clients whose proposals are counted at the end;
-//! - [`memory`] what a process takes of the machine's memory.
+//! - [`place`] the slot in which one replica runs, and [`cluster`] several of them;
+//! - [`faults`] kills, pauses or cuts off a leader;
+//! - [`load`] clients that propose in the background, and [`marks`] clients whose proposals are counted at the end;
+//! - [`memory`] the memory usage of a process.
 //!
-//! Invariants: every wait has an end; nothing outlives the program that started it; a client does not guess what it was not told.
+//! Invariants: every wait has a timeout; no process outlives its parent; a client never guesses an outcome.
 
 pub mod client;
 pub mod cluster;

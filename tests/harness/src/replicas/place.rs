@@ -1,4 +1,4 @@
-//! A place for a replica: its addresses and its folder, the process that runs there, if one does, and a connection to that.
+//! A slot for one replica: its addresses, its folder, its process (if running) and a connection to that process.
 
 use std::fs;
 use std::net::{Ipv4Addr, SocketAddr};
@@ -65,7 +65,7 @@ impl Place {
     /// Starts a replica here.
     pub(super) fn start<A: AsRef<str>>(&self, args: &[A]) -> Result<()> {
         let mut process = self.process();
-        ensure!(process.is_none(), "{self} runs already");
+        ensure!(process.is_none(), "{self} is already running");
         let mut command = self.command()?;
         command
             .args(args.iter().map(AsRef::as_ref))
@@ -111,7 +111,7 @@ impl Place {
     /// The id of its process.
     pub fn pid(&self) -> Result<u32> {
         let pid = self.process().as_ref().map(Process::pid);
-        pid.with_context(|| format!("{self} does not run"))
+        pid.with_context(|| format!("{self} is not running"))
     }
 
     /// Sends its process a signal.
@@ -119,7 +119,7 @@ impl Place {
         let process = self.process();
         let process = process.as_ref();
         process
-            .with_context(|| format!("{self} does not run"))?
+            .with_context(|| format!("{self} is not running"))?
             .signal(signal);
         Ok(())
     }
@@ -129,14 +129,14 @@ impl Place {
         let process = self.process().take();
         process
             .map(drop)
-            .with_context(|| format!("{self} does not run"))
+            .with_context(|| format!("{self} is not running"))
     }
 
     /// Waits until its process has ended by itself.
     pub fn wait_exit(&self) -> Result<ExitStatus> {
-        ensure!(self.runs(), "{self} does not run");
+        ensure!(self.runs(), "{self} is not running");
         wait_for(PATIENCE, || self.ended())
-            .with_context(|| format!("{self} has not ended in {PATIENCE:?}:\n{}", self.tail()))
+            .with_context(|| format!("{self} did not exit within {PATIENCE:?}:\n{}", self.tail()))
     }
 
     /// How its process has ended, if it has.
@@ -155,7 +155,7 @@ impl Place {
 
     /// Removes its data folder.
     pub fn wipe(&self) -> Result<()> {
-        ensure!(!self.runs(), "{self} runs");
+        ensure!(!self.runs(), "{self} is running");
         fs::remove_dir_all(&self.data).with_context(|| format!("remove {}", self.data.display()))
     }
 

@@ -1,7 +1,7 @@
-//! One node in a process of its own, with the [`Machine`], asked over a control connection on loopback.
+//! One node in its own process. It runs the [`Machine`] and serves a control connection on loopback.
 //!
-//! It says nothing on standard output; what it has to say of itself is on standard error. When its node fails, the
-//! process stays, so that it can be asked why.
+//! It logs to standard error and prints nothing to standard output. If the node fails, the process keeps running so
+//! that the harness can query the reason.
 
 use std::cell::RefCell;
 use std::collections::HashMap;
@@ -35,67 +35,67 @@ use super::sink::Sink;
 /// How a replica is started.
 #[derive(Clone, Debug, clap::Parser)]
 pub struct Arguments {
-    /// The node's id, if it has one from the beginning.
+    /// The node's id, if it is configured rather than assigned by the cluster.
     #[arg(long, requires = "peers")]
     pub id: Option<u64>,
-    /// All nodes as `id=address`, with commas between: where this node reaches them.
+    /// All nodes as comma-separated `id=address` pairs, with the addresses this node uses to reach them.
     #[arg(long, requires = "id")]
     pub peers: Option<String>,
-    /// It begins a cluster, or goes on with its own.
+    /// Creates a cluster, or resumes the one this node belongs to.
     #[arg(long, requires = "at", conflicts_with_all = ["peers", "join"])]
     pub lead: bool,
-    /// It joins the cluster of these members, with commas between, or goes on with its own.
+    /// Joins the cluster of these comma-separated members, or resumes the one this node belongs to.
     #[arg(long, requires = "at", conflicts_with = "peers", value_delimiter = ',')]
     pub join: Option<Vec<String>>,
-    /// Where it is, if it has no id from the beginning.
+    /// The node's address, if it has no configured id.
     #[arg(long)]
     pub at: Option<String>,
-    /// In whose place it joins.
+    /// The id of the member that this node replaces when it joins.
     #[arg(long)]
     pub replace: Option<u64>,
-    /// It stays a learner.
+    /// Keeps this node a learner.
     #[arg(long)]
     pub learner: bool,
-    /// The cluster keeps its versions until this node is [told otherwise](Ask::AllowUpgrade), so that a rollback is possible.
+    /// Delays the cluster's version switch until it is [allowed](Ask::AllowUpgrade), so that a rollback is possible.
     #[arg(long)]
     pub no_automatic_upgrade: bool,
-    /// It lets nobody join.
+    /// Refuses all joins.
     #[arg(long)]
     pub no_joins: bool,
-    /// The process ends itself at this step of a join or of a leave.
+    /// Kills the process at this step of a join or a leave.
     #[arg(long)]
     pub die_at: Option<String>,
-    /// Its data folder.
+    /// The data folder.
     #[arg(long)]
     pub data: PathBuf,
-    /// Where it is asked.
+    /// The address to listen on for control connections.
     #[arg(long)]
     pub control: SocketAddr,
-    /// A snapshot after so many entries; 0: none by itself.
+    /// Takes a snapshot after this many entries; 0 disables automatic snapshots.
     #[arg(long, default_value_t = 0)]
     pub every_entries: u64,
-    /// Entries that the log keeps before one.
+    /// The number of entries that the log keeps before a snapshot.
     #[arg(long, default_value_t = 100)]
     pub margin: u64,
-    /// Reads by lease, with clocks that drift so much from each other.
+    /// Enables lease reads, with this maximum clock drift between nodes.
     #[arg(long)]
     pub lease_drift_ms: Option<u64>,
-    /// A leader whose process has died is replaced only when the election timeout is over.
+    /// Waits for the election timeout before replacing a leader whose process has died.
     #[arg(long)]
     pub no_early_campaign: bool,
-    /// The shortest election timeout; the longest is twice that [default: what nodes have by themselves].
+    /// The minimum election timeout; the maximum is twice that [default: the library's default].
     #[arg(long)]
     pub election_timeout_ms: Option<u64>,
-    /// How fast it sends snapshots, in bytes per second, unless as nodes do by themselves.
+    /// The snapshot transfer rate in bytes per second [default: the library's default].
     #[arg(long)]
     pub snapshot_bytes_per_s: Option<u64>,
-    /// Where it listens for the others, if not at its address among the peers.
+    /// The address to listen on for other nodes [default: this node's address in --peers].
     #[arg(long)]
     pub listen: Option<String>,
-    /// Where it tells the others to find it, if not at its address among the peers.
+    /// The address advertised to other nodes [default: this node's address in --peers].
     #[arg(long)]
     pub advertise: Option<String>,
-    /// Mutual TLS with the files of this folder: `ca.pem`, `node-ID.pem`, `node-ID.key`.
+    /// Enables mutual TLS with the files in this folder: `ca.pem`, `node-ID.pem`, `node-ID.key`.
     #[arg(long)]
     pub tls: Option<PathBuf>,
 }
@@ -147,13 +147,13 @@ fn config(arguments: &Arguments) -> Result<Config> {
         (Some(id), Some(list), None) => {
             let mut peers = Vec::new();
             for peer in list.split(',') {
-                let (id, address) = peer.split_once('=').context("a peer is id=address")?;
+                let (id, address) = peer.split_once('=').context("expected id=address")?;
                 peers.push((NodeId(id.parse().context("a node's id")?), address));
             }
             Config::new(NodeId(id)).peers(peers)
         }
         (None, None, Some(address)) => Config::at(address),
-        _ => bail!("--id and --peers, or --at with --lead or --join"),
+        _ => bail!("use --id and --peers, or --at with --lead or --join"),
     };
     let config = match arguments.replace {
         Some(node) => config.replacing(NodeId(node)),
@@ -191,7 +191,7 @@ fn config(arguments: &Arguments) -> Result<Config> {
     };
     Ok(match &arguments.tls {
         Some(folder) => {
-            let id = arguments.id.context("TLS is for nodes with an id")?;
+            let id = arguments.id.context("TLS requires --id")?;
             let own = |ending| folder.join(format!("node-{id}.{ending}"));
             config.tls(folder.join("ca.pem"), own("pem"), own("key"))
         }
@@ -205,7 +205,7 @@ static DIES_AT: Mutex<Option<String>> = Mutex::new(None);
 
 fn set_die_at(step: &str) -> Result<()> {
     let is_one = Step::ALL.iter().any(|known| known.name() == step);
-    ensure!(is_one, "no step {step}");
+    ensure!(is_one, "unknown step {step}");
     let mut dies_at = lock(&DIES_AT);
     *dies_at = Some(step.to_owned());
     Ok(())
@@ -295,7 +295,7 @@ async fn converse(replica: Rc<Replica>, stream: TcpStream, end: mpsc::Sender<()>
     let mut lines = BufReader::new(from).lines();
     while let Ok(Some(line)) = lines.next_line().await {
         let Ok(Request { number, ask }) = serde_json::from_str(&line) else {
-            eprintln!("replica: no request: {line:?}");
+            eprintln!("replica: invalid request: {line:?}");
             return;
         };
         let Ok(place) = Arc::clone(&places).acquire_owned().await else {

@@ -1,9 +1,9 @@
-//! What a replica is asked, and what it answers: a line of JSON each, over TCP on loopback.
+//! A replica's control protocol: one line of JSON per request or response, over TCP on loopback.
 //!
-//! Several requests may be under way on a connection; an answer carries the number of its request.
+//! Several requests may be in flight on a connection; a response carries the number of its request.
 //!
-//! `harness upgrade` speaks this with the replica of a released commit. So add requests, but do not change or remove any; a new
-//! field of an answer needs `#[serde(default)]`.
+//! `harness upgrade` uses this protocol with the replica of a released commit. You may add requests, but do not change
+//! or remove any. A new field in a response needs `#[serde(default)]`.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;

@@ -1,4 +1,4 @@
-//! Counters and gauges of a node's process, kept so that the process can be asked for them. Histograms are not.
+//! Records the counters and gauges of a node's process so that they can be queried. Histograms are not recorded.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};

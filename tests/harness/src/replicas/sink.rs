@@ -1,13 +1,13 @@
-//! Subscribers that write down what they are handed.
+//! Subscribers that record the events they receive.
 //!
-//! A file of lines, each written before the event counts as handled:
+//! Each event is written to a file as one line before it counts as handled:
 //!
 //! - `life`: a subscription began;
-//! - `INDEX TERM R|L HASH`: a command, as a replay or live;
-//! - `snapshot INDEX CHUNKS HASH COUNTER`: what stands for commands that are compacted;
+//! - `INDEX TERM R|L HASH`: a command, replayed or live;
+//! - `snapshot INDEX CHUNKS HASH COUNTER`: a snapshot that replaces compacted commands;
 //! - `broken WHY`: a snapshot that could not be read.
 //!
-//! A line without its newline is what a kill left behind: that event was not handled.
+//! A line without a newline was cut short by a kill: that event was not handled.
 
 use std::fs::{self, File};
 use std::io::Write as _;

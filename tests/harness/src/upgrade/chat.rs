@@ -1,8 +1,8 @@
-//! Three nodes of demo-chat under load from all: upgraded one after the other, rolled back, and upgraded again. They use TLS, with
-//! certificates that the released version has made.
+//! Three demo-chat nodes, all under load, are upgraded one at a time, rolled back and upgraded again. They use TLS with
+//! certificates created by the released version.
 //!
-//! While the versions are mixed, a node of each version leads for a while and is then killed. At the end every node replays its
-//! log, which both versions have written.
+//! While the versions are mixed, a node of each version leads for a while and is then killed. At the end every node
+//! replays its log, which both versions have written.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -157,9 +157,7 @@ impl Rolling<'_> {
         self.load.cluster.wait_leader(RECOVERY)?;
         self.load.restart(leader)?;
         self.load.recovered()?;
-        self.say(&format!(
-            "node {leader} of the {version} version led, and was killed"
-        ));
+        self.say(&format!("leader {leader} ({version} version) was killed"));
         Ok(())
     }
 
@@ -173,7 +171,7 @@ impl Rolling<'_> {
             }
             ensure!(
                 Instant::now() < deadline,
-                "waited {RECOVERY:?} in vain for a node of the {version} version to lead\n{}",
+                "timed out after {RECOVERY:?} waiting for a leader of the {version} version\n{}",
                 self.load.cluster.node(leader)?.tail(15)
             );
             let (to, _) = self

@@ -1,5 +1,5 @@
-//! A node alone, so that its folder is all that there is of its data: written by the released version, opened by the present one,
-//! and opened by the released one again. Behind the switch of versions the released one refuses it, and spoils nothing.
+//! A single node, whose folder is the only copy of its data. The released version writes it, the current one opens it,
+//! and the released one reopens it. After the version switch, the released one refuses it without damaging it.
 
 use std::sync::Arc;
 
@@ -62,19 +62,19 @@ pub(super) fn run(run: &Run) -> Result<u64> {
             let again = propose(link, command, name.now(), PATIENCE)?;
             ensure!(
                 again == *before,
-                "the {version} version answers {command:?} with {again:?}, and it was answered with {before:?}"
+                "the {version} version answers {command:?} with {again:?}, but the first answer was {before:?}"
             );
         }
         let now = state_of(&place, marks)?;
         ensure!(
             now == state,
-            "the {version} version has {now:?} of {state:?}"
+            "the {version} version has {now:?}, expected {state:?}"
         );
         opened += 1;
     }
     does_not_admit_the_released(run, &members)?;
     println!(
-        "upgrade: folder: {} answers and the state are the same in {opened} openings",
+        "upgrade: folder: {} answers and the state are unchanged after opening it {opened} times",
         told.len()
     );
     Ok(opened)
@@ -89,7 +89,7 @@ fn does_not_admit_the_released(run: &Run, members: &Replicas) -> Result<()> {
     let said = other.tail();
     ensure!(
         status.code() == Some(NOT_STARTED) && said.contains("start the node with the version"),
-        "the released version joined behind the switch, and ended with {status}: {said}"
+        "the released version tried to join after the switch and exited with {status}: {said}"
     );
     Ok(())
 }

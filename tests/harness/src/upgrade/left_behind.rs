@@ -1,5 +1,5 @@
-//! A node that is rolled back after the cluster has switched versions, and whose log does not have the switch yet. So the
-//! released version opens its folder, and would misread what the others send. They send it nothing, whoever leads.
+//! A node is rolled back after the cluster has switched versions, but before the switch reaches its log. The released
+//! version opens its folder but would misread the others' messages, so they send it nothing, whichever node leads.
 
 use std::sync::Arc;
 
@@ -46,10 +46,10 @@ pub(super) fn run(run: &Run) -> Result<()> {
     let applied = behind.link.status()?.applied;
     ensure!(
         applied <= before,
-        "{behind}, of the released version, has applied entry {applied}, and the switch came after entry {before}"
+        "{behind} (released version) applied entry {applied}, but the switch came after entry {before}"
     );
     println!(
-        "upgrade: a node that was rolled back behind the switch received nothing, through {KILLS} restarts of the others"
+        "upgrade: a node rolled back after the switch received nothing during {KILLS} restarts of the others"
     );
     Ok(())
 }

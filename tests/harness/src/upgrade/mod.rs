@@ -2,7 +2,7 @@
 //!
 //! - [`chat`]: three demo-chat nodes. Every acknowledged message is delivered on every node, in one order and once.
 //! - [`state`]: three replicas with a state machine, snapshots, client sessions, and nodes that join and leave.
-//! - [`folder`]: one node alone, whose folder is all that there is of its data.
+//! - [`folder`]: a single node, whose folder is the only copy of its data.
 //! - [`left_behind`]: a node that is rolled back after the others have switched versions.
 //!
 //! `scripts/released` builds the released programs.
@@ -165,7 +165,7 @@ fn is_refused(run: &Run, members: &Replicas, place: &Place) -> Result<()> {
     let said = place.tail();
     ensure!(
         status.code() == Some(NOT_STARTED) && said.contains("newer"),
-        "the released version was started behind the switch, and ended with {status}: {said}"
+        "the released version was started after the switch and exited with {status}: {said}"
     );
     run.start(members, place, Version::Present)
 }

@@ -1,9 +1,9 @@
-//! Three replicas with a state machine: upgraded one after the other, rolled back, and upgraded again, while clients go on.
+//! Three replicas with a state machine are upgraded one at a time, rolled back and upgraded again, under client load.
 //!
-//! - The first node that is changed on each way stays away until its leader has compacted what it misses. So the state goes from
-//!   one version to the other as a snapshot, in both directions.
-//! - A client asks again, after each change, for what it proposed before the first one, and must be given the same answer.
-//! - In the mixed cluster, a node of each version joins by a leader of the other, and leaves again.
+//! - The first node changed in each direction stays offline until the leader has compacted the entries it missed, so
+//!   the state passes between the versions as a snapshot, in both directions.
+//! - After each change, a client retries a proposal from before the first change and must get the same response.
+//! - In the mixed cluster, a node of each version joins through a leader of the other version, then leaves.
 
 use std::sync::Arc;
 use std::thread;
@@ -57,7 +57,7 @@ pub(super) fn run(run: &Run, report: &mut Report) -> Result<()> {
         Ok(())
     })?;
     report.say(&format!(
-        "state: {} marks, {} lost, {} twice, {joined} joined and left; without an answer at most: {}",
+        "state: {} marks, {} lost, {} duplicated, {joined} joined and left; longest wait for a response: {}",
         seen.marks,
         seen.lost,
         seen.twice,
@@ -110,7 +110,7 @@ impl<'a> State<'a> {
                 .with_context(|| format!("ask {place} again for {command:?}"))?;
             ensure!(
                 again == *told,
-                "{place} answers {command:?} with {again:?}, and it was answered with {told:?}"
+                "{place} answers {command:?} with {again:?}, but the first answer was {told:?}"
             );
         }
         Ok(())
@@ -173,7 +173,7 @@ impl<'a> State<'a> {
             let status = place.wait_exit()?;
             ensure!(
                 status.success(),
-                "{place} ended with {status}: {}",
+                "{place} exited with {status}: {}",
                 place.tail()
             );
         }
@@ -182,7 +182,7 @@ impl<'a> State<'a> {
             // Each client has one entry at most on its way to the log of the node that was ended.
             let has = self.members.wait_leader()?.link.status()?.commit + 20;
             self.members
-                .wait("what the node misses to be compacted", || {
+                .wait("the missed entries to be compacted", || {
                     let metrics = self.members.leader(None)?.link.metrics().ok()?;
                     (*metrics.get("raft_log_start_index")? > has).then_some(())
                 })?;

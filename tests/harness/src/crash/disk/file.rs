@@ -1,6 +1,6 @@
-//! One file of the disk: its bytes as they were written, and as they were synced.
+//! One file on the disk: its written contents and its synced contents.
 //!
-//! Invariant: behind its size a file has no byte but zeros, so that growing it again shows nothing old.
+//! Invariant: all bytes beyond a file's size are zero, so growing it again exposes no old data.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

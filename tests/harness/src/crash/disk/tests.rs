@@ -1,4 +1,4 @@
-//! The disk keeps what it promises, and not more.
+//! Tests that the disk gives its guarantees and no more.
 
 use std::collections::BTreeSet;
 
