@@ -3,7 +3,7 @@
 root=$(cd "$(dirname "${BASH_SOURCE[0]}")/.." && pwd)
 name=${0##*/}
 
-# What is kept between builds and between checkouts: the RocksDB archive, tools, released programs.
+# The cache that builds and checkouts share: the RocksDB archive, tools and released programs.
 cache=${RAFT_ACTOR_CACHE:-${XDG_CACHE_HOME:-${HOME:?neither RAFT_ACTOR_CACHE nor HOME is set}/.cache}/raft-actor}
 
 # Cargo's target folder, absolute.
@@ -13,7 +13,7 @@ target=${CARGO_TARGET_DIR:-$root/target}
 say() { printf '%s: %s\n' "$name" "$*" >&2; }
 die() { say "$*"; exit 1; }
 
-# The version of one crate in a Cargo.lock; of several versions the last.
+# Prints the version of a crate in a Cargo.lock, or the last version if there are several.
 locked_version() { # CRATE LOCKFILE
   awk -v crate="name = \"$1\"" '
     $0 == crate { hit = 1; next }
@@ -40,17 +40,17 @@ install_tool() ( # CRATE VERSION [DEPENDENCY-TO-OPTIMISE...]
   printf '%s\n' "$folder/bin/$crate"
 )
 
-# Unpacks packages of Debian into the folder `debian` below FOLDER, with all that they need and this system has not.
+# Unpacks Debian packages into FOLDER/debian, with the dependencies that this system lacks.
 unpack() { # FOLDER PACKAGE...
   local folder=$1 packages work
   shift
   if ! command -v apt-get >/dev/null || ! command -v dpkg-deb >/dev/null; then return 1; fi
   if [[ -z $(apt-cache madison "$1" 2>/dev/null) && $(id -u) == 0 ]]; then apt-get -q update >&2 || true; fi
-  # What would be installed, which takes no rights to ask.
+  # Simulate the installation to list the packages. This needs no privileges.
   packages=$(apt-get install -s --no-install-recommends "$@" 2>/dev/null | awk '/^Inst / { print $2 }')
   [[ -n $packages ]] || return 1
   work=$(mktemp -d "$folder/debian.XXXXXX")
-  # Every word is the name of a package: they are meant to be split. As root, apt wants to step down, and cannot here.
+  # Word splitting is intended: each word is a package name. As root, apt tries to drop privileges, which fails here.
   (cd "$work" && apt-get download -q -o APT::Sandbox::User=root $packages >&2) || { rm -rf "$work"; return 1; }
   for package in "$work"/*.deb; do dpkg-deb -x "$package" "$folder/debian"; done
   rm -rf "$work"

@@ -1,4 +1,4 @@
-//! The parent's end of a child: requests out, answers in, each waited for with a bound.
+//! The parent's handle to a child process: sends requests and waits for each response with a timeout.
 
 use std::ffi::OsString;
 use std::io::{BufRead as _, BufReader, Write as _};
@@ -27,7 +27,8 @@ pub(crate) struct Process {
 impl Process {
     /// Starts this program with `arguments`; its log is `name` with `.log`, in `folder`.
     pub(crate) fn start(name: &str, arguments: &[OsString], folder: &Path) -> Result<Self> {
-        let mut command = command(std::env::current_exe().context("where this program is")?);
+        let mut command =
+            command(std::env::current_exe().context("cannot find the path of this program")?);
         command.args(arguments);
         command.stdin(Stdio::piped()).stdout(Stdio::piped());
         let log = folder.join(format!("{name}.log"));
@@ -71,7 +72,7 @@ impl Process {
         let line = serde_json::to_string(&request)? + "\n";
         self.input
             .write_all(line.as_bytes())
-            .map_err(|error| self.gone(&format!("takes no request: {error}")))
+            .map_err(|error| self.gone(&format!("does not accept requests: {error}")))
     }
 
     /// Waits for the next answer.
@@ -82,7 +83,7 @@ impl Process {
             Err(mpsc::RecvTimeoutError::Timeout) => {
                 Err(self.gone(&format!("did not answer in {timeout:?}")))
             }
-            Err(mpsc::RecvTimeoutError::Disconnected) => Err(self.gone("has ended")),
+            Err(mpsc::RecvTimeoutError::Disconnected) => Err(self.gone("has exited")),
         }
     }
 
@@ -92,7 +93,7 @@ impl Process {
         // It answers when it has opened its log.
         match self.answer(Duration::from_secs(60))? {
             Answer::States(states) => Ok(states),
-            other => bail!("{} was asked for its state, and said {other:?}", self.name),
+            other => bail!("{} answered a state request with {other:?}", self.name),
         }
     }
 
@@ -101,7 +102,7 @@ impl Process {
         self.ask(Request::End)?;
         match self.answer(Duration::from_secs(30))? {
             Answer::Ended => Ok(()),
-            other => bail!("{} was asked to end, and said {other:?}", self.name),
+            other => bail!("{} answered a stop request with {other:?}", self.name),
         }
     }
 

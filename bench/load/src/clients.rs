@@ -1,12 +1,12 @@
-//! The load: clients that propose, or read, on threads of their own, and what they saw.
+//! The load generator: clients that propose or read on their own threads, and their results.
 //!
-//! - [`closed`] a closed loop: each client waits for its answer before it asks again
-//! - [`open`] an open loop: proposals are due at a rate, whatever has become of those before
-//! - [`seen`] latencies and counts, and how those of several threads become one
+//! - [`closed`] closed loop: each client waits for a response before it sends the next request
+//! - [`open`] open loop: proposals are due at a fixed rate, whether or not earlier ones have completed
+//! - [`seen`] latencies and counts, merged across threads
 //!
 //! Invariants:
-//! - Memory does not grow with what was answered: latencies go into histograms.
-//! - What falls into the window is decided by the window's own two moments, which are known before it opens.
+//! - Memory use does not grow with the number of responses: latencies go into histograms.
+//! - The start and end of the measurement window are fixed in advance and decide which requests count.
 
 mod closed;
 mod open;
@@ -66,7 +66,7 @@ pub(crate) fn measure(
     for thread in threads {
         let of_thread = thread
             .join()
-            .map_err(|_| anyhow!("a thread of clients panicked"))??;
+            .map_err(|_| anyhow!("a client thread panicked"))??;
         seen.add(of_thread)?;
     }
     Ok(seen.measured(length, load.rate))

@@ -1,4 +1,4 @@
-//! A cluster of child processes, and how one load on it is measured.
+//! Starts a cluster of child processes and measures it under load.
 
 use std::ffi::OsString;
 use std::path::{Path, PathBuf};
@@ -26,7 +26,7 @@ pub(crate) const INLINE_UP_TO: usize = 16;
 /// Behind so many bytes of commands a log's third file is under way: RocksDB begins one with each memtable of 32 MiB.
 const WARM_BYTES: u64 = 100 << 20;
 
-/// Where clients are.
+/// Where the clients run.
 #[derive(
     Clone,
     Copy,
@@ -46,9 +46,9 @@ pub(crate) enum Place {
     /// In the leader's process.
     #[default]
     Leader,
-    /// In the process of a voter that does not lead.
+    /// In a follower's process.
     Follower,
-    /// In a process of their own, with a node that has joined as a learner and forwards.
+    /// In a separate process, with a node that joins as a learner and forwards their requests.
     Outside,
 }
 
@@ -62,7 +62,7 @@ impl Place {
     }
 }
 
-/// Which nodes of a process that has all of them apply, and hand over what they have applied, on a second thread.
+/// Which nodes of a single-process cluster apply and deliver entries on a second thread.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, clap::ValueEnum)]
 #[serde(rename_all = "lowercase")]
 pub(crate) enum Apart {
@@ -158,7 +158,7 @@ impl Cluster {
         let folder = tempfile::Builder::new()
             .prefix("bench-")
             .tempdir_in(data)
-            .with_context(|| format!("cannot make a folder in {}", data.display()))?;
+            .with_context(|| format!("cannot create a folder in {}", data.display()))?;
         let addresses = if shape.memory {
             let ports = 1..=shape.nodes;
             ports.map(|port| format!("memory/bench:{port}")).collect()
@@ -169,7 +169,7 @@ impl Cluster {
         let processes = if shape.memory {
             ensure!(
                 !shape.tls && !shape.outside,
-                "one process in memory has no TLS, and nobody outside"
+                "an in-memory cluster supports neither TLS nor clients in a separate process"
             );
             vec![start_all(&shape, voters, folder.path())?]
         } else {
@@ -214,14 +214,14 @@ impl Cluster {
         self.processes[process].ask(Request::Measure(load))?;
         let opened = match self.processes[process].answer(patience)? {
             Answer::Opened(counted) => self.look(process, counted)?,
-            other => bail!("the window was to open, and {other:?} came"),
+            other => bail!("expected the start of the measurement window, got {other:?}"),
         };
         let closed = match self.processes[process].answer(patience)? {
             Answer::Closed(counted) => self.look(process, counted)?,
-            other => bail!("the window was to close, and {other:?} came"),
+            other => bail!("expected the end of the measurement window, got {other:?}"),
         };
         let Answer::Measured(measured) = self.processes[process].answer(patience)? else {
-            bail!("no measurement came")
+            bail!("no measurement was received")
         };
         if load.operation == Operation::Propose {
             self.committed += measured.commits_in_all;
@@ -302,7 +302,7 @@ impl Cluster {
         self.processes[process].ask(Request::Replay { node, commands })?;
         match self.processes[process].answer(Duration::from_secs(150))? {
             Answer::Replayed(replayed) => Ok(replayed),
-            other => bail!("a replay was asked for, and {other:?} came"),
+            other => bail!("expected the result of a replay, got {other:?}"),
         }
     }
 
@@ -324,7 +324,7 @@ impl Cluster {
             }
             ensure!(
                 start.elapsed() < Duration::from_secs(120),
-                "{} does not come to entry {applied}: {state:?}",
+                "{} did not reach entry {applied}: {state:?}",
                 process.name
             );
             thread::sleep(Duration::from_millis(2));
@@ -392,7 +392,7 @@ impl Cluster {
             if Instant::now() > deadline {
                 let committed = self.committed;
                 eprintln!(
-                    "bench: {committed} commands were committed, and the nodes were handed {counts:?}"
+                    "bench: {committed} commands were committed, but the nodes delivered {counts:?}"
                 );
                 return Ok(false);
             }
@@ -435,7 +435,7 @@ fn await_leader(processes: &mut [Process]) -> Result<Vec<Vec<State>>> {
         }
         ensure!(
             Instant::now() < deadline,
-            "no node leads the others: {states:?}"
+            "the nodes have no common leader: {states:?}"
         );
         thread::sleep(Duration::from_millis(20));
     }

@@ -1,4 +1,4 @@
-//! One cluster after the other, each for as many loads as it suits.
+//! Runs one cluster at a time, and reuses it for consecutive loads that need the same setup.
 
 use std::path::Path;
 
@@ -31,7 +31,7 @@ impl Clusters {
             cluster.warm()?;
             self.last = Some((shape, cluster));
         }
-        let (_, cluster) = self.last.as_mut().context("a cluster")?;
+        let (_, cluster) = self.last.as_mut().context("no cluster is running")?;
         Ok(cluster)
     }
 

@@ -1,6 +1,6 @@
-//! What the nodes of this process count of themselves, taken from their metrics.
+//! Collects counts from the metrics of the nodes in this process.
 //!
-//! Only what happens once for each synced batch is taken: a recorder that looked at each proposal would be measured with it.
+//! Only events that occur once per synced batch are recorded: recording every proposal would distort the measurement.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -30,7 +30,7 @@ impl Counts {
     pub(crate) fn install() -> Result<Self> {
         let counts = Self::default();
         metrics::set_global_recorder(counts.clone())
-            .map_err(|_| anyhow!("metrics are recorded already"))?;
+            .map_err(|_| anyhow!("a metrics recorder is already installed"))?;
         Ok(counts)
     }
 

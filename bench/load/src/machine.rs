@@ -1,4 +1,4 @@
-//! Where and when this was measured, and what an fsync costs here.
+//! Records the machine, its fsync latency and the date of a measurement.
 
 use std::fs::{self, File};
 use std::io::Write as _;

@@ -1,23 +1,23 @@
-//! Measures raft-actor: processes of this program on one machine, fsync on, RocksDB, and clients on threads of their own, in
-//! the process of the leader, of a follower, or of a node that has joined for their sake.
+//! Benchmarks raft-actor on one machine, with RocksDB and fsync. The nodes are child processes of this program. Clients
+//! run on their own threads in the process of the leader, of a follower, or of a node that joins to serve them.
 //!
-//! - [`run`] the parent: starts a cluster, asks for each measurement, prints table, JSON and figures
-//! - [`matrix`] everything, round for round (`bench matrix`)
-//! - [`cluster`] the processes of a cluster, and one load on it
-//! - [`node`] a child: a node, and the clients while they are asked for
-//! - [`subscribers`] who count what they are handed
-//! - [`tally`] a state machine
-//! - [`clients`] the closed loop and the open one
-//! - [`protocol`] what parent and child say to each other, a line of JSON each
-//! - [`child`] the parent's end of a child
-//! - [`usage`] what processes have used, and what everybody else has
-//! - [`counted`] what the nodes count of themselves
-//! - [`certificates`] for clusters with TLS
-//! - [`machine`] where and when this was measured, and what an fsync costs here
-//! - [`physics`] what the machine allows one proposal
-//! - [`report`] table, JSON, figures
-//! - [`plot`] throughput and latency over clients, as an SVG
-//! - [`storage`] the log store alone, beside a plain file (`bench storage`)
+//! - [`run`] the parent: starts a cluster, requests each measurement, prints the table, JSON and figures
+//! - [`matrix`] all benchmarks, in several rounds (`bench matrix`)
+//! - [`cluster`] starts the processes of a cluster and measures one load
+//! - [`node`] a child: runs a node, and clients on request
+//! - [`subscribers`] subscribers that count deliveries
+//! - [`tally`] a minimal state machine
+//! - [`clients`] closed-loop and open-loop clients
+//! - [`protocol`] messages between parent and child, one line of JSON each
+//! - [`child`] the parent's handle to a child
+//! - [`usage`] resource usage of the benchmark and of other processes
+//! - [`counted`] counts from the nodes' metrics
+//! - [`certificates`] certificates for clusters with TLS
+//! - [`machine`] the machine, its fsync latency and the date
+//! - [`physics`] the hardware's lower bound on the latency of a proposal
+//! - [`report`] table, JSON and figures
+//! - [`plot`] throughput and latency by number of clients, as an SVG
+//! - [`storage`] the log store alone, compared with a plain file (`bench storage`)
 
 mod certificates;
 mod child;
@@ -54,17 +54,17 @@ struct Arguments {
 
 #[derive(Debug, Subcommand)]
 enum Command {
-    /// Starts a cluster and measures it (also without this word).
+    /// Starts a cluster and measures it (the default command).
     Run(run::Options),
     /// Measures the whole matrix, with floors and targets.
     Matrix(matrix::Options),
-    /// A node of it.
+    /// Runs one node of a cluster.
     #[command(hide = true)]
     Node(node::Options),
-    /// All its nodes in one process.
+    /// Runs all nodes of a cluster in one process.
     #[command(hide = true)]
     Nodes(node::AllOptions),
-    /// Measures the log store alone, beside a plain file.
+    /// Compares the log store alone with a plain file.
     Storage(storage::Options),
     /// Fills a store.
     #[command(hide = true)]

@@ -1,14 +1,14 @@
-//! `bench matrix`: every group of the plan, round for round, and the figures of all rounds.
+//! `bench matrix`: measures every group of the plan in several rounds, and computes figures over all rounds.
 //!
-//! - [`plan`] which clusters, and what is measured on each
-//! - [`beside`] what one difference between two clusters costs
+//! - [`plan`] the clusters and the measurements on each
+//! - [`beside`] compares two clusters that differ in one setting
 //! - [`logs`] replay, restart, and logs of different lengths
-//! - [`quiet`] what others disturbed is measured again
-//! - [`visits`] what has been measured so far, kept so that it can go on
+//! - [`quiet`] repeats measurements that other processes disturbed
+//! - [`visits`] saves results so that an interrupted run can resume
 //! - [`ratios`] the figures
 //!
-//! Each group is visited once in each round, on a cluster that is started for it: none runs beside another one, and none has a
-//! longer log than the rest. Every second round goes backwards, so that what drifts does not always fall on the same side.
+//! Each group is measured once per round on a new cluster, so groups never run concurrently and none has a longer log
+//! than the rest. Every second round runs in reverse order, so that drift does not always favour the same group.
 
 mod beside;
 mod logs;
@@ -37,22 +37,22 @@ use quiet::{Patience, quiet};
 use ratios::{BESIDE_RATIO, BOUND_US, QUORUM_US, median};
 use visits::{Visit, Visits};
 
-/// What is measured.
+/// Benchmark options.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Options {
-    /// Fewer clients and payloads, windows of a second: two to three minutes.
+    /// Use fewer clients and payload sizes, and one-second measurements. Takes two to three minutes.
     #[arg(long)]
     quick: bool,
-    /// How many rounds.
+    /// The number of rounds.
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u64).range(1..=100))]
     rounds: u64,
-    /// How long each measurement takes, after a warm-up [default: 5; 1 with --quick].
+    /// Seconds per measurement, after a warm-up [default: 5; 1 with --quick].
     #[arg(long, value_parser = clap::value_parser!(u64).range(1..=600))]
     secs: Option<u64>,
-    /// Only the groups whose name holds one of these.
+    /// Measure only the groups whose name contains one of these strings.
     #[arg(long, value_delimiter = ',')]
     only: Vec<String>,
-    /// On whose disk the nodes keep their data, in folders that are removed afterwards [default: the target folder].
+    /// Where to create the nodes' data folders, which are removed afterwards [default: the target folder].
     #[arg(long)]
     data: Option<PathBuf>,
 }
@@ -72,7 +72,7 @@ struct Written<'a> {
 pub(crate) fn run(options: &Options) -> Result<bool> {
     let target = target()?;
     let data = options.data.as_deref().unwrap_or(&target);
-    std::fs::create_dir_all(data).with_context(|| format!("cannot make {}", data.display()))?;
+    std::fs::create_dir_all(data).with_context(|| format!("cannot create {}", data.display()))?;
     let wanted = |group: &Group| {
         let only = &options.only;
         only.is_empty() || only.iter().any(|part| group.name.contains(part))
@@ -154,7 +154,7 @@ fn visit(
                     let bound = f64::midpoint(before.bound_us(), after.bound_us());
                     let quorum = f64::midpoint(before.quorum_us, after.quorum_us);
                     println!(
-                        "           one write on each of three disks and a round trip: {bound:.0} µs; by a bare leader and \
+                        "           one write on each of three disks and a round trip: {bound:.0} µs; with a minimal leader and \
                          two followers: {quorum:.0} µs"
                     );
                     numbers.insert(BOUND_US.to_owned(), bound);
@@ -236,7 +236,7 @@ fn draw(groups: &[Group], visits: &Visits, machine: &Machine, folder: &Path) -> 
     for (name, what, series) in [
         (
             "bench.svg",
-            "Proposals of 256 bytes, with fsync but in memory",
+            "Proposals of 256 bytes, with fsync unless in memory",
             proposals,
         ),
         ("bench-reads.svg", "Linearizable reads", reads),

@@ -1,6 +1,6 @@
-//! A child: its nodes, subscribers that count what they are handed, and clients when the parent asks for them.
+//! A child process: runs its nodes, subscribers that count deliveries, and clients when the parent requests them.
 //!
-//! It ends when the parent asks it to, or when its standard input ends, which it does with the parent.
+//! It exits on request, or when its standard input closes, which happens when the parent exits.
 
 use std::io::{BufRead as _, Write as _};
 use std::sync::Arc;
@@ -29,35 +29,35 @@ const PATIENCE: Duration = Duration::from_secs(20);
 /// So much of a log stays in memory where there is no disk.
 const MEMORY_ENTRIES: u64 = 200_000;
 
-/// What a child with one node is told at its start.
+/// Options of a child process that runs one node.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Options {
     #[command(flatten)]
     node: ConfigArgs,
-    /// Where the members are, if it is to join them.
+    /// Join an existing cluster through the members at these addresses.
     #[arg(long, value_delimiter = ',')]
     join: Vec<String>,
-    /// How many subscribers it has.
+    /// The number of subscribers.
     #[arg(long, default_value_t = 1)]
     subscribers: usize,
-    /// Whether it has a state machine.
+    /// Run a state machine.
     #[arg(long)]
     tally: bool,
-    /// Whether it runs on the thread of its clients and subscribers.
+    /// Run the node on the same thread as its clients and subscribers.
     #[arg(long)]
     here: bool,
 }
 
-/// What a child with all nodes is told.
+/// Options of a child process that runs all nodes.
 #[derive(Debug, clap::Args)]
 pub(crate) struct AllOptions {
     /// The addresses of nodes 1, 2 and so on.
     #[arg(long, value_delimiter = ',')]
     addresses: Vec<String>,
-    /// How many subscribers each has.
+    /// The number of subscribers per node.
     #[arg(long, default_value_t = 1)]
     subscribers: usize,
-    /// Which of them apply on a second thread.
+    /// Which nodes apply entries on a second thread.
     #[arg(long)]
     apart: Apart,
 }
@@ -126,7 +126,11 @@ async fn first_leads(members: &[Member]) -> Result<()> {
     let deadline = Instant::now() + PATIENCE;
     loop {
         for member in members {
-            let status = member.raft.send(GetStatus).await.context("the node")?;
+            let status = member
+                .raft
+                .send(GetStatus)
+                .await
+                .context("the node did not respond")?;
             match (status.role, status.id) {
                 (Role::Leader, FIRST) => return Ok(()),
                 (Role::Leader, _) => {
@@ -137,7 +141,7 @@ async fn first_leads(members: &[Member]) -> Result<()> {
                 _ => {}
             }
         }
-        ensure!(Instant::now() < deadline, "node {FIRST} does not lead");
+        ensure!(Instant::now() < deadline, "node {FIRST} is not the leader");
         tokio::time::sleep(Duration::from_millis(10)).await;
     }
 }
@@ -154,7 +158,7 @@ async fn on<T: Send + 'static>(
             let _ = done.send(task().await);
         });
     });
-    result.await.context("a thread of nodes")
+    result.await.context("a node thread stopped")
 }
 
 fn begin() -> Result<Counts> {
@@ -185,7 +189,11 @@ impl Member {
     }
 
     async fn state(&self, counts: &Counts) -> Result<State> {
-        let status = self.raft.send(GetStatus).await.context("the node")?;
+        let status = self
+            .raft
+            .send(GetStatus)
+            .await
+            .context("the node did not respond")?;
         let delivered = self.delivered.iter();
         Ok(State {
             id: status.id.0,
@@ -229,8 +237,8 @@ async fn serve(
                         .raft
                         .send(Shutdown)
                         .await
-                        .context("the node")?
-                        .context("the node ended in failure")?;
+                        .context("the node did not respond")?
+                        .context("the node stopped with an error")?;
                 }
                 return say(&Answer::Ended);
             }
@@ -247,7 +255,7 @@ async fn measure(
     clients: &impl AsyncFn(&Member, Load, Counts) -> Result<Measured>,
 ) -> Result<Answer> {
     let Some(member) = members.get(load.node) else {
-        return Ok(Answer::Failed(format!("no node at place {}", load.node)));
+        return Ok(Answer::Failed(format!("no node at index {}", load.node)));
     };
     let measured = clients(member, load, counts.clone()).await;
     Ok(match measured {
@@ -262,7 +270,7 @@ async fn clients_apart(member: &Member, load: Load, counts: Counts) -> Result<Me
     let measured = actix_rt::task::spawn_blocking(move || {
         clients::measure(&raft, load, || opened(&counts), || closed(&counts))
     });
-    measured.await.context("the clients")?
+    measured.await.context("the clients failed")?
 }
 
 /// Clients on the thread of their node, which is this one, unless they have a pace to keep.
@@ -294,7 +302,7 @@ fn requests() -> mpsc::Receiver<Result<Request>> {
         for line in std::io::stdin().lock().lines() {
             let request = line
                 .map_err(|error| anyhow!(error))
-                .and_then(|line| serde_json::from_str(&line).context("a request"));
+                .and_then(|line| serde_json::from_str(&line).context("cannot parse a request"));
             if requests.blocking_send(request).is_err() {
                 return;
             }

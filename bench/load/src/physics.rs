@@ -1,5 +1,5 @@
-//! What the machine allows one proposal: a sync of its own on each of three logs at once, and a round trip to a peer; and
-//! what a leader with two followers makes of that, if it does nothing else.
+//! The hardware's lower bound on the latency of a proposal: concurrent syncs of three logs and a round trip to a peer.
+//! Also measures a minimal leader with two followers that do nothing else.
 
 use std::fs::{self, File};
 use std::io::{Read as _, Write as _};
@@ -70,7 +70,11 @@ fn fdatasync_us(folder: &Path, time: Duration) -> Result<f64> {
         .collect();
     let mut times = Vec::new();
     for writer in writers {
-        times.extend(writer.join().map_err(|_| anyhow!("a writer panicked"))??);
+        times.extend(
+            writer
+                .join()
+                .map_err(|_| anyhow!("a writer thread panicked"))??,
+        );
     }
     Ok(median_us(times))
 }
@@ -106,7 +110,8 @@ fn round_trip_us(time: Duration) -> Result<f64> {
         times.push(before.elapsed().as_nanos() as u64);
     }
     drop(near);
-    echo.join().map_err(|_| anyhow!("the echo panicked"))??;
+    echo.join()
+        .map_err(|_| anyhow!("the echo thread panicked"))??;
     Ok(median_us(times))
 }
 
@@ -171,7 +176,7 @@ fn answers(followers: &mut [(TcpStream, usize)]) -> Result<()> {
     for ((follower, answered), ready) in followers.iter_mut().zip(ready) {
         if ready {
             let read = follower.read(&mut [0; 64])?;
-            anyhow::ensure!(read > 0, "a follower has ended");
+            anyhow::ensure!(read > 0, "a follower has stopped");
             *answered += read;
         }
     }

@@ -1,4 +1,4 @@
-//! A plot: commits per second over clients, and below it the median latency, both on scales of powers.
+//! Plots commits per second and, below that, median latency by number of clients, both on logarithmic scales.
 
 use std::path::Path;
 

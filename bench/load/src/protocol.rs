@@ -1,6 +1,6 @@
-//! What parent and child say to each other: one line of JSON each, over the child's standard input and output.
+//! Messages between parent and child: one line of JSON each, over the child's standard input and output.
 //!
-//! A child is a process with one node or, where nothing is to go over a wire, with all of them.
+//! A child process runs one node, or all nodes if the benchmark uses no network.
 
 use serde::{Deserialize, Serialize};
 

@@ -1,4 +1,4 @@
-//! Table, JSON, figures.
+//! Formats results as a table, JSON and figures.
 
 use std::env;
 use std::fmt::Write as _;
@@ -109,14 +109,16 @@ impl Report {
         let what = if *memory {
             let on = match apart {
                 None => format!(
-                    "one thread; from {FOLLOWERS_APART_FROM} clients on followers apply on a second, from {ALL_APART_FROM} \
-                     on all"
+                    "one thread; followers apply on a second thread from {FOLLOWERS_APART_FROM} clients, \
+                     all nodes from {ALL_APART_FROM}"
                 ),
                 Some(Apart::None) => "one thread".to_owned(),
-                Some(Apart::Followers) => "one thread, followers apply on a second".to_owned(),
-                Some(Apart::All) => "one thread, all apply on a second".to_owned(),
+                Some(Apart::Followers) => {
+                    "one thread, followers apply on a second thread".to_owned()
+                }
+                Some(Apart::All) => "one thread, all nodes apply on a second thread".to_owned(),
             };
-            format!("{nodes} nodes in one process on {on}, logs in memory, no wire")
+            format!("{nodes} nodes in one process on {on}, logs in memory, no network")
         } else {
             let tls = if *tls { ", TLS" } else { "" };
             let voters = match nodes {
@@ -132,7 +134,7 @@ impl Report {
             let synced = match sync_inline {
                 Some(true) => ", which syncs its log".to_owned(),
                 None if *here => {
-                    format!(", which syncs its log up to {INLINE_UP_TO} proposals under way")
+                    format!(", which syncs its log with up to {INLINE_UP_TO} proposals in flight")
                 }
                 Some(false) | None => String::new(),
             };
@@ -140,10 +142,10 @@ impl Report {
                 (false, Some(true)) => ", on one thread",
                 _ => on,
             };
-            format!("{voters}{outside}, a process each{on}{synced}, fsync on{tls}")
+            format!("{voters}{outside}, one process each{on}{synced}, fsync on{tls}")
         };
         let machine = &self.machine;
-        format!("{what}; subscribers on each: {subscribers}\n{machine}")
+        format!("{what}; subscribers per node: {subscribers}\n{machine}")
     }
 
     pub(crate) const COLUMNS: &str = "   clients  payload     per s   median ms      p90      p99    p99.9      max   CPU µs   foreign   stolen   errors";
@@ -174,7 +176,7 @@ impl Report {
             let answered = row.commits_per_s;
             let _ = writeln!(
                 text,
-                "           the rate was not held: {answered} of {rate} each second were answered"
+                "           the rate was not sustained: {answered} of {rate} per second were answered"
             );
         }
         if let Some(error) = &m.first_error {
@@ -186,7 +188,7 @@ impl Report {
     /// What each process had to do for a commit.
     pub(crate) fn shares(&self) -> String {
         let mut text = String::from(
-            "for each commit, by process                 CPU µs   waits  preempted     syncs    writes   disk bytes\n",
+            "per commit, by process                      CPU µs   waits  preempted     syncs    writes   disk bytes\n",
         );
         for row in &self.rows {
             for share in &row.processes {
@@ -252,11 +254,11 @@ impl Report {
 
 /// The target folder of cargo that this program lies in.
 pub(crate) fn target() -> Result<PathBuf> {
-    let program = env::current_exe().context("where this program is")?;
+    let program = env::current_exe().context("cannot find the path of this program")?;
     let folder = program
         .parent()
         .and_then(Path::parent)
-        .context("this program lies in no target folder")?;
+        .context("this program is not in a cargo target folder")?;
     Ok(folder.to_path_buf())
 }
 

@@ -1,4 +1,4 @@
-//! `bench run`: starts a cluster, measures each load that was asked for, and prints.
+//! `bench run`: starts a cluster, measures each requested load, and prints the results.
 
 use std::path::PathBuf;
 
@@ -20,59 +20,60 @@ fn at_least_one() -> RangedU64ValueParser<usize> {
     RangedU64ValueParser::new().range(1..)
 }
 
-/// What is measured.
+/// Benchmark options.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Options {
-    /// How many voters there are: 1 to 7.
+    /// The number of voters: 1 to 7.
     #[arg(long, default_value_t = 3, value_parser = RangedU64ValueParser::<usize>::new().range(1..=7))]
     nodes: usize,
-    /// How many clients ask at once, one measurement for each number.
+    /// The number of concurrent clients. Each value is measured separately.
     #[arg(long, value_delimiter = ',', default_value = "1,64,1024", value_parser = at_least_one())]
     clients: Vec<usize>,
-    /// How many proposals each client has on its way; in an open loop, how many there may be in all [default: 1; 32768].
+    /// Proposals in flight per client; in an open loop, the limit on the total [default: 1; 32768].
     #[arg(long, value_parser = at_least_one())]
     in_flight: Option<usize>,
-    /// An open loop instead of clients: so many are due each second, and latency counts from when each was due.
+    /// Run an open loop with this many requests per second. Latency is measured from the time each request is due.
     #[arg(long, value_delimiter = ',', conflicts_with = "clients", value_parser = clap::value_parser!(u64).range(1..=10_000_000))]
     rate: Vec<u64>,
-    /// How many bytes each proposal has.
+    /// The size of each proposal in bytes.
     #[arg(long, value_delimiter = ',', default_value = "256")]
     payload: Vec<usize>,
-    /// Where the clients are.
+    /// Where the clients run.
     #[arg(long, value_enum, default_value_t = Place::Leader)]
     at: Place,
-    /// Have the clients read and not propose: linearizable reads, asked at this node.
+    /// Send linearizable reads to this node instead of proposals.
     #[arg(long, value_enum, conflicts_with_all = ["at", "payload"])]
     reads: Option<Place>,
-    /// How many subscribers each node has.
+    /// The number of subscribers per node.
     #[arg(long, default_value_t = 1)]
     subscribers: usize,
-    /// Each node on the thread of its clients and subscribers.
+    /// Run each node on the same thread as its clients and subscribers.
     #[arg(long)]
     here: bool,
-    /// Whether each node syncs its log on its own thread [default: with `--here` up to 16 proposals under way].
+    /// Whether each node syncs its log on the thread it runs on [default: with `--here` and up to 16 proposals in
+    /// flight].
     #[arg(long, conflicts_with = "memory", num_args = 0..=1, default_missing_value = "true")]
     sync_inline: Option<bool>,
-    /// Have the nodes speak TLS.
+    /// Use TLS between the nodes.
     #[arg(long, conflicts_with = "memory")]
     tls: bool,
-    /// All nodes and the clients in one process without a wire, the logs in its memory.
+    /// Run all nodes and clients in one process, with in-memory logs and no network.
     #[arg(long)]
     memory: bool,
-    /// With `--memory`, which nodes apply, and hand over what they have applied, on a second thread [default: none, followers from
-    /// 64 clients on, and all from 1,024 on].
+    /// With `--memory`, which nodes apply and deliver entries on a second thread [default: none; followers with 64 or
+    /// more clients; all with 1,024 or more].
     #[arg(long, requires = "memory")]
     apart: Option<Apart>,
-    /// How long each measurement takes, after a warm-up of a third of it.
+    /// Seconds per measurement, after a warm-up that is a third as long.
     #[arg(long, default_value_t = 5, value_parser = clap::value_parser!(u64).range(1..=3600))]
     secs: u64,
-    /// On whose disk the nodes keep their data, in a folder that is removed afterwards [default: the target folder].
+    /// Where to create the nodes' data folder, which is removed afterwards [default: the target folder].
     #[arg(long)]
     data: Option<PathBuf>,
     /// Print JSON instead of a table.
     #[arg(long)]
     json: bool,
-    /// Draw throughput and median latency over the number of clients into this file.
+    /// Write a plot of throughput and median latency by number of clients to this file.
     #[arg(long, conflicts_with = "rate")]
     svg: Option<PathBuf>,
 }
@@ -138,7 +139,7 @@ impl Options {
 pub(crate) fn run(options: &Options) -> Result<bool> {
     let target = target()?;
     let data = options.data.as_deref().unwrap_or(&target);
-    std::fs::create_dir_all(data).with_context(|| format!("cannot make {}", data.display()))?;
+    std::fs::create_dir_all(data).with_context(|| format!("cannot create {}", data.display()))?;
     let mut report = Report {
         machine: Machine::look(data)?,
         shape: options.shape(),

@@ -1,12 +1,12 @@
-//! Measures the log store alone: [`raft_storage`] over RocksDB side by side with a plain file that is given the
-//! same bytes and `fdatasync`, in one run, since a disk is never the same twice.
+//! Compares the log store alone ([`raft_storage`] on RocksDB) with a plain file that receives the same bytes and
+//! `fdatasync` calls. Both are measured in one run, because disk performance varies between runs.
 //!
-//! - [`batches`] synced batches of several sizes, in turns with the plain file
-//! - [`reader`] what somebody who reads old entries costs the writer
-//! - [`snapshot`] what a snapshot that is being written costs the writer
-//! - [`opening`] how long a start takes, after an orderly close and after a kill
-//! - [`volume`] bytes that reach the disk and memory, over many entries with compaction behind
-//! - [`writer`] who writes: the store, or the plain file
+//! - [`batches`] synced batches of several sizes, alternating with the plain file
+//! - [`reader`] how reading old entries slows down the writer
+//! - [`snapshot`] how writing a snapshot slows down the writer
+//! - [`opening`] startup time after a clean shutdown and after a kill
+//! - [`volume`] bytes written to disk and memory use, over many entries with compaction
+//! - [`writer`] the two writers: the store and the plain file
 
 mod batches;
 mod opening;
@@ -28,20 +28,20 @@ pub(crate) use volume::{Volume, volume};
 /// What each entry holds.
 const PAYLOAD: usize = 256;
 
-/// What is measured.
+/// Benchmark options.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Options {
-    /// Only these parts.
+    /// Measure only these parts.
     #[arg(
         long,
         value_delimiter = ',',
         default_value = "batches,reader,snapshot,opening,volume"
     )]
     parts: Vec<String>,
-    /// Fewer rounds, and 10^6 entries where the long form has 10^7.
+    /// Use fewer rounds, and 10^6 entries instead of 10^7.
     #[arg(long)]
     quick: bool,
-    /// On whose disk, in a folder that is removed afterwards [default: the target folder].
+    /// Where to create the data folder, which is removed afterwards [default: the target folder].
     #[arg(long)]
     data: Option<PathBuf>,
 }
@@ -50,11 +50,11 @@ pub(crate) struct Options {
 pub(crate) fn run(options: &Options) -> Result<bool> {
     let target = target()?;
     let data = options.data.as_deref().unwrap_or(&target);
-    std::fs::create_dir_all(data).with_context(|| format!("cannot make {}", data.display()))?;
+    std::fs::create_dir_all(data).with_context(|| format!("cannot create {}", data.display()))?;
     let folder = tempfile::Builder::new()
         .prefix("bench-storage-")
         .tempdir_in(data)
-        .with_context(|| format!("cannot make a folder in {}", data.display()))?;
+        .with_context(|| format!("cannot create a folder in {}", data.display()))?;
     let machine = Machine::look(folder.path())?;
     println!(
         "raft-storage over RocksDB, one thread ({machine}), entries of {PAYLOAD} bytes, random"

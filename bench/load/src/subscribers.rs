@@ -1,4 +1,4 @@
-//! Subscribers that count what they are handed.
+//! Subscribers that count deliveries.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -30,7 +30,7 @@ pub(crate) async fn subscribe(
         let counter = Counter::start_in_arbiter(arbiter, |_| counter);
         raft.send(Subscribe::from_start(counter.recipient::<DeliveredBatch>()))
             .await
-            .context("the node")?
+            .context("the node did not respond")?
             .context("subscribe")?;
         counts.push(delivered);
     }
@@ -50,12 +50,12 @@ pub(crate) async fn replay(raft: &Addr<RaftActor>, deliveries: u64) -> Result<Re
     let subscribed = raft
         .send(Subscribe::from_start(counter.recipient::<DeliveredBatch>()))
         .await
-        .context("the node")?
+        .context("the node did not respond")?
         .context("subscribe")?;
     let reached = tokio::select! {
-        reached = reached => reached.context("the subscriber")?,
+        reached = reached => reached.context("the subscriber stopped")?,
         ended = subscribed.ended() => bail!("the subscription ended: {ended}"),
-        () = tokio::time::sleep(PATIENCE) => bail!("no {deliveries} deliveries in {PATIENCE:?}"),
+        () = tokio::time::sleep(PATIENCE) => bail!("fewer than {deliveries} deliveries within {PATIENCE:?}"),
     };
     subscribed.cancel();
     arbiter.stop();

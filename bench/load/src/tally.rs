@@ -1,4 +1,4 @@
-//! The smallest state machine: how many commands there were, and how long they were in all.
+//! A minimal state machine that counts commands and their total size.
 
 use std::io;
 

@@ -1,7 +1,7 @@
-//! What processes have used of the machine, and what everybody else has: from /proc.
+//! Reads the resource usage of the benchmark and of all other processes from /proc.
 //!
-//! CPU time of a process is what the scheduler has measured. That of the machine is sampled at each clock tick, so "foreign"
-//! is good to a few hundredths of a core; work that the kernel does on its own threads for our writes is in it.
+//! The scheduler measures the CPU time of a process. The machine's total is sampled at each clock tick, so "foreign" is
+//! accurate to a few hundredths of a core. It includes the work that kernel threads do for the benchmark's writes.
 
 use std::fs;
 use std::ops::Sub;
@@ -71,7 +71,7 @@ pub(crate) struct Processors {
 impl Processors {
     pub(crate) fn now() -> Result<Self> {
         Self::parse(&read("/proc/stat")?)
-            .ok_or_else(|| anyhow!("/proc/stat is not as it should be"))
+            .ok_or_else(|| anyhow!("/proc/stat has an unexpected format"))
     }
 
     fn parse(stat: &str) -> Option<Self> {
@@ -96,7 +96,7 @@ fn cpu_us(pid: u32) -> Result<u64> {
     let path = format!("/proc/{pid}/stat");
     parse_cpu(&read(&path)?)
         .map(micros)
-        .with_context(|| format!("{path} is not as it should be"))
+        .with_context(|| format!("{path} has an unexpected format"))
 }
 
 fn parse_cpu(stat: &str) -> Option<u64> {

@@ -1,12 +1,12 @@
-//! The parts of raft-actor, timed one by one: `make bench-micro`. What they are is said in the library (`src/lib.rs`);
-//! `make instructions` counts the same lines where the clock is too noisy to judge.
+//! Times each part of raft-actor separately: `make bench-micro`. `src/lib.rs` describes the parts. Where timing is too
+//! noisy, `make instructions` counts the instructions of the same code.
 //!
-//! Throughput is in commands (of 256 bytes) or messages. What cargo is given behind `--` is criterion's: a name of a
-//! benchmark, or `--save-baseline before` and later `--baseline before` to compare two states of the code.
+//! Throughput is in commands (of 256 bytes) or messages. Cargo passes arguments after `--` to criterion: the name of a
+//! benchmark, or `--save-baseline before` and later `--baseline before` to compare two versions of the code.
 #![allow(
     missing_docs,
     clippy::unwrap_used,
-    reason = "a program that measures; what fails shows itself"
+    reason = "a benchmark may panic on failure"
 )]
 
 use std::time::{Duration, Instant};

@@ -1,4 +1,4 @@
-//! The frames that a batch costs, from a leader's message to what its receivers hand on, without a socket between.
+//! Encodes and decodes the frames of one batch, from the leader's message to the receivers' output, without a socket.
 
 use std::sync::Arc;
 
@@ -76,7 +76,7 @@ impl Codec {
             self.next.0 += size as u64;
             let encoded = self.encoder.encode(&frame)?;
             let Frame::Forward(proposals) = self.decode(0, &encoded)? else {
-                anyhow::bail!("another frame came")
+                anyhow::bail!("received an unexpected frame")
             };
             let answers = proposals.iter().map(|proposal| Answer {
                 request: proposal.request,

@@ -1,13 +1,14 @@
-//! The parts of raft-actor, each driven by itself in one process: for the micro-benchmarks, which time them, and for
-//! `instructions`, which counts what they execute. Both run the same lines.
+//! Runs each part of raft-actor in isolation, in one process. The micro-benchmarks time this code, and `instructions`
+//! counts its instructions.
 //!
-//! - [`protocol`] three cores that step in one thread
-//! - [`codec`] the frames of a batch, from bytes to bytes
-//! - [`storage`] writing a batch, to memory and to RocksDB
-//! - [`node`] whole nodes: door, protocol, storage, ledger, delivery; one alone, or three over loopback
-//! - [`mailbox`] a message between actors, and what else crosses a thread
+//! - [`protocol`] three cores on one thread
+//! - [`codec`] encoding and decoding the frames of a batch
+//! - [`storage`] writing a batch to memory and to RocksDB
+//! - [`node`] whole nodes (proposal queue, protocol, storage, ledger, delivery): one alone, or three over loopback
+//! - [`mailbox`] actor messages and other communication between threads
 //!
-//! A part is made, warmed by a first run, and then run for so many batches of [`BATCH`] commands of [`PAYLOAD`] bytes.
+//! A part is created, warmed up with one run, and then run for a given number of batches of [`BATCH`] commands of
+//! [`PAYLOAD`] bytes.
 
 pub mod codec;
 pub mod mailbox;

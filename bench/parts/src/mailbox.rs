@@ -1,4 +1,4 @@
-//! What a message costs that stays on its thread, or leaves it.
+//! Measures the cost of a message within a thread and between threads.
 //!
 //! Each loop runs within an actor system, and ends when everything that was sent has been handled.
 
@@ -92,7 +92,10 @@ impl Mailbox {
             for _ in 0..now {
                 self.addr.do_send(Told(vec![7; size]));
             }
-            self.addr.send(Count).await.context("the actor")?;
+            self.addr
+                .send(Count)
+                .await
+                .context("the actor did not respond")?;
             left -= now;
         }
         Ok(())
@@ -104,7 +107,10 @@ impl Mailbox {
     /// The actor is gone.
     pub async fn round_trips(&self, questions: usize) -> Result<()> {
         for _ in 0..questions {
-            self.addr.send(Count).await.context("the actor")?;
+            self.addr
+                .send(Count)
+                .await
+                .context("the actor did not respond")?;
         }
         Ok(())
     }
@@ -124,7 +130,7 @@ impl Mailbox {
             };
             let answers: Vec<_> = (0..now).map(ask).collect();
             for answer in answers {
-                answer.await.context("the actor")?;
+                answer.await.context("the actor did not respond")?;
             }
             left -= now;
         }

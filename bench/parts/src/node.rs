@@ -1,5 +1,5 @@
-//! Whole nodes in this process, with disks of memory: one alone, or several over loopback. Everything of a node is in it:
-//! door, protocol, storage actor, ledger, delivery, answers; and with several, frames and sockets.
+//! Whole nodes in this process, with in-memory storage: one alone, or several over loopback. This covers the proposal
+//! queue, protocol, storage actor, ledger, delivery and responses, and with several nodes also frames and sockets.
 
 use std::net::TcpListener;
 use std::time::{Duration, Instant};
@@ -93,13 +93,17 @@ impl Nodes {
         self.system.block_on(async move {
             for _ in 0..batches {
                 let batch = ProposeBatch(vec![Propose::new(command.clone()); size]);
-                for outcome in leader.send(batch).await.context("the leader")? {
+                for outcome in leader
+                    .send(batch)
+                    .await
+                    .context("the leader did not respond")?
+                {
                     outcome?;
                 }
             }
             for delivered in delivered {
                 let all = timeout(PATIENCE, delivered.wait_for(|count| *count >= goal));
-                all.await.context("not everything is delivered")??;
+                all.await.context("not all commands were delivered")??;
             }
             Ok(())
         })
@@ -124,11 +128,11 @@ async fn leader(nodes: &[Addr<RaftActor>]) -> Result<Addr<RaftActor>> {
     let began = Instant::now();
     loop {
         for node in nodes {
-            if node.send(GetStatus).await.context("a node")?.role == Role::Leader {
+            if node.send(GetStatus).await.context("a node failed")?.role == Role::Leader {
                 return Ok(node.clone());
             }
         }
-        ensure!(began.elapsed() < PATIENCE, "no node leads");
+        ensure!(began.elapsed() < PATIENCE, "there is no leader");
         tokio::time::sleep(Duration::from_millis(10)).await;
     }
 }
@@ -139,7 +143,7 @@ async fn subscribe(node: &Addr<RaftActor>) -> Result<watch::Receiver<u64>> {
     let from_start = Subscribe::from_start(counter.recipient::<DeliveredBatch>());
     node.send(from_start)
         .await
-        .context("a node")?
+        .context("a node failed")?
         .context("subscribe")?;
     Ok(delivered)
 }
@@ -150,6 +154,6 @@ fn free_addresses(count: usize) -> Result<Vec<String>> {
     let free = |port: &u16| TcpListener::bind(("127.0.0.1", *port)).is_ok();
     let ports = (first..32_000).filter(free).take(count);
     let addresses: Vec<_> = ports.map(|port| format!("127.0.0.1:{port}")).collect();
-    ensure!(addresses.len() == count, "no {count} free ports");
+    ensure!(addresses.len() == count, "cannot find {count} free ports");
     Ok(addresses)
 }

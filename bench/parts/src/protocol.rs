@@ -1,6 +1,6 @@
-//! Three cores of which the first leads, with disks and a network that take no time.
+//! Three cores with zero-latency disks and network. The first is the leader.
 //!
-//! An entry counts once it is committed and handed out on all three; what it costs is the cost of all three together.
+//! An entry counts once it is committed and delivered on all three. Its cost is the sum over all three.
 
 use std::collections::VecDeque;
 
@@ -34,7 +34,7 @@ impl Protocol {
             config.append_bytes_max = 4 << 20;
             config.append_bytes_idle_max = 4 << 20;
             config.tail_bytes_max = TAIL_BYTES;
-            Raft::new(config, Recovered::default()).expect("the configuration is sound")
+            Raft::new(config, Recovered::default()).expect("the configuration is valid")
         };
         let mut cores = Self {
             nodes: ids.map(node).into(),

@@ -1,4 +1,4 @@
-//! A store that is written batch by batch, as `LogStorage` writes it: every batch is synced where there is a disk.
+//! Writes to a store batch by batch, as `LogStorage` does. A store on disk syncs every batch.
 
 use std::path::Path;
 use std::sync::Arc;

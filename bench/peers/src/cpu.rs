@@ -10,7 +10,8 @@ pub(crate) fn of(pids: &[u32]) -> Result<u64> {
     for pid in pids {
         let path = format!("/proc/{pid}/stat");
         let stat = fs::read_to_string(&path).with_context(|| path.clone())?;
-        ticks += process_ticks(&stat).with_context(|| format!("{path} is not as it should be"))?;
+        ticks +=
+            process_ticks(&stat).with_context(|| format!("{path} has an unexpected format"))?;
     }
     Ok(in_us(ticks))
 }
@@ -18,7 +19,7 @@ pub(crate) fn of(pids: &[u32]) -> Result<u64> {
 /// The CPU time that the whole machine has used so far, in microseconds.
 pub(crate) fn of_machine() -> Result<u64> {
     let stat = fs::read_to_string("/proc/stat").context("/proc/stat")?;
-    let ticks = machine_ticks(&stat).context("/proc/stat is not as it should be")?;
+    let ticks = machine_ticks(&stat).context("/proc/stat has an unexpected format")?;
     Ok(in_us(ticks))
 }
 

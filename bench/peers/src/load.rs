@@ -1,9 +1,10 @@
-//! The load on one system, in a process of its own: clients in a closed loop, each of which waits for its commit before
-//! it asks for the next.
+//! Generates the load on one system, in a separate process. Clients run in a closed loop: each waits for its commit
+//! before it sends the next command.
 //!
-//! - As in `bench`: what is answered in the window counts, with its whole latency; errors count from the first moment.
-//! - Nothing is added to the way of a command: no timer, no task for each. A client that has not come back ten seconds
-//!   after the window is an error, and is left behind with the process.
+//! - As in `bench`, a request that is answered within the window counts with its whole latency. Errors count from the
+//!   start.
+//! - There is no timer or task per command. A client that is still waiting ten seconds after the window counts as an
+//!   error, and is abandoned when the process exits.
 
 use std::fs;
 use std::future::Future;
@@ -20,19 +21,19 @@ use tokio::task::JoinSet;
 
 use crate::cpu;
 
-/// What a load is made of.
+/// The parameters of a load.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, clap::Args)]
 pub(crate) struct Load {
-    /// How many clients, each with one request on its way.
+    /// The number of clients, each with one request in flight.
     #[arg(long)]
     pub(crate) clients: usize,
-    /// How many bytes each command has.
+    /// The size of each command in bytes.
     #[arg(long)]
     pub(crate) payload: usize,
-    /// How long the clients run before the window opens.
+    /// How long the clients run before the measurement starts, in milliseconds.
     #[arg(long)]
     pub(crate) warm_up_ms: u64,
-    /// How long the window is open.
+    /// The duration of the measurement in milliseconds.
     #[arg(long)]
     pub(crate) window_ms: u64,
 }
@@ -128,7 +129,7 @@ impl Seen {
 
 /// Latencies from 1 µs to two minutes, with three digits.
 fn histogram() -> Result<Histogram<u64>> {
-    Histogram::new_with_bounds(1, 120_000_000, 3).context("a histogram")
+    Histogram::new_with_bounds(1, 120_000_000, 3).context("cannot create a histogram")
 }
 
 /// Runs the clients through warm-up and window.
@@ -153,7 +154,7 @@ async fn closed_loop_until<C: Client>(
             .collect::<Result<_>>()?,
     );
     let count = clients.len();
-    ensure!(count > 0, "no client, no measurement");
+    ensure!(count > 0, "at least one client is required");
     let mut tasks = JoinSet::new();
     for (number, client) in clients.into_iter().enumerate() {
         let (phase, shards) = (Arc::clone(&phase), Arc::clone(&shards));
@@ -210,7 +211,7 @@ fn gather(shards: &[Mutex<Seen>]) -> Result<Gathered> {
         let seen = shard.lock().unwrap_or_else(PoisonError::into_inner);
         latencies
             .add(&seen.latencies)
-            .context("histograms of the same bounds")?;
+            .context("cannot merge histograms with different bounds")?;
         errors += seen.errors;
         first_error = first_error.or_else(|| seen.first_error.clone());
     }

@@ -1,15 +1,15 @@
-//! Measures raft-actor beside the others: each of them in turns with ours, in one run, on one machine, on one disk.
+//! Compares raft-actor with other systems (peers), alternating between them in one run, on one machine and one disk.
 //!
-//! - [`run`] the runner: rounds and turns, and where an interrupted run goes on
-//! - [`ours`] our side of a turn: the `bench` of the main workspace, and what it says in JSON
-//! - [`peer`] the others' side: one module for each, behind one trait
-//! - [`load`] the closed loop, in a process of its own
-//! - [`process`] processes that end with us, whatever happens
+//! - [`run`] the runner: rounds, turns, and resuming an interrupted run
+//! - [`ours`] runs `bench` from the main workspace and parses its JSON output
+//! - [`peer`] the other systems: one module each, with a common trait
+//! - [`load`] the closed loop, in a separate process
+//! - [`process`] child processes that always stop when the runner does
 //! - [`cpu`] CPU time of processes
-//! - [`row`] one measurement, from either side
+//! - [`row`] one measurement of any system
 //! - [`verdict`] medians, ratios, and the figures with their floors
-//! - [`report`] the table for people, JSON
-//! - [`plot`] the same as a picture
+//! - [`report`] tables and JSON
+//! - [`plot`] a plot of the results
 
 mod cpu;
 mod load;
@@ -29,7 +29,7 @@ use anyhow::{Context as _, Result};
 use clap::{Parser, Subcommand};
 use rustix::process::{Resource, getrlimit, setrlimit};
 
-/// Measures raft-actor beside etcd, NATS JetStream, Redis, openraft and d-engine.
+/// Compares raft-actor with etcd, NATS JetStream, Redis, openraft and d-engine.
 #[derive(Debug, Parser)]
 #[command(args_conflicts_with_subcommands = true)]
 struct Arguments {
@@ -41,30 +41,30 @@ struct Arguments {
 
 #[derive(Debug, Subcommand)]
 enum Command {
-    /// Clients of one peer.
+    /// Runs the clients of one peer.
     #[command(hide = true)]
     Load(LoadOptions),
 }
 
 #[derive(Debug, clap::Args)]
 struct LoadOptions {
-    /// Which peer.
+    /// The name of the peer.
     peer: String,
-    /// Where its data is.
+    /// The peer's data folder.
     #[arg(long)]
     folder: PathBuf,
-    /// Its ports.
+    /// The peer's ports.
     #[arg(long, value_delimiter = ',')]
     ports: Vec<u16>,
-    /// Which of the members this process is.
+    /// The cluster member that this process runs.
     #[arg(long, default_value_t = 0)]
     member: usize,
     #[command(flatten)]
     load: load::Load,
-    /// A file with the process ids of all that is the system but this process, one a line; read when the window opens.
+    /// A file with the ids of the system's other processes, one per line. It is read when the measurement starts.
     #[arg(long)]
     pids: PathBuf,
-    /// Whether the system lives in the load processes.
+    /// Whether the system is embedded in the load processes.
     #[arg(long)]
     embedded: bool,
 }
@@ -90,7 +90,7 @@ fn load(options: LoadOptions) -> Result<()> {
     // A thousand connections are more files than a process may usually have open.
     let mut files = getrlimit(Resource::Nofile);
     files.current = files.maximum;
-    setrlimit(Resource::Nofile, files).context("the limit on open files")?;
+    setrlimit(Resource::Nofile, files).context("cannot raise the limit on open files")?;
     let peer = peer::named(&options.peer)?;
     let stage = peer::Stage {
         folder: options.folder,
@@ -105,7 +105,7 @@ fn load(options: LoadOptions) -> Result<()> {
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .enable_all()
         .build()
-        .context("a runtime")?;
+        .context("cannot start a runtime")?;
     let measured = runtime.block_on(peer.load(&stage))?;
     println!("{}", serde_json::to_string(&measured)?);
     // Clients that never came back are left behind.

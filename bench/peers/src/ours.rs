@@ -1,6 +1,6 @@
-//! Our side of a turn: the `bench` of the main workspace, started as anybody would, and what it says in JSON.
+//! Measures raft-actor: runs `bench` from the main workspace as a user would, and parses its JSON output.
 //!
-//! It ends its own nodes when it is killed: they read its pipes.
+//! If `bench` is killed, its nodes exit too, because their input pipes close.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -37,7 +37,7 @@ impl Mode {
         match self {
             Self::Leader => "raft-actor, three processes, fsync; clients on the leader's thread",
             Self::Outside => {
-                "raft-actor, the same; clients in a process of their own, which joins and forwards"
+                "raft-actor, the same; clients in a separate process, which joins and forwards"
             }
             Self::Memory => "raft-actor, three nodes and the clients in one process, log in memory",
         }
@@ -79,13 +79,13 @@ pub(crate) fn measure(asked: &Asked, folder: &Path, interrupted: &Interrupted) -
     let patience = Duration::from_secs(60 + asked.clients.len() as u64 * (2 * asked.secs + 10));
     let status = process.wait(patience, interrupted)?;
     // It fails when one of its own figures is missed; what it measured counts here all the same.
-    let answered = parse(&process.said()).with_context(|| format!("it ended with {status}"));
+    let answered = parse(&process.said()).with_context(|| format!("it exited with {status}"));
     let answered =
         answered.map_err(|error| process.complain(&format!("gave no report: {error:#}")))?;
     let counts: Vec<_> = answered.rows.iter().map(|row| row.clients).collect();
     ensure!(
         counts == asked.clients,
-        "bench measured {counts:?} clients, and was asked for {clients:?}"
+        "bench measured {counts:?} clients instead of {clients:?}"
     );
     Ok(answered)
 }
@@ -136,10 +136,10 @@ struct BenchMeasured {
 }
 
 fn parse(json: &str) -> Result<Answered> {
-    let report: Report = serde_json::from_str(json).context("no report of bench")?;
+    let report: Report = serde_json::from_str(json).context("cannot read the report of bench")?;
     let cores = report.machine["cores"]
         .as_u64()
-        .context("a machine without cores")?;
+        .context("the report lists no CPU cores")?;
     let rows = report.rows.into_iter().map(|row| Row {
         clients: row.clients,
         commits_per_s: row.commits_per_s,
@@ -161,7 +161,7 @@ fn parse(json: &str) -> Result<Answered> {
 pub(crate) fn program(path: &Path) -> Result<PathBuf> {
     path.canonicalize().with_context(|| {
         format!(
-            "{} is not there: make peers builds it, or make programs",
+            "{} does not exist: build it with make peers or make programs",
             path.display()
         )
     })

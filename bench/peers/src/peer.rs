@@ -1,7 +1,7 @@
-//! The others: one small module for each, behind one trait.
+//! The other systems: one small module each, with a common trait.
 //!
-//! The runner starts a peer's servers; then, for each number of clients, `load` processes, which speak to them. A
-//! system that is a library has no servers: it lives in the load processes, one for each of its members.
+//! The runner starts a peer's servers and then, for each number of clients, `load` processes that connect to them. A
+//! library has no servers: it is embedded in the load processes, one per member.
 
 #[cfg(feature = "d-engine")]
 mod d_engine;
@@ -120,7 +120,7 @@ pub(crate) const NAMES: [&str; 7] = [
 /// The peer of that name.
 pub(crate) fn named(name: &str) -> Result<&'static dyn Peer> {
     let found = all().into_iter().find(|peer| peer.name() == name);
-    found.with_context(|| format!("no peer {name}; there are {}", NAMES.join(", ")))
+    found.with_context(|| format!("unknown peer {name}; the peers are {}", NAMES.join(", ")))
 }
 
 /// Whether a program can be run.
@@ -173,7 +173,7 @@ async fn until<T, F: Future<Output = Result<T>>>(
             Err(_) => bail!("{what}: no answer within {PATIENCE:?}"),
         };
         if tokio::time::Instant::now() + Duration::from_millis(50) > deadline {
-            return Err(error).with_context(|| format!("{what}: not within {PATIENCE:?}"));
+            return Err(error).with_context(|| format!("{what}: timed out after {PATIENCE:?}"));
         }
         tokio::time::sleep(Duration::from_millis(50)).await;
     }

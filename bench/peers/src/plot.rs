@@ -1,4 +1,4 @@
-//! The table as a picture: commits a second over clients, both axes logarithmic, a line for each system.
+//! Plots commits per second by number of clients, with logarithmic axes and one line per system.
 
 use anyhow::{Result, anyhow};
 use plotters::prelude::*;
@@ -57,7 +57,7 @@ fn number(value: f64) -> String {
 pub(crate) fn svg(lines: &[Line]) -> Result<String> {
     let mut text = String::new();
     draw(lines, SVGBackend::with_string(&mut text, SIZE))
-        .map_err(|error| anyhow!("the plot: {error}"))?;
+        .map_err(|error| anyhow!("cannot draw the plot: {error}"))?;
     Ok(text)
 }
 

@@ -1,7 +1,7 @@
 //! The servers and load processes of a turn, and the signals that interrupt it.
 //!
-//! Each process is in a process group of its own, so that a ctrl-c in the terminal reaches the runner alone, which then ends them
-//! in its own order.
+//! Each process is in its own process group, so that a ctrl-c in the terminal reaches only the runner, which then stops
+//! the processes in order.
 
 use std::net::TcpStream;
 use std::os::unix::process::CommandExt as _;
@@ -80,7 +80,7 @@ impl Process {
         let ended = wait_for(timeout, || {
             interrupted.check().map(|()| self.ended()).transpose()
         });
-        ended.unwrap_or_else(|| Err(self.complain(&format!("has not ended within {timeout:?}"))))
+        ended.unwrap_or_else(|| Err(self.complain(&format!("did not exit within {timeout:?}"))))
     }
 
     /// Waits until it accepts connections at `port`.
@@ -98,13 +98,9 @@ impl Process {
                 return Some(Ok(()));
             }
             let status = self.ended()?;
-            Some(Err(self.complain(&format!("has ended ({status})"))))
+            Some(Err(self.complain(&format!("has exited ({status})"))))
         });
-        let not = || {
-            self.complain(&format!(
-                "does not listen at port {port} within {timeout:?}"
-            ))
-        };
+        let not = || self.complain(&format!("did not listen on port {port} within {timeout:?}"));
         listens.unwrap_or_else(|| Err(not()))
     }
 
@@ -116,7 +112,7 @@ impl Process {
 
 /// Where this program lies.
 pub(crate) fn this_program() -> Result<PathBuf> {
-    std::env::current_exe().context("where this program is")
+    std::env::current_exe().context("cannot find the path of this program")
 }
 
 #[cfg(test)]

@@ -1,4 +1,4 @@
-//! What is handed out: lines as it goes, tables for people, JSON, the plot, the figures.
+//! The output: progress lines, tables, JSON, the plot and the figures.
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
@@ -70,13 +70,21 @@ impl Report {
         figures: Vec<Figure>,
     ) -> Self {
         let ours = [
-            ("ours", Mode::Leader, "as a library user has it"),
+            (
+                "ours",
+                Mode::Leader,
+                "embedded, as applications use the library",
+            ),
             (
                 "ours_outside",
                 Mode::Outside,
-                "a socket between, as with the servers",
+                "requests cross a socket, as with the servers",
             ),
-            ("ours_memory", Mode::Memory, "beside openraft_memory"),
+            (
+                "ours_memory",
+                Mode::Memory,
+                "for comparison with openraft_memory",
+            ),
         ];
         let ours = ours.map(|(name, mode, differs)| System {
             name: name.to_owned(),
@@ -137,7 +145,7 @@ impl Report {
             text.push('\n');
         };
         add(format!(
-            "All on one machine and one disk, in turns with ours; {} bytes, closed loop, medians of {} round{}.",
+            "All on one machine and one disk, alternating with raft-actor; {} bytes, closed loop, medians of {} round{}.",
             self.payload,
             self.rounds,
             if self.rounds == 1 { "" } else { "s" },
@@ -145,7 +153,7 @@ impl Report {
         add(format!("Machine: {}", self.machine));
         if let Some((middle, most)) = self.foreign {
             add(format!(
-                "Others took {:.0} % of the CPU (median), {:.0} % at most.",
+                "Other processes used {:.0} % of the CPU (median), {:.0} % at most.",
                 middle * 100.0,
                 most * 100.0
             ));
@@ -154,7 +162,7 @@ impl Report {
             add(String::new());
             add(self.table(title, cell));
         }
-        add("Who is who:".to_owned());
+        add("Systems:".to_owned());
         for system in &self.systems {
             add(format!(
                 "- `{}`: {}; {}",
@@ -165,7 +173,10 @@ impl Report {
             add(format!("- `{name}` was skipped: {why}"));
         }
         if !self.figures.is_empty() {
-            add("\nOurs over theirs, median of the rounds (least to most):".to_owned());
+            add(
+                "\nRatio of raft-actor to each system, median of the rounds (minimum to maximum):"
+                    .to_owned(),
+            );
         }
         for figure in &self.figures {
             add(self.beside(figure));
@@ -206,12 +217,12 @@ impl Report {
             .find(|system| system.name == figure.peer);
         let differs = match figure.side {
             Side::Outside => {
-                "the clients of both come over a socket; ours through a learner of their own"
+                "the clients of both connect over a socket, ours through their own learner"
             }
             _ => theirs.map_or("", |system| &system.differs),
         };
         let Some(ratio) = figure.ratio else {
-            return format!("- {}: none, it failed", figure.name);
+            return format!("- {}: no ratio, the measurement failed", figure.name);
         };
         let spread = match &figure.of_rounds[..] {
             [least, .., most] => format!(" ({least:.2} to {most:.2})"),
@@ -241,7 +252,7 @@ const TABLES: [Table; 3] = [
     }),
     ("p99 ms", |cell| ms(cell.p99_us)),
     (
-        "CPU µs for each commit, with the clients (without them); errors",
+        "CPU µs per commit, with the clients (without them); errors",
         |cell| {
             let servers = cell
                 .servers_cpu_us
@@ -353,7 +364,7 @@ pub(crate) fn target() -> Result<PathBuf> {
     let program = this_program()?;
     let folder = program.parent().and_then(Path::parent);
     Ok(folder
-        .context("this program lies in no target folder")?
+        .context("this program is not in a cargo target folder")?
         .to_path_buf())
 }
 
@@ -402,7 +413,7 @@ mod tests {
             differs: "a socket".to_owned(),
         };
         let figures = verdict::figures(&turns(), &[64]);
-        let skipped = vec![("nats".to_owned(), "nats-server is not here".to_owned())];
+        let skipped = vec![("nats".to_owned(), "nats-server is not installed".to_owned())];
         Report::new(
             serde_json::Value::Null,
             256,
@@ -435,14 +446,14 @@ mod tests {
             "{text}"
         );
         assert!(text.contains("| etcd | 6,000 (1.50) |  |"), "{text}");
-        assert!(text.contains("`nats` was skipped: nats-server is not here"));
+        assert!(text.contains("`nats` was skipped: nats-server is not installed"));
         assert!(
             text.contains(
                 "etcd_64: 16.86 × (15.71 to 18.00); floor 10, target 15 reached. a socket"
             ),
             "{text}"
         );
-        assert!(text.contains("Others took 10 % of the CPU (median), 10 % at most."));
+        assert!(text.contains("Other processes used 10 % of the CPU (median), 10 % at most."));
     }
 
     #[test]

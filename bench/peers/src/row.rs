@@ -1,4 +1,4 @@
-//! One measurement: a system, so many clients, and what came of it.
+//! One measurement: the system, the number of clients and the result.
 
 use serde::{Deserialize, Serialize};
 

@@ -1,12 +1,12 @@
-//! The runner: rounds of turns, and where an interrupted run goes on.
+//! The runner: runs rounds of turns, and resumes an interrupted run.
 //!
-//! - A turn is one peer beside ours: the two are measured one right after the other, ours first in every other round. A
-//!   ratio is taken within a turn and nowhere else.
-//! - Each side of a turn starts from nothing, in an empty folder, and is gone before the next begins: nobody is
-//!   measured while somebody else idles beside.
-//! - What a side came to is written down at once. A run that was interrupted goes on behind it, if programs and
-//!   options are still the same.
-//! - One run at a time in a folder: the second is refused by a lock.
+//! - A turn measures one peer and raft-actor back to back, raft-actor first in every other round. Ratios are computed
+//!   only within a turn.
+//! - Each system starts in an empty folder and is stopped before the next one starts, so no idle system runs during a
+//!   measurement.
+//! - Each result is saved immediately. An interrupted run resumes after the last one if the programs and options are
+//!   unchanged.
+//! - A lock prevents concurrent runs in the same folder.
 
 use std::fs::{self, File, OpenOptions};
 use std::io::Write as _;
@@ -37,31 +37,32 @@ const TAKEN_MAX: f64 = 0.15;
 /// So often a side is measured at most in one turn. The time that others took the least from counts.
 const TIMES: usize = 3;
 
-/// What is measured.
+/// Benchmark options.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Options {
-    /// How often each peer has its turn [default: 5, with --quick 1].
+    /// How many times each peer is measured [default: 5, with --quick 1].
     #[arg(long)]
     rounds: Option<usize>,
-    /// How long each measurement takes, after a warm-up of a third of it [default: 3, with --quick 1].
+    /// Seconds per measurement, after a warm-up that is a third as long [default: 3, with --quick 1].
     #[arg(long, value_parser = clap::value_parser!(u64).range(1..=3600))]
     secs: Option<u64>,
-    /// How many clients ask at once [default: 1,16,64,256,1024, with --quick 1,64,1024].
+    /// The numbers of concurrent clients [default: 1,16,64,256,1024, with --quick 1,64,1024].
     #[arg(long, value_delimiter = ',')]
     clients: Option<Vec<usize>>,
-    /// How many bytes each command has.
+    /// The size of each command in bytes.
     #[arg(long, default_value_t = 256)]
     payload: usize,
-    /// One round of short measurements.
+    /// Run one round of short measurements.
     #[arg(long)]
     quick: bool,
-    /// Only these [default: all that are here].
+    /// Measure only these peers [default: all that are available].
     #[arg(long, value_delimiter = ',')]
     peers: Vec<String>,
-    /// The bench of the main workspace, optimized [default: release/bench beside this program's target folder].
+    /// The path of an optimized build of the main workspace's bench program [default: release/bench next to this
+    /// program's target folder].
     #[arg(long)]
     bench: Option<PathBuf>,
-    /// On whose disk all keep their data [default: the target folder].
+    /// Where all systems store their data [default: the target folder].
     #[arg(long)]
     folder: Option<PathBuf>,
 }
@@ -90,10 +91,10 @@ impl Plan {
             });
         ensure!(
             !clients.is_empty() && !clients.contains(&0),
-            "no client, no measurement"
+            "at least one client is required"
         );
         let rounds = options.rounds.unwrap_or(if options.quick { 1 } else { 5 });
-        ensure!(rounds > 0, "no round, no measurement");
+        ensure!(rounds > 0, "at least one round is required");
         Ok(Self {
             rounds,
             secs: options.secs.unwrap_or(if options.quick { 1 } else { 3 }),
@@ -129,7 +130,7 @@ impl Plan {
 }
 
 fn fingerprint(program: &Path) -> Result<(PathBuf, u64, u128)> {
-    let what = || format!("cannot look at {}", program.display());
+    let what = || format!("cannot read the metadata of {}", program.display());
     let data = fs::metadata(program).with_context(what)?;
     let age = data.modified().with_context(what)?;
     let age = age
@@ -181,7 +182,7 @@ pub(crate) fn run(options: &Options) -> Result<bool> {
         Some(folder) => folder.clone(),
         None => report::target()?,
     };
-    fs::create_dir_all(&folder).with_context(|| format!("cannot make {}", folder.display()))?;
+    fs::create_dir_all(&folder).with_context(|| format!("cannot create {}", folder.display()))?;
     let interrupted = Interrupted::watch()?;
     let _lock = lock(&folder)?;
     let data = Data::new(&folder)?;
@@ -190,12 +191,12 @@ pub(crate) fn run(options: &Options) -> Result<bool> {
     for (name, why) in &skipped {
         println!("skipped {name}: {why}");
     }
-    ensure!(!peers.is_empty(), "nobody is left to stand beside");
+    ensure!(!peers.is_empty(), "no peer is available to compare with");
     let path = folder.join("peers-state.jsonl");
     let (turns, machine, state) = resume(&path, &plan)?;
     if !turns.is_empty() {
         println!(
-            "going on behind {} measurements of an earlier run",
+            "resuming after {} measurements of an earlier run",
             turns.len()
         );
     }
@@ -232,7 +233,10 @@ fn lock(folder: &Path) -> Result<File> {
     let file = File::create(&path).with_context(|| format!("cannot write {}", path.display()))?;
     match file.try_lock() {
         Ok(()) => Ok(file),
-        Err(error) => bail!("another run is on in {} ({error})", folder.display()),
+        Err(error) => bail!(
+            "another run is in progress in {} ({error})",
+            folder.display()
+        ),
     }
 }
 
@@ -246,7 +250,7 @@ impl Data {
             fs::remove_dir_all(&path)
                 .with_context(|| format!("cannot remove {}", path.display()))?;
         }
-        fs::create_dir(&path).with_context(|| format!("cannot make {}", path.display()))?;
+        fs::create_dir(&path).with_context(|| format!("cannot create {}", path.display()))?;
         Ok(Self(path))
     }
 }
@@ -265,7 +269,7 @@ fn who(wanted: &[String]) -> Result<Who> {
     for name in wanted {
         ensure!(
             peer::NAMES.contains(&name.as_str()),
-            "no peer {name}; there are {}",
+            "unknown peer {name}; the peers are {}",
             peer::NAMES.join(", ")
         );
     }
@@ -280,7 +284,9 @@ fn who(wanted: &[String]) -> Result<Who> {
                 "this program was built without it".to_owned(),
             )),
             Ok(peer) => match peer.program().filter(|program| !peer::is_here(program)) {
-                Some(program) => skipped.push((name.to_owned(), format!("{program} is not here"))),
+                Some(program) => {
+                    skipped.push((name.to_owned(), format!("{program} is not installed")))
+                }
                 None => peers.push(peer),
             },
         }
@@ -367,7 +373,7 @@ impl Runner<'_> {
                 break;
             }
             println!(
-                "{}\n    others took {:.0} % of the processors: once more",
+                "{}\n    other processes used {:.0} % of the CPU: measuring again",
                 report::progress(&turn, self.plan.rounds, started.elapsed()),
                 share * 100.0
             );
@@ -394,7 +400,7 @@ impl Runner<'_> {
     /// One side, from nothing.
     fn try_side(&mut self, round: usize, peer: &'static dyn Peer, side: Side) -> Result<Turn> {
         let folder = self.data.join("turn");
-        fs::create_dir(&folder).with_context(|| format!("cannot make {}", folder.display()))?;
+        fs::create_dir(&folder).with_context(|| format!("cannot create {}", folder.display()))?;
         let mut rows = Vec::new();
         let outcome = match side {
             Side::Ours => self.ours(beside(peer.name()), &folder, &mut rows),
@@ -503,13 +509,15 @@ fn load(peer: &dyn Peer, ground: &Ground, servers: &[Process], load: Load) -> Re
         for member in &members {
             if let Some(status) = member.ended() {
                 if !status.success() {
-                    return Err(member.complain(&format!("has ended ({status})")));
+                    return Err(member.complain(&format!("has exited ({status})")));
                 }
                 return measurement(&member.said());
             }
         }
         if Instant::now() > deadline {
-            return Err(members[0].complain(&format!("has measured nothing within {patience:?}")));
+            return Err(
+                members[0].complain(&format!("reported no measurement within {patience:?}"))
+            );
         }
         ground.interrupted.check()?;
         std::thread::sleep(Duration::from_millis(10));

@@ -1,7 +1,7 @@
-//! From turns to figures: the ratio of each turn, the median of the rounds, the floor, the target.
+//! Computes the figures: the ratio of each turn and the median over the rounds, compared with the floor and the target.
 //!
-//! A ratio is taken within one turn, between two measurements that lie seconds apart, and only then the median of
-//! them: what the machine did in another round cannot be in it.
+//! Each ratio compares two measurements taken seconds apart in one turn, so machine load in other rounds cannot affect
+//! it. The median is taken over these ratios.
 
 use std::fmt::Write as _;
 

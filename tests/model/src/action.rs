@@ -1,4 +1,4 @@
-//! What can happen next, as the model chooses it and as a counterexample tells it.
+//! The actions that the model can choose, and how a counterexample prints them.
 
 use std::fmt;
 
@@ -41,7 +41,7 @@ impl fmt::Debug for Action {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Deliver(packet) => write!(f, "deliver {packet:?}"),
-            Self::Duplicate(packet) => write!(f, "deliver, and keep, {packet:?}"),
+            Self::Duplicate(packet) => write!(f, "deliver and keep a copy of {packet:?}"),
             Self::LoseSnapshot(packet) => write!(f, "lose {packet:?}"),
             Self::Sync(node, count) => write!(f, "node {node} makes {count} writes durable"),
             Self::Crash(node, 0) => write!(f, "node {node} crashes, and starts again"),
@@ -57,7 +57,9 @@ impl fmt::Debug for Action {
             Self::AnswerRead(node) => write!(f, "node {node} reads its log"),
             Self::TakeSnapshot(node) => write!(f, "node {node} takes a snapshot"),
             Self::Change(node, which) => write!(f, "node {node} is asked for change {which}"),
-            Self::Transfer(node, to) => write!(f, "node {node} is asked to hand over to {to}"),
+            Self::Transfer(node, to) => {
+                write!(f, "node {node} is asked to transfer leadership to {to}")
+            }
             Self::Read(node) => write!(f, "node {node} is asked for a read"),
         }
     }

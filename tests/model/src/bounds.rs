@@ -1,6 +1,6 @@
-//! What bounds a model: budgets, of which every state holds what is left.
+//! The budgets that bound a model.
 //!
-//! A budget is part of the state, so a model ends by itself: when nothing is left that could happen.
+//! Each state includes the remaining budgets, so the search ends when no further action is possible.
 
 /// How often something may still happen, each for the cluster as a whole.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]

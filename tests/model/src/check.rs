@@ -1,4 +1,4 @@
-//! Runs the models, and says what came of it.
+//! Runs the models and reports the results.
 
 use std::collections::VecDeque;
 use std::process::ExitCode;
@@ -86,13 +86,13 @@ impl Report {
         );
         let (nodes, steps) = worked_out;
         println!(
-            "  {visits} visits, made of {nodes} different nodes and {steps} different steps of theirs"
+            "  {visits} visits, with {nodes} distinct node states and {steps} distinct node steps"
         );
         for verdict in &self.properties {
             println!("  {verdict}");
         }
         if let Some(violation) = &self.violation {
-            println!("{} is broken: {}", violation.property, violation.by);
+            println!("{} is violated: {}", violation.property, violation.by);
             for line in &violation.path {
                 println!("{line}");
             }
@@ -166,7 +166,7 @@ pub fn run(scene: Scene) -> Report {
 
 /// A scene that cannot begin, because what it takes for granted breaks a law already.
 fn broken_before(model: &'static str, scene: &'static str, broken: Broken) -> Report {
-    let path = vec!["in what the scene takes for granted, before it begins".to_owned()];
+    let path = vec!["in the prologue, before the scene begins".to_owned()];
     let property = broken.law.name();
     Report {
         model,

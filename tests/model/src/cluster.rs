@@ -1,4 +1,4 @@
-//! The cluster as a model: its states, what can happen in each, and what follows.
+//! The cluster as a model: its states, the actions possible in each, and the resulting states.
 
 use std::fmt;
 use std::hash::{Hash, Hasher};
@@ -335,7 +335,7 @@ impl fmt::Debug for State {
             )?;
             write!(
                 f,
-                ", applied {}, log behind {}:",
+                ", applied {}, log after {}:",
                 node.applied, view.log.start
             )?;
             for entry in &view.log.entries {
@@ -354,11 +354,11 @@ impl fmt::Debug for State {
                 disk.pending.len()
             )?;
             if !view.matched.is_empty() {
-                writeln!(f, "  has of its peers {:?}", view.matched)?;
+                writeln!(f, "  progress of its peers {:?}", view.matched)?;
             }
         }
         for packet in self.network.iter() {
-            writeln!(f, "on its way: {packet:?}")?;
+            writeln!(f, "in flight: {packet:?}")?;
         }
         let committed: Vec<_> = self
             .history

@@ -1,4 +1,4 @@
-//! Laws that hold one node against another, and need no history.
+//! Invariants that compare nodes with each other and need no history.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -30,7 +30,7 @@ pub(crate) fn claims_are_true(
         demand(holds, Law::DurableBeforeSaid, || {
             let last = disk.log.last();
             format!(
-                "{packet:?} claims {what}, and its sender's disk has {hard_state:?} and a log to {last}"
+                "{packet:?} claims {what}, but its sender's disk has {hard_state:?} and a log up to {last}"
             )
         })
     };
@@ -84,7 +84,9 @@ pub(crate) fn logs_match(nodes: &[Arc<Node>], at: usize) -> Result<(), Broken> {
             common |= theirs.id == entry.id;
             demand(!common || theirs == entry, Law::LogMatching, || {
                 let (a, b) = (nodes[at].id(), other.id());
-                format!("nodes {a} and {b} have an entry in common behind {entry:?} and {theirs:?}")
+                format!(
+                    "nodes {a} and {b} share an entry after the differing entries {entry:?} and {theirs:?}"
+                )
             })?;
         }
     }
@@ -103,7 +105,7 @@ pub(crate) fn acknowledged_is_durable(nodes: &[Arc<Node>]) -> Result<(), Broken>
             demand(holds, Law::AcknowledgedIsDurable, || {
                 let disk = &peer.disk.log;
                 format!(
-                    "leader {} believes that {id} has {matched}, and its disk has {disk:?}",
+                    "leader {} believes that {id} has {matched}, but its disk has {disk:?}",
                     leader.id()
                 )
             })?;

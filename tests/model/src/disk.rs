@@ -1,10 +1,10 @@
-//! A disk that is fake and yet real: what is written is pending until it is synced, and a crash forgets what was
-//! pending, or keeps a prefix of it.
+//! A simulated disk. A write is pending until it is synced, and a crash loses the pending writes or keeps a prefix of
+//! them.
 //!
 //! Invariants:
 //! - Everything but `pending` is durable: it survives a crash.
 //! - `log` follows `log_start` without a gap; the snapshot covers at least `log_start`.
-//! - A message that a write withholds comes out of [`Disk::sync`], and from nowhere else (but see [`Disk::hasty`]).
+//! - A message that waits for a write is released only by [`Disk::sync`] (but see [`Disk::hasty`]).
 
 use std::collections::VecDeque;
 

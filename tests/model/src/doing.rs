@@ -1,4 +1,4 @@
-//! A step of one node, as it is worked out: the core is told something, and what it asks for is done.
+//! Computes one step of a node: passes an input to the core and carries out the effects.
 
 use raft_core::{
     DurableMessage, Effect, Entry, EntryKind, Envelope, Input, LogIndex, Message, NodeId,
@@ -202,7 +202,7 @@ impl Doing<'_> {
             demand(
                 given.is_none_or(|given| given == entry),
                 Law::DurableBeforeApplied,
-                || format!("node {id} is handed {given:?}, and its disk holds {entry:?}"),
+                || format!("node {id} receives {given:?}, but its disk holds {entry:?}"),
             )?;
             self.out.applied.push(entry.clone());
             self.node.applied = next;
@@ -217,7 +217,7 @@ impl Doing<'_> {
         })?;
         let durable = self.node.disk.snapshot_last();
         demand(durable == meta.last, Law::DurableBeforeApplied, || {
-            format!("node {id} is restored to {last}, and its disk points to {durable}")
+            format!("node {id} is restored to {last}, but its disk points to {durable}")
         })?;
         self.node.applied = last;
         self.out.events.add(Event::SnapshotInstalled);

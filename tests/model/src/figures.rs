@@ -1,4 +1,4 @@
-//! The numbers that a run is judged by: `FIGURE model.name value unit floor ok|missed`, on standard output and
+//! The figures that decide whether a run passes: `FIGURE model.name value unit floor ok|missed`, on standard output and
 //! in `model.txt` of the folder that `FIGURES_DIR` names.
 
 use std::fmt::Write as _;

@@ -1,7 +1,7 @@
-//! What happened so far, as far as the laws speak of it, and the laws that look at more than one node.
+//! The history that the invariants refer to, and the invariants that involve more than one node.
 //!
-//! None of this is known to any node. It is part of the model's state because the same nodes with another
-//! past may break a law that these do not.
+//! No node knows this history. It is part of the model's state because the same node states can violate an invariant
+//! after one history but not after another.
 
 use std::hash::{Hash, Hasher};
 use std::sync::Arc;
@@ -111,7 +111,7 @@ impl History {
         let (id, commit) = (node.id(), node.view.commit);
         demand(commit <= self.last(), Law::CommittedIsDurable, || {
             format!(
-                "node {id} calls {commit} committed, and no leader has gone beyond {}",
+                "node {id} considers {commit} committed, but no leader has committed beyond {}",
                 self.last()
             )
         })?;
@@ -121,7 +121,7 @@ impl History {
                 Law::StateMachineSafety,
                 || {
                     format!(
-                        "node {id} applies {entry:?}, and committed is {:?}",
+                        "node {id} applies {entry:?}, but the committed entry is {:?}",
                         self.get(entry.id.index)
                     )
                 },
@@ -221,7 +221,7 @@ impl History {
             let next = self.last().next();
             let Some(entry) = view.log.get(next) else {
                 let by = format!(
-                    "node {} calls {next} committed, which it has not",
+                    "node {} considers {next} committed, but does not have it",
                     leader.id()
                 );
                 return Err(Broken {
@@ -237,7 +237,7 @@ impl History {
             let halves = majority(&c.voters, has) && majority(&c.voters_outgoing, has);
             demand(halves, Law::CommittedIsDurable, || {
                 format!(
-                    "node {id} calls {} committed, and no majority of {c} has it",
+                    "node {id} considers {} committed, but no majority of {c} has it",
                     entry.id
                 )
             })?;
@@ -258,7 +258,7 @@ impl History {
             Law::StateMachineSafety,
             || {
                 format!(
-                    "node {} calls committed {:?}, and it is {:?}",
+                    "node {} considers {:?} committed, but the committed entry is {:?}",
                     leader.id(),
                     view.log,
                     self.committed
@@ -320,7 +320,9 @@ impl History {
         let last = snapshot.last;
         let entry = self.get(last.index).map(|entry| entry.id);
         demand(entry == Some(last), Law::SnapshotIsCommitted, || {
-            format!("the snapshot of node {id} ends at {last}, and committed is {entry:?}")
+            format!(
+                "the snapshot of node {id} ends at {last}, but the committed entry is {entry:?}"
+            )
         })?;
         let configuration = self.configuration_at(last.index);
         demand(
@@ -329,7 +331,7 @@ impl History {
             || {
                 let has = &snapshot.configuration;
                 format!(
-                    "the snapshot of node {id} through {last} has {has}, and there it was {configuration}"
+                    "the snapshot of node {id} through {last} has {has}, but the configuration at that index is {configuration}"
                 )
             },
         )
@@ -348,7 +350,7 @@ impl History {
             let (_, asked, floor) = Arc::make_mut(self).reads.remove(at);
             demand(*index >= floor, Law::ReadsLinearizable, || {
                 format!(
-                    "node {asked} answers a read at {index}, and {floor} was committed when it came"
+                    "node {asked} answers a read at {index}, but {floor} was committed when the read arrived"
                 )
             })?;
             let leads = node.view.role == Role::Leader;

@@ -1,7 +1,7 @@
-//! What must always hold, and what must happen at least once.
+//! The invariants that must always hold, and the events that must occur at least once.
 //!
-//! A [`Law`] that does not hold ends the search with the way to it. An [`Event`] that a model promises and
-//! never sees fails the run as well: a model that does not reach what it is about proves nothing.
+//! A violated [`Law`] ends the search and reports the steps that lead to it. The run also fails if an expected
+//! [`Event`] never occurs: a model that does not reach the behaviour it is meant to test proves nothing.
 
 use std::fmt;
 
@@ -172,7 +172,7 @@ events! {
     /// It is the third term or a later one that has a leader.
     ElectedThrice "three terms have leaders"
     /// A candidate has voted for itself in a term in which another one has too.
-    SplitVote "two candidates stand in one term"
+    SplitVote "two candidates campaign in one term"
     /// A node refused its vote.
     VoteRefused "a vote is refused"
     /// A leader stepped down.
@@ -182,11 +182,11 @@ events! {
     /// A crash lost entries that were not durable.
     LostEntries "a crash loses entries"
     /// A write was found after a crash though nobody had been told.
-    KeptWrite "a crash keeps a write that nobody was told of"
+    KeptWrite "a crash keeps an unacknowledged write"
     /// A packet was delivered and stayed.
-    Duplicated "a message comes twice"
+    Duplicated "a message arrives twice"
     /// Several writes were synced as one batch.
-    Batched "two writes become durable as one"
+    Batched "two writes are synced together"
     /// A node cut entries that contradicted its leader's.
     Overwritten "an entry is overwritten"
     /// An entry that had been durable was cut.
@@ -214,7 +214,7 @@ events! {
     /// An installed snapshot cut the log that was there.
     SnapshotReplaced "a snapshot replaces a log that contradicts it"
     /// A snapshot was not wanted.
-    SnapshotRefused "a snapshot is not wanted"
+    SnapshotRefused "a snapshot is declined"
     /// A crash came while a snapshot was being installed, and the node has the old state.
     InstallLost "a crash loses a snapshot that was being installed"
     /// A crash came while a snapshot was being installed, and the node has the new state.
@@ -234,7 +234,7 @@ events! {
     /// A learner became a voter by itself.
     LearnerPromoted "a learner is promoted"
     /// A learner that does not know of its promotion voted.
-    UnawareVote "a node votes that does not know itself as a voter"
+    UnawareVote "a node votes before it knows that it is a voter"
     /// A leader left office because it is no voter any more.
     LeaderRemoved "a leader removes itself"
     /// A read was answered by the leader.
@@ -246,9 +246,9 @@ events! {
     /// A read was refused, or failed later.
     ReadFailed "a read fails"
     /// A read was asked of a leader that another one has replaced already.
-    ReadOfDeposed "a read is asked of a deposed leader"
+    ReadOfDeposed "a deposed leader receives a read"
     /// A leader told another node to take over.
-    TimeoutNow "a leader hands over"
+    TimeoutNow "a leader transfers leadership"
     /// A vote that the leader wanted was given by a node that hears that leader.
-    TransferVote "a node votes although it hears the leader"
+    TransferVote "a node votes despite contact with the leader"
 }

@@ -1,9 +1,9 @@
-//! A model check of `raft-core`: every order of messages, writes and crashes within bounds, over the shipped
-//! code. `README.md` says what each model covers, and what it leaves out.
+//! A model check of the production code of `raft-core`: every order of messages, writes and crashes within bounds.
+//! `README.md` says what each model covers and what it leaves out.
 //!
-//! The modules, in this order: [`disk`] and [`packet`] are the world that loses; [`node`] is the shipped core in
-//! it; [`history`] and [`law`] say what must hold; [`cluster`] is the model that the checker walks, [`bounds`],
-//! [`silence`] and [`scene`] are its limits; [`models`] are the five; [`check`] runs them and reports.
+//! Read the modules in this order: [`disk`] and [`packet`] model lossy disks and a lossy network; [`node`] runs the
+//! core on them; [`history`] and [`law`] define the invariants; [`cluster`] is the model that the checker explores;
+//! [`bounds`], [`silence`] and [`scene`] limit it; [`models`] defines the five models; [`check`] runs them and reports.
 #![cfg_attr(test, allow(clippy::unwrap_used))]
 
 pub mod disk;

@@ -1,4 +1,4 @@
-//! `model check` walks every state of every model; `model explore NAME` shows one of them in a browser.
+//! `model check` visits every state of every model; `model explore NAME` shows one of them in a browser.
 
 use std::net::{Ipv4Addr, SocketAddr};
 use std::process::ExitCode;
@@ -21,30 +21,30 @@ struct Args {
 
 #[derive(Subcommand)]
 enum Command {
-    /// Walk every state of every model
+    /// Check every state of every model
     Check {
-        /// Small bounds: a minute or two
+        /// Use small bounds, which takes a minute or two
         #[arg(long)]
         quick: bool,
-        /// This model alone
+        /// Check only this model
         #[arg(long, value_name = "NAME", value_parser = models::NAMES)]
         only: Option<String>,
-        /// Of it, this scene alone
+        /// Check only this scene of the model
         #[arg(long, value_name = "NAME")]
         scene: Option<String>,
-        /// Scenes that are walked at the same time
+        /// The number of scenes to check in parallel
         #[arg(long, value_name = "N", default_value_t = 2)]
         threads: usize,
     },
     /// Show a model in a browser, state by state
     Explore {
-        /// Which model
+        /// The name of the model
         #[arg(value_parser = models::NAMES)]
         name: String,
-        /// Which of its scenes; the first if none is named
+        /// The scene to show; by default the first
         #[arg(long, value_name = "NAME")]
         scene: Option<String>,
-        /// Where it listens, on loopback
+        /// The loopback port to listen on
         #[arg(long, default_value_t = 3000)]
         port: u16,
     },
@@ -70,7 +70,7 @@ fn main() -> Result<ExitCode> {
                 .context("the model has no such scene")?;
             let address = SocketAddr::from((Ipv4Addr::LOCALHOST, port));
             let cluster = Cluster::new(scene).map_err(anyhow::Error::msg)?;
-            println!("{name} is shown at http://{address}/ until ctrl-c");
+            println!("serving {name} at http://{address}/; press ctrl-c to stop");
             cluster.checker().serve(address);
             Ok(ExitCode::SUCCESS)
         }

@@ -1,7 +1,7 @@
-//! Steps of single nodes, worked out once.
+//! Caches the steps of individual nodes.
 //!
-//! The core is deterministic, so what a node does is a function of the node and of what happens to it. The
-//! states of the cluster are many, those of one node are few; each of the latter is kept once and shared.
+//! The core is deterministic, so a step depends only on the node's state and the input. There are many cluster states
+//! but few node states, so each node state is stored once and shared.
 
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, PoisonError};

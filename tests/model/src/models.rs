@@ -1,4 +1,4 @@
-//! The five models, each one or several scenes.
+//! The five models. Each consists of one or more scenes.
 
 use raft_core::NodeId;
 use raft_core::membership::{Change, MemberChange};

@@ -1,8 +1,7 @@
-//! One node: the shipped core, a disk, and what its caller would hold.
+//! One node: the production core, a disk, and the state that the core's caller would keep.
 //!
-//! What a node does with an input depends on nothing but the node and the input, so a step is worked out once
-//! and shared by all states of the cluster in which it happens (see `memo`). What a step says to the rest of
-//! the cluster is its [`Outcome`].
+//! A step depends only on the node and the input, so it is computed once and shared by all cluster states in which it
+//! occurs (see `memo`). Its [`Outcome`] is its effect on the rest of the cluster.
 
 use std::any::Any;
 use std::hash::{Hash, Hasher};

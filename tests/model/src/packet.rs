@@ -1,8 +1,8 @@
-//! What is on its way between nodes.
+//! Packets in flight between nodes.
 //!
-//! The network keeps every packet until it is delivered; that one is lost is that it is never delivered. Two
-//! equal packets are one: that the second is missing is a loss. A packet may be delivered and stay, which is
-//! duplication, and is bounded.
+//! The network keeps every packet until it is delivered; a lost packet is one that is never delivered. Equal packets
+//! are merged, which is equivalent to losing one. A delivered packet may stay in the network a limited number of times,
+//! which models duplication.
 
 use std::fmt;
 use std::hash::{DefaultHasher, Hash, Hasher};
@@ -193,7 +193,7 @@ impl fmt::Display for Said<'_> {
             },
             Message::Durable(DurableMessage::RequestVote(m)) => {
                 let transfer = if m.transfer {
-                    ", wanted by the leader"
+                    ", requested by the leader"
                 } else {
                     ""
                 };

@@ -1,7 +1,7 @@
-//! A scene: how a model begins, what can happen in it, and how often.
+//! A scene: the initial state of a model, the possible actions, and how often each may occur.
 //!
-//! A model of one part of the protocol is one or several scenes, each exhausted by itself. A scene lets happen
-//! what its part is about in every order, and the rest not at all or at once.
+//! A model of one part of the protocol has one or more scenes, each searched exhaustively on its own. A scene tries the
+//! relevant actions in every order. Other actions happen either immediately or never.
 
 use raft_core::membership::{Change, Configuration};
 use raft_core::{Config, NodeId, Role, Term};

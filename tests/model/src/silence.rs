@@ -1,4 +1,4 @@
-//! Messages that a scene lets nobody hear, which is a loss of all of them.
+//! The kinds of messages that a scene always drops.
 
 use raft_core::{DurableMessage, Message, NodeId, OpenMessage};
 

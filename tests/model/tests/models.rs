@@ -1,4 +1,4 @@
-//! The models with bounds so small that they are walked in a moment; and that what they look for can be found.
+//! Runs the models with very small bounds, and checks that they can detect the violations they look for.
 
 use model::check::{Report, run};
 use model::law::Event;

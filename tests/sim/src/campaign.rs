@@ -1,4 +1,4 @@
-//! Many seeds: on several threads, with progress, and from where an earlier campaign stopped.
+//! Runs many seeds on several threads, reports progress, and resumes an interrupted campaign.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File, OpenOptions};
@@ -188,12 +188,13 @@ impl Campaign {
         let Some(folder) = &self.state else {
             return Ok((None, done));
         };
-        fs::create_dir_all(folder).with_context(|| format!("cannot make {}", folder.display()))?;
+        fs::create_dir_all(folder)
+            .with_context(|| format!("cannot create {}", folder.display()))?;
         let path = folder.join(format!("seeds-{}-{}.txt", self.from, self.seeds));
         for text in read_lines(&path)? {
             let Some((start, chunk)) = parse(&text) else {
                 bail!(
-                    "{}: this line is of another simulation: {text}",
+                    "{}: this line is from a different simulation: {text}",
                     path.display()
                 );
             };

@@ -1,4 +1,4 @@
-//! The effects of a step, carried out one by one.
+//! Carries out the effects of a step one by one.
 
 use raft_core::{Commit, Effect, Input, LogIndex, Persist, Rejection, Role, StepDownReason};
 
@@ -143,7 +143,7 @@ impl World {
             let Some(entry) = node.disk.entry(index) else {
                 return Err(Broken {
                     invariant: "handed-out",
-                    detail: format!("node {} cannot read {index}, which it hands out", node.id),
+                    detail: format!("node {} cannot read {index}, which it delivers", node.id),
                 });
             };
             run.work.push_back(Work::Apply(entry.clone()));
@@ -172,7 +172,7 @@ impl World {
         hold!(
             before < most,
             "limits",
-            "leader {id} takes more behind {before} bytes that are not committed, of {most}"
+            "leader {id} accepts more proposals with {before} uncommitted bytes (limit: {most})"
         );
         Ok(())
     }

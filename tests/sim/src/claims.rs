@@ -1,8 +1,8 @@
-//! Durable before said: each message that claims something of a disk is held against that disk at the
-//! moment of its release.
+//! Checks that state is durable before a message reports it. Each such message is compared with the sender's disk when
+//! it is released.
 //!
-//! - `claimed-before-durable`: term, vote or log of the claim are not on the disk.
-//! - `vote-once`: a second vote in a term, over all runs of the node.
+//! - `claimed-before-durable`: the reported term, vote or log is not on the disk.
+//! - `vote-once`: a node votes twice in one term, even across restarts.
 
 use raft_core::{AppendOutcome, DurableMessage, LogId, LogIndex, NodeId, VoteResponse};
 
@@ -22,7 +22,7 @@ pub(crate) fn check_release(
     hold!(
         term <= durable.term,
         "claimed-before-durable",
-        "node {node} speaks of term {term}, and {durable:?} is on its disk"
+        "node {node} reports term {term}, but {durable:?} is on its disk"
     );
     let vote = match message {
         DurableMessage::RequestVote(request) => {
@@ -30,7 +30,7 @@ pub(crate) fn check_release(
             hold!(
                 disk.holds(request.last),
                 "claimed-before-durable",
-                "node {node} asks for votes with {}, and its disk ends at {}",
+                "node {node} asks for votes with {}, but its disk ends at {}",
                 request.last,
                 disk.last()
             );
@@ -46,7 +46,7 @@ pub(crate) fn check_release(
                 hold!(
                     theirs.is_some_and(|id: LogId| disk.holds(id)),
                     "claimed-before-durable",
-                    "node {node} acknowledges {matched} in term {term}, where its leader has {theirs:?}, and \
+                    "node {node} acknowledges {matched} in term {term}, where its leader has {theirs:?}, but \
                      its disk has term {:?} there",
                     disk.term_at(matched)
                 );
@@ -59,7 +59,7 @@ pub(crate) fn check_release(
         hold!(
             on_disk,
             "claimed-before-durable",
-            "node {node} votes for {candidate} in term {term}, and {durable:?} is on its disk"
+            "node {node} votes for {candidate} in term {term}, but {durable:?} is on its disk"
         );
         history.voted(node, term, candidate)?;
     }

@@ -1,11 +1,11 @@
-//! Clients: each has a session and one operation at a time, asks any node, follows hints, and asks again
-//! with the same sequence when it does not know what became of its write.
+//! Simulated clients. Each has a session and runs one operation at a time. It contacts any node, follows leader hints,
+//! and retries a write with the same sequence number if the outcome is unknown.
 //!
 //! Invariants, by name:
-//! - `linearizable-reads`: a read sees at least what anybody had seen when it was asked; a lease is judged
-//!   by the node's own clock at the answer.
-//! - `answered-before-committed`: a write is answered when it is committed and applied, with what its first
-//!   run gave.
+//! - `linearizable-reads`: a read sees everything that was observed before it started. A lease is checked against the
+//!   node's own clock at the time of the response.
+//! - `answered-before-committed`: a write is answered after it is committed and applied, with the result of its first
+//!   execution.
 //! - `read-named-twice`: each read is answered once.
 
 use raft_core::{Entry, Input, LogIndex, ReadId, ReadReady, Rejection, Term};
@@ -259,7 +259,7 @@ impl World {
         hold!(
             first.is_some() && first == response.map(|response| response.value),
             "answered-before-committed",
-            "node {} answers {command:?} at {} with {response:?}, and its first run gave {first:?}",
+            "node {} answers {command:?} at {} with {response:?}, but its first execution returned {first:?}",
             self.nodes[n].id,
             entry.id
         );
@@ -312,7 +312,7 @@ impl World {
             Some(at) => Ok(run.reads.swap_remove(at)),
             None => Err(Broken {
                 invariant: "read-named-twice",
-                detail: format!("node {} answers read {read}, which does not wait", node.id),
+                detail: format!("node {} answers read {read}, which is not pending", node.id),
             }),
         }
     }
@@ -359,8 +359,8 @@ impl World {
         hold!(
             applied >= ready.index && applied >= reading.floor,
             "linearizable-reads",
-            "node {id} answers a read at {applied} (read index {}, lease until {:?}, clock {clock}), and {} \
-             had been seen when it was asked",
+            "node {id} answers a read at {applied} (read index {}, lease until {:?}, clock {clock}), but {} \
+             had been seen when the read started",
             ready.index,
             ready.lease_until,
             reading.floor

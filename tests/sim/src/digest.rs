@@ -1,4 +1,4 @@
-//! One number for a whole run: the same seed must give the same number, or it tells nothing.
+//! A digest of a whole run. The same seed must produce the same digest, or the run is not reproducible.
 
 use std::hash::{Hash, Hasher};
 

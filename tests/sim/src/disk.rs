@@ -1,10 +1,10 @@
-//! One node's log disk, which tells the truth and nothing more: what is pending is gone after a crash, or a
-//! prefix of it is kept, or the last record of that prefix is torn.
+//! One node's log disk. It never loses synced data. A crash loses the pending writes or keeps a prefix of them, and the
+//! last record of that prefix may be torn.
 //!
 //! Invariants:
 //! - Writes become durable first in, first out.
-//! - The log has no gap behind its start; term and vote never go back.
-//! - What a sync hands out is true of what is durable then.
+//! - The log has no gap after its start; term and vote never go back.
+//! - The result of a sync matches the durable state at that time.
 
 use std::collections::VecDeque;
 
@@ -193,7 +193,7 @@ impl Disk {
             hold!(
                 from > start,
                 "log-without-gaps",
-                "cut from {from}, behind {start}"
+                "truncation from {from} in a log that starts after {start}"
             );
             self.log.truncate((from.0 - start.0 - 1) as usize);
         }
@@ -221,13 +221,13 @@ impl Disk {
         hold!(
             snapshot.last.index >= before && log_start.index <= snapshot.last.index,
             "snapshot-never-back",
-            "{before} becomes {}, and the log starts behind {log_start}",
+            "the snapshot moves from {before} to {}, and the log starts after {log_start}",
             snapshot.last
         );
         hold!(
             *replaces_log || self.holds(*log_start) && self.holds(snapshot.last),
             "snapshot-of-own-log",
-            "the log starts behind {log_start} and ends at {}",
+            "the log starts after {log_start} and ends at {}",
             self.last()
         );
         if *replaces_log {

@@ -1,12 +1,12 @@
-//! The ending of a run: what can heal heals, and then the cluster must do its work.
+//! The final phase of a run: recoverable faults end, and the cluster must then make progress.
 //!
 //! Invariants, by name:
-//! - `convergence`: within 20 election timeouts of the slowest clock, and the time that catching up takes,
-//!   all members that run follow one leader and have handed out something new.
-//! - `no-idle-election`: then nothing happens to the leadership for 100 election timeouts.
-//! - `progress`: with the links of a minority cut for ever, each direction by itself, something is committed
-//!   in each 20 election timeouts.
-//! - `clients-are-answered`: in the end nobody waits.
+//! - `convergence`: within 20 election timeouts of the slowest clock, plus the time needed to catch up, all running
+//!   members follow one leader and have delivered a new entry.
+//! - `no-idle-election`: leadership then stays unchanged for 100 election timeouts.
+//! - `progress`: with the links of a minority cut permanently, each direction independently, an entry is committed
+//!   every 20 election timeouts.
+//! - `clients-are-answered`: no client is still waiting at the end.
 
 use raft_core::membership::{Change, MemberChange};
 use raft_core::{Input, LogIndex, NodeId, Role};
@@ -104,7 +104,7 @@ impl World {
         }
         if self.trace {
             let minority: Vec<NodeId> = minority.ids().collect();
-            self.tell(format_args!("=== CUTS links of {minority:?} for good"));
+            self.tell(format_args!("=== CUTS links of {minority:?} permanently"));
         }
     }
 
@@ -229,7 +229,7 @@ impl World {
         hold!(
             before == after,
             "no-idle-election",
-            "terms and leaders were {before:?} and are {after:?}"
+            "terms and leaders changed from {before:?} to {after:?}"
         );
         let waiting: Vec<_> = self
             .clients
@@ -247,7 +247,7 @@ impl World {
             hold!(
                 run.machine.applied == self.history.committed(),
                 "convergence",
-                "node {} rests at {} of {}: {}",
+                "node {} is stuck at {} of {}: {}",
                 self.nodes[n].id,
                 run.machine.applied,
                 self.history.committed(),

@@ -1,7 +1,7 @@
-//! What a seed decides before the run begins: the numbers of the cluster, and how rough its life becomes.
+//! The parameters that a seed determines before the run: the cluster's settings and the fault rates.
 //!
-//! Most seeds have a theme, which makes one side of life rougher: what needs two rare things at once would
-//! hardly happen in runs that are a little of everything.
+//! Most seeds have a theme that makes one kind of fault more frequent. With an even mix, situations that need two rare
+//! events at once would hardly ever occur.
 
 use bytes::Bytes;
 use raft_core::membership::Configuration;

@@ -1,7 +1,7 @@
-//! What fate does to nodes, disks and links.
+//! Injects faults into nodes, disks and links.
 //!
-//! What a run can lose for good is bounded: a disk is wiped only while those who stay decide in every
-//! configuration that may come into effect.
+//! Permanent loss is limited: a disk is wiped only if the remaining nodes form a quorum in every configuration that may
+//! take effect.
 
 use raft_core::{NodeId, Role};
 

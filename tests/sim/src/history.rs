@@ -1,18 +1,17 @@
-//! All that ever happened, and what must hold of it over the whole history and not only now (paper,
-//! figure 3).
+//! The whole history of a run, and the invariants that must hold across it (Raft paper, figure 3).
 //!
-//! Invariants, by the names under which they break:
-//! - `log-matching`: an entry is everywhere preceded by the same entry, and so by the same log.
-//! - `election-safety`: a term has one leader, and `election-quorum`: a quorum's votes made it one.
-//! - `leader-completeness`: a leader has what earlier leaders committed.
-//! - `leader-append-only`: a leader appends to its log, and to nothing else.
-//! - `commit-quorum`: a leader commits only what a quorum of its configuration has durable, and counts only
+//! Invariants, by name:
+//! - `log-matching`: an entry is preceded by the same entry on every node, and so by the same log.
+//! - `election-safety`: a term has one leader. `election-quorum`: a quorum voted for that leader.
+//! - `leader-completeness`: a leader has all entries that earlier leaders committed.
+//! - `leader-append-only`: a leader only appends to its log.
+//! - `commit-quorum`: a leader commits only entries that are durable on a quorum of its configuration, and counts only
 //!   entries of its own term (§5.4.2).
 //! - `committed-never-changes`: the committed sequence only grows.
-//! - `quorums-meet`: those of consecutive committed configurations.
-//! - `ids-grow`: the highest id that was ever given out never falls, so that none is given out twice.
-//! - `one-change-at-a-time`: a leader's log has one uncommitted configuration of its own reign at most.
-//! - `sessions-once`: a command with a session has one answer, however often it is committed.
+//! - `quorums-meet`: the quorums of consecutive committed configurations intersect.
+//! - `ids-grow`: the highest assigned id never decreases, so no id is assigned twice.
+//! - `one-change-at-a-time`: a leader's log has at most one uncommitted configuration from its own term.
+//! - `sessions-once`: a command with a session has one result, however often it is committed.
 
 use raft_core::membership::Configuration;
 use raft_core::{Entry, EntryKind, LogId, LogIndex, NodeId, SnapshotMeta, Term};
@@ -146,7 +145,7 @@ impl History {
             hold!(
                 known.before == before && known.hash == hash,
                 "log-matching",
-                "node {node} has entry {} behind {before}, another node has it behind {} or with other data",
+                "node {node} has entry {} after {before}, but another node has it after {} or with other data",
                 entry.id,
                 known.before
             );
@@ -310,7 +309,7 @@ impl History {
         hold!(
             self.is_committed(last),
             "committed-never-changes",
-            "the leader of term {term} commits {last}, and {:?} is committed there",
+            "the leader of term {term} commits {last}, but {:?} is committed there",
             self.id_at(through)
         );
         Ok(earlier)
@@ -320,7 +319,7 @@ impl History {
         let Some(known) = self.entries.get(&id) else {
             return Err(Broken {
                 invariant: "log-matching",
-                detail: format!("{id} is committed in term {by}, and nobody appended it"),
+                detail: format!("{id} is committed in term {by}, but no node appended it"),
             });
         };
         let last = self
@@ -330,7 +329,7 @@ impl History {
         hold!(
             known.before == last,
             "committed-never-changes",
-            "{id}, committed in term {by}, stands behind {}, and {last} is committed there",
+            "{id}, committed in term {by}, follows {}, but {last} is committed there",
             known.before
         );
         let (hash, entry) = (known.hash, known.entry.clone());
@@ -385,12 +384,16 @@ impl History {
         let old = &self.configurations[self.configurations.len() - 1].1;
         // Who starts from nothing has no quorums to meet.
         let meet = old.voters.is_empty() || Quorums::of(old).meet(Quorums::of(&new));
-        hold!(meet, "quorums-meet", "entry {id} follows {old} with {new}");
+        hold!(
+            meet,
+            "quorums-meet",
+            "entry {id} changes the configuration from {old} to {new}"
+        );
         let (before, after) = (old.highest_id(), new.highest_id());
         hold!(
             after >= before,
             "ids-grow",
-            "the highest id is {after} from entry {id} on, and was {before}"
+            "the highest id is {after} from entry {id} on, but was {before}"
         );
         self.open_configurations
             .retain(|(other, _)| other.index > id.index);
@@ -403,7 +406,7 @@ impl History {
         hold!(
             self.is_committed(snapshot.last),
             "snapshot-is-committed",
-            "node {node} has a snapshot of {}, and {:?} is committed there",
+            "node {node} has a snapshot of {}, but {:?} is committed there",
             snapshot.last,
             self.id_at(snapshot.last.index)
         );
@@ -411,7 +414,7 @@ impl History {
         hold!(
             *expected == *snapshot.configuration,
             "snapshot-configuration",
-            "node {node} has a snapshot of {} with {}, and {expected} was in effect there",
+            "node {node} has a snapshot of {} with {}, but {expected} was in effect there",
             snapshot.last,
             snapshot.configuration
         );
@@ -427,7 +430,7 @@ impl History {
         hold!(
             expected == Some(machine.fingerprint()),
             "state-machine-safety",
-            "node {node} has another state at {}, the chain of digests says {:?} and it has {:x}",
+            "node {node} has a different state at {}: expected digest {:?}, found {:x}",
             machine.applied,
             self.at(machine.applied).map(|committed| committed.digest),
             machine.digest

@@ -1,4 +1,4 @@
-//! Each checker is shown to fail: the history is fed what a broken core would do, and the bug is named.
+//! Shows that each check can fail: feeds the history the behaviour of a faulty core, and expects the right violation.
 
 use bytes::Bytes;
 use raft_core::membership::Configuration;

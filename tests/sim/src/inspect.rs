@@ -1,21 +1,21 @@
-//! What must hold of a node after each of its steps.
+//! Checks a node after each of its steps.
 //!
 //! Invariants, by name:
-//! - `core-invariants`: the core's own.
-//! - `never-back`: term, commit index, what is handed out, snapshot and start of the log.
-//! - `order`: start of the log ≤ snapshot ≤ handed out ≤ commit ≤ last.
-//! - `log-as-written`: the log and the configuration that the node believes in are those that it wrote.
-//! - `durable-is-durable`: what it takes for durable is on its disk.
-//! - `disk-is-awaited`: what its disk confirms has an effect only if it was said to wait for that.
-//! - `match-is-durable`: so is what a leader takes for matched, on a peer of the same term.
-//! - `limits`: what is under way, and what is not committed.
+//! - `core-invariants`: the core's own invariants hold.
+//! - `never-back`: term, commit index, delivered index, snapshot and start of the log never decrease.
+//! - `order`: start of the log ≤ snapshot ≤ delivered ≤ commit ≤ last.
+//! - `log-as-written`: the node's log and configuration match what it wrote.
+//! - `durable-is-durable`: entries that the node considers durable are on its disk.
+//! - `disk-is-awaited`: a confirmation from the disk has effects only if the node reported that it was waiting for one.
+//! - `match-is-durable`: entries that a leader considers matched are on the peer's disk, if both are in the same term.
+//! - `limits`: in-flight and uncommitted data stay within their limits.
 //! - `pre-vote-leaves-no-mark`: a pre-vote changes no term and writes nothing.
-//! - `leader-kept`: a follower forgets its leader only when that is silent for the shortest election timeout, when its
-//!   process is gone, for a higher term, or when it was told to stand itself; and grants no pre-vote before. So an
-//!   election that comes early deposes no leader whom a majority hears: whoever hears it elects nobody.
-//! - `isolated-leader`: a leader that hears no majority steps down within two election timeouts.
-//! - `stuck-disk`: a leader whose disk does not answer for an election timeout steps down.
-//! - `read-is-answered`, `transfer-ends`: in time.
+//! - `leader-kept`: a follower forgets its leader only if the leader is silent for the shortest election timeout, the
+//!   leader's process is gone, a higher term appears, or the follower is told to campaign. Until then it grants no
+//!   pre-vote. So an early election cannot depose a leader that is in contact with a majority.
+//! - `isolated-leader`: a leader that loses contact with the majority steps down within two election timeouts.
+//! - `stuck-disk`: a leader whose disk does not respond for an election timeout steps down.
+//! - `read-is-answered`, `transfer-ends`: reads and leadership transfers finish in time.
 
 use raft_core::{Effect, LogIndex, OpenMessage, PeerState, Role};
 
@@ -93,7 +93,7 @@ impl World {
         hold!(
             raft.last() == shadow.last() && raft.log_start() == shadow.start(),
             "log-as-written",
-            "node {id} believes in a log from {} to {}, and wrote one from {} to {}",
+            "node {id} reports a log from {} to {}, but wrote one from {} to {}",
             raft.log_start(),
             raft.last(),
             shadow.start(),
@@ -102,7 +102,7 @@ impl World {
         hold!(
             raft.configuration() == shadow.configuration(),
             "configuration-in-effect",
-            "node {id} follows {}, and {} is the last in its log",
+            "node {id} uses configuration {}, but the last one in its log is {}",
             raft.configuration(),
             shadow.configuration()
         );
@@ -118,7 +118,7 @@ impl World {
             durable <= node.disk.last().index.max(run.shadow.start().index)
                 && entry.is_none_or(|entry| node.disk.holds(entry) || entry == run.shadow.start()),
             "durable-is-durable",
-            "node {} takes {durable} ({entry:?}) for durable, and its disk ends at {}",
+            "node {} considers {durable} ({entry:?}) durable, but its disk ends at {}",
             node.id,
             node.disk.last()
         );
@@ -133,14 +133,14 @@ impl World {
         hold!(
             same || !asked,
             "pre-vote-leaves-no-mark",
-            "node {id} answers a pre-vote with a write or a term"
+            "node {id} writes or changes its term when it answers a pre-vote"
         );
         let asks = run.raft.role() == Role::PreCandidate && about.before.role != Role::PreCandidate;
         let alone = matches!(about.kind, Kind::Tick | Kind::Campaign | Kind::Gone);
         hold!(
             same || !(asks && alone),
             "pre-vote-leaves-no-mark",
-            "node {id} asks for pre-votes with a write or a term"
+            "node {id} writes or changes its term when it requests pre-votes"
         );
         Ok(())
     }
@@ -177,7 +177,7 @@ impl World {
         hold!(
             !(binds && grants && waits),
             "leader-kept",
-            "node {id} grants a pre-vote {silent} ticks after it heard its leader {followed}"
+            "node {id} grants a pre-vote {silent} ticks after it heard from its leader {followed}"
         );
         Ok(())
     }
@@ -195,7 +195,7 @@ impl World {
             hold!(
                 peer.inflight <= most,
                 "limits",
-                "leader {id} has {} messages under way to {} in {:?}",
+                "leader {id} has {} messages in flight to {} in {:?}",
                 peer.inflight,
                 peer.id,
                 peer.state
@@ -218,14 +218,14 @@ impl World {
         hold!(
             peer_term >= term,
             "match-is-durable",
-            "leader {id} of term {term} takes {matched} of {peer} for matched, whose disk knows term {peer_term}"
+            "leader {id} of term {term} considers {matched} matched on {peer}, whose disk has term {peer_term}"
         );
         if peer_term == term {
             let entry = run.shadow.id(matched);
             hold!(
                 entry.is_none_or(|entry| disk.holds(entry)) && disk.last().index >= matched,
                 "match-is-durable",
-                "leader {id} of term {term} takes {entry:?} of {peer} for matched, whose disk ends at {}",
+                "leader {id} of term {term} considers {entry:?} matched on {peer}, whose disk ends at {}",
                 disk.last()
             );
         }
@@ -249,7 +249,7 @@ impl World {
         hold!(
             quorums.decide(heard),
             "isolated-leader",
-            "node {id} still leads and has heard of {:?} only in {patience} ticks",
+            "node {id} still leads, but has heard only from {:?} in {patience} ticks",
             heard.ids().collect::<Vec<_>>()
         );
         Ok(())
@@ -265,7 +265,7 @@ impl World {
         hold!(
             oldest.is_none(),
             "stuck-disk",
-            "node {id} still leads at tick {}, and its write {oldest:?} is not done",
+            "node {id} still leads at tick {}, but its write {oldest:?} is not done",
             run.ticks
         );
         Ok(())
@@ -288,7 +288,7 @@ impl World {
         hold!(
             late.is_none(),
             "transfer-ends",
-            "node {id} still hands over: {late:?}, at tick {}",
+            "node {id} is still transferring leadership: {late:?}, at tick {}",
             run.ticks
         );
         Ok(())

@@ -1,13 +1,13 @@
-//! One node among members that lie: what a member may say, however wrong, makes no node panic, break an invariant
-//! of its own, or write what it could not start from again.
+//! Tests one node against members that send arbitrary messages. No message may make the node panic, violate its own
+//! invariants, or write state that it cannot restart from.
 //!
-//! All is chosen by bytes, so that a fuzzer (`make fuzz`) can choose: what the node finds on its disk, what
-//! comes in from whom, when its own writes and reads are done, when it crashes and starts again. Its own disk
-//! and its caller are honest; nobody else is.
+//! Input bytes drive every choice, so that a fuzzer (`make fuzz`) controls the initial disk contents, the messages and
+//! their senders, when writes and reads complete, and when the node crashes and restarts. Only the node's disk and its
+//! caller behave correctly.
 //!
-//! After every step these must hold: the core's own invariants; what was written is what the core says of itself;
-//! what leaves behind a write is true of the disk; what is handed out is on the disk, in order, and once. A
-//! node may end ([`Effect::Halt`]) because safety is broken, as it is where members lie, but for no other reason.
+//! After every step, the core's invariants must hold, the core's reported state must match its writes, messages
+//! released after a write must match the disk, and entries must be on disk when delivered, in order and once. The node
+//! may halt ([`Effect::Halt`]) only for a safety violation, which faulty members can cause.
 
 mod choices;
 mod messages;

@@ -1,16 +1,16 @@
-//! A deterministic simulation of `raft-core`: whole clusters in one thread, in virtual time, with disks that
-//! forget what was not synced, a network that loses, doubles, delays and cuts, clocks that run apart,
-//! processes that pause and die between two effects, reckless operators, and clients that try again. All of
-//! it is drawn from one seed, so that a failure can be looked at again, step by step.
+//! A deterministic simulation of `raft-core`: whole clusters on one thread, in virtual time. Disks lose unsynced
+//! writes, the network drops, duplicates and delays messages and cuts links, clocks drift, processes pause and die
+//! between two effects, operators make risky changes, and clients retry. One seed determines everything, so a failure
+//! can be replayed step by step.
 //!
-//! After every step of every node all invariants are checked over the whole history ([`Broken`] names the
-//! one that does not hold), and the table of [`Event`]s shows that what was to be tested did happen.
+//! After every step of every node, all invariants are checked over the whole history ([`Broken`] names the violated
+//! one). The table of [`Event`]s shows that the situations under test did occur.
 //!
-//! The modules in the order to read them: `fate` (what a seed decides), `time` (what happens when), `world`
-//! (the loop), `node`, `disk`, `network`, `machine` (what is simulated), `process`, `faults`, `operator`,
-//! `client`, `snapshots` (who does what), `step`, `carry` (one step of a core), `shadow`, `observe`,
-//! `inspect`, `claims`, `history` (the checks), `ending` (what must be true in the end), `campaign` (many
-//! seeds). `liar` is by itself: one node among members that lie, as a fuzzer chooses.
+//! Read the modules in this order: `fate` (the parameters of a seed), `time` (the schedule), `world` (the main loop),
+//! `node`, `disk`, `network`, `machine` (the simulated components), `process`, `faults`, `operator`, `client`,
+//! `snapshots` (their behaviour), `step`, `carry` (one step of a core), `shadow`, `observe`, `inspect`, `claims`,
+//! `history` (the checks), `ending` (the final checks), `campaign` (many seeds). `liar` is separate: it tests one node
+//! against arbitrary messages from a fuzzer.
 #![allow(clippy::unwrap_used)]
 
 mod broken;

@@ -1,9 +1,9 @@
-//! The state machine that is replicated: a few counters, and a table of sessions so that a command which
-//! is sent again runs once (thesis §6.3).
+//! The state machine that is replicated: a few counters, and a table of sessions so that a command which is sent again
+//! runs once (thesis §6.3).
 //!
 //! Invariants:
 //! - `digest` is the chain over every entry applied since the first one, whatever its kind.
-//! - The table travels with the state: a snapshot that forgot it would let a retry run twice.
+//! - The session table is part of the state: a snapshot without it would let a retry run twice.
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use raft_core::{Entry, EntryKind, LogIndex};

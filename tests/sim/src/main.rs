@@ -1,4 +1,4 @@
-//! The simulation's program: see the README beside it.
+//! The command line of the simulation. See this crate's README.
 #![allow(clippy::unwrap_used)]
 
 use std::fs;
@@ -9,10 +9,10 @@ use anyhow::{Context as _, Result};
 use clap::Parser;
 use sim::{Campaign, Event, Report};
 
-/// Whole clusters of the core in virtual time, each from one seed.
+/// Simulates whole clusters of raft-core in virtual time, each from one seed.
 #[derive(Debug, Parser)]
 struct Arguments {
-    /// Run so many seeds.
+    /// The number of seeds to run.
     #[arg(long, default_value_t = 2_000)]
     seeds: u64,
     /// Begin with this seed.
@@ -21,22 +21,22 @@ struct Arguments {
     /// Run one seed, and print every step.
     #[arg(long)]
     seed: Option<u64>,
-    /// The short form: few seeds, and each event at least once.
+    /// Run only a few seeds, and require each event at least once.
     #[arg(long)]
     quick: bool,
-    /// Run the first so many seeds twice: both runs must be the same.
+    /// Run this many of the first seeds twice, and check that both runs are identical.
     #[arg(long)]
     twice: Option<u64>,
-    /// End at the first violation.
+    /// Stop at the first violation.
     #[arg(long)]
     stop_at_first: bool,
-    /// Write finished seeds below this folder, and begin where an earlier run stopped.
+    /// Record finished seeds in this folder, and resume where an earlier run stopped.
     #[arg(long)]
     state: Option<PathBuf>,
-    /// Threads.
+    /// The number of threads.
     #[arg(long, default_value_t = 2)]
     threads: usize,
-    /// Print nothing while it runs.
+    /// Do not print progress.
     #[arg(long)]
     silent: bool,
 }
@@ -186,7 +186,8 @@ impl Figures {
         let Some(folder) = std::env::var_os("FIGURES_DIR").map(PathBuf::from) else {
             return Ok(());
         };
-        fs::create_dir_all(&folder).with_context(|| format!("cannot make {}", folder.display()))?;
+        fs::create_dir_all(&folder)
+            .with_context(|| format!("cannot create {}", folder.display()))?;
         let file = folder.join(name);
         fs::write(&file, &self.lines).with_context(|| format!("cannot write {}", file.display()))
     }

@@ -1,4 +1,4 @@
-//! A map for keys that are numbers, in no order that anybody may rely on: it is never walked through.
+//! A map with numeric keys. Its order is unspecified, so it is never iterated.
 
 use std::collections::HashMap;
 use std::hash::{BuildHasherDefault, Hasher};

@@ -1,4 +1,4 @@
-//! The links between nodes, each direction by itself.
+//! The links between nodes. Each direction is independent.
 
 use raft_core::NodeId;
 

@@ -1,4 +1,4 @@
-//! One node: its machine room, which outlives its process, and its process.
+//! One node: its process, and the state that outlives the process.
 
 use std::collections::VecDeque;
 

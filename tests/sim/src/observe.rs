@@ -1,10 +1,10 @@
-//! What the effects of a step say, taken into the history and into the node's shadow, and checked there.
+//! Records the effects of a step in the history and in the node's shadow log, and checks them.
 //!
-//! Invariants, by name, beside those of `history`:
-//! - `committed-never-changes`: nothing that is committed is cut off.
-//! - `handed-out`: what a node hands out is committed, durable here, and comes once and in order.
-//! - `bounded-work`: one input has so many effects at most, and one message so many entries.
-//! - `halt`: no node ends itself.
+//! Invariants, by name, in addition to those of `history`:
+//! - `committed-never-changes`: no committed entry is truncated.
+//! - `handed-out`: a node delivers only committed, locally durable entries, once and in order.
+//! - `bounded-work`: the effects per input and the entries per message are limited.
+//! - `halt`: no node halts.
 //! - `snapshot-is-committed`, `snapshot-configuration`: see `History::check_snapshot`.
 
 use raft_core::{Commit, Effect, EntryKind, LogIndex, OpenMessage, Persist, Role, SnapshotMeta};
@@ -125,7 +125,7 @@ impl World {
         hold!(
             in_order,
             "writes-in-order",
-            "node {id} writes #{} behind #{}",
+            "node {id} writes #{} after #{}",
             persist.write,
             run.last_write
         );
@@ -153,7 +153,7 @@ impl World {
             hold!(
                 !leads,
                 "leader-append-only",
-                "leader {id} cuts its log from {from} on"
+                "leader {id} truncates its log from {from}"
             );
             // A leader of a term before the one that committed it does not have it, and may cut it off
             // where it was not counted.
@@ -164,7 +164,7 @@ impl World {
             hold!(
                 lost.is_none() && from > commit.min(about.before.commit),
                 "committed-never-changes",
-                "node {id} cuts its log from {from} on, where {lost:?} is committed"
+                "node {id} truncates its log from {from}, where {lost:?} is committed"
             );
             self.counts.add(Event::SuffixTruncated);
             if run.shadow.truncate(from) {
@@ -178,7 +178,7 @@ impl World {
             hold!(
                 !gap,
                 "log-without-gaps",
-                "node {id} appends {} behind {before}",
+                "node {id} appends {} after {before}",
                 entry.id
             );
             self.history.appended(id, before, entry)?;
@@ -253,7 +253,7 @@ impl World {
         hold!(
             committed.is_some() && (own.is_none() || own == committed),
             "committed-never-changes",
-            "node {id} takes {own:?} for committed, and {committed:?} is",
+            "node {id} considers {own:?} committed, but the committed entry is {committed:?}",
         );
         Ok(())
     }
@@ -264,13 +264,13 @@ impl World {
         hold!(
             through > after,
             "handed-out",
-            "node {id} hands out {through} behind {after}"
+            "node {id} delivers {through} after {after}"
         );
         let in_memory = commit.entries.len() as u64;
         hold!(
             in_memory <= through.0 - after.0,
             "handed-out",
-            "node {id} hands out entries again"
+            "node {id} delivers entries again"
         );
         for (entry, index) in commit.entries.iter().zip(through.0 - in_memory + 1..) {
             let same =
@@ -278,7 +278,7 @@ impl World {
             hold!(
                 entry.id.index.0 == index && self.history.at(LogIndex(index)).is_some_and(same),
                 "handed-out",
-                "node {id} hands out {}, and {:?} is committed there",
+                "node {id} delivers {}, but {:?} is committed there",
                 entry.id,
                 self.history.at(LogIndex(index)).map(|c| c.id)
             );
@@ -289,7 +289,7 @@ impl World {
             hold!(
                 committed.is_some_and(|entry| node.disk.holds(entry)),
                 "handed-out",
-                "node {id} hands out {index} ({committed:?}), and its disk has term {:?} there",
+                "node {id} delivers {index} ({committed:?}), but its disk has term {:?} there",
                 node.disk.term_at(index)
             );
         }
@@ -303,7 +303,7 @@ impl World {
         hold!(
             on_disk && meta.last.index > after,
             "handed-out",
-            "node {} restores {} behind {after}, and {:?} is on its disk",
+            "node {} restores {} after {after}, and {:?} is on its disk",
             node.id,
             meta.last,
             durable.map(|durable| durable.last)

@@ -1,6 +1,6 @@
-//! Operators: they change who belongs to the cluster, hand leaderships over, and add nodes with empty
-//! disks. They are reckless, but not so that the cluster could never decide again: of each configuration
-//! that they ask for, a majority of both halves has its disk.
+//! Simulated operators change the membership, transfer leadership, and add nodes with empty disks. They take risks, but
+//! never make the cluster lose its quorum permanently: in every configuration they request, a majority of both voter
+//! sets has intact disks.
 
 use raft_core::membership::{Change, Configuration, MemberChange, apply};
 use raft_core::{Input, LogId, NodeId, Role};

@@ -46,7 +46,7 @@ impl World {
         hold!(
             raft.term() >= node.claimed_term,
             "term-never-back",
-            "node {} spoke of term {} and comes back in term {}",
+            "node {} reported term {} but restarts in term {}",
             node.id,
             node.claimed_term,
             raft.term()
@@ -366,13 +366,13 @@ impl World {
         hold!(
             fits,
             "applied-in-order",
-            "node {id} applies {} behind {applied}",
+            "node {id} applies {} after {applied}",
             entry.id
         );
         hold!(
             node.disk.holds(entry.id) && self.history.is_committed(entry.id),
             "applied-is-durable",
-            "node {id} applies {}, and its disk ends at {}",
+            "node {id} applies {}, but its disk ends at {}",
             entry.id,
             node.disk.last()
         );

@@ -1,4 +1,4 @@
-//! The only source of chance: SplitMix64, begun with the seed of the run.
+//! The only source of randomness: SplitMix64, initialized with the seed of the run.
 
 /// A stream of numbers that the seed decides.
 #[derive(Clone, Debug)]

@@ -1,4 +1,4 @@
-//! One seed from its beginning to its end.
+//! Runs one seed from start to finish.
 
 use std::cell::RefCell;
 use std::panic::{AssertUnwindSafe, catch_unwind};

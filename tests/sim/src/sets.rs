@@ -1,5 +1,5 @@
-//! Sets of nodes as bits, and the arithmetic of majorities once more: written apart from the core's, so
-//! that a mistake in one of them is seen by the other.
+//! Node sets as bit masks, and quorum calculations. These are independent of the core's, so that each implementation
+//! exposes mistakes in the other.
 
 use std::collections::BTreeSet;
 

@@ -1,7 +1,7 @@
-//! A node's log as its own effects tell it, kept beside the node so that each step is checked against it
-//! and not against what the node says of itself.
+//! A copy of a node's log, built from its effects. Each step is checked against this copy instead of the state that the
+//! node reports.
 //!
-//! Invariant: it holds what the node's disk will hold when all its pending writes are durable.
+//! Invariant: the copy equals the contents of the node's disk once all pending writes are durable.
 
 use std::collections::VecDeque;
 

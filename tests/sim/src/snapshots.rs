@@ -1,8 +1,8 @@
-//! Snapshots: taken of what is applied, written to a file, sent, received, and installed.
+//! Takes snapshots of the applied state, writes them to files, and sends, receives and installs them.
 //!
 //! Invariants, by name:
-//! - `snapshot-file`: what a node sends or starts from is a file that it has.
-//! - `one-transfer-at-a-time`: to one receiver, in one reign.
+//! - `snapshot-file`: a node has the file of every snapshot that it sends or starts from.
+//! - `one-transfer-at-a-time`: within a term, a leader sends one snapshot at a time to each receiver.
 
 use raft_core::{Input, InstallSnapshot, NodeId, SnapshotMeta};
 
@@ -91,7 +91,7 @@ impl World {
             return Err(Broken {
                 invariant: "snapshot-file",
                 detail: format!(
-                    "node {id} is to send {}, of which it has no file",
+                    "node {id} must send snapshot {}, but has no file for it",
                     message.snapshot.last
                 ),
             });

@@ -1,8 +1,8 @@
-//! One step of one core: the input, what it says of the node, the checks, and the effects carried out.
+//! One step of one core: passes the input, records the result, runs the checks and carries out the effects.
 //!
-//! The order matters. What the effects do to the node's own picture of itself is taken in at once, for the
-//! core believes all of it; then everything is checked; only then are the effects carried out one by one,
-//! and between two of them the node may die.
+//! The order matters. First, all changes to the node's own view of its state are recorded at once, because the core
+//! already assumes them. Then the checks run. Only then are the effects carried out one by one, and the node may die
+//! between any two.
 
 use raft_core::{
     AppendOutcome, DurableMessage, Effect, Input, Message, NodeId, OpenMessage, PreVoteResponse,

@@ -1,4 +1,4 @@
-//! Inputs, effects and messages in words, for traces.
+//! Formats inputs, effects and messages for traces.
 
 use raft_core::{
     AppendOutcome, DurableMessage, Effect, Entry, EntryKind, Input, Message, NodeId, OpenMessage,
@@ -138,7 +138,7 @@ fn write(persist: &Persist) -> String {
             ""
         };
         let (last, start) = (write.snapshot.last, write.log_start);
-        parts.push(format!("snapshot of {last}, log behind {start}{replaces}"));
+        parts.push(format!("snapshot of {last}, log after {start}{replaces}"));
     }
     if let Some(from) = persist.truncate_from {
         parts.push(format!("cut from {from}"));

@@ -1,5 +1,4 @@
-//! Virtual time: what happens next. Things that happen at the same moment happen in the order in which
-//! they were planned.
+//! Virtual time and the event queue. Simultaneous events occur in the order in which they were scheduled.
 
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;

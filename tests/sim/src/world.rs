@@ -1,7 +1,7 @@
 //! A cluster in virtual time: nodes, network, clients and operators, driven by one [`Plan`].
 //!
-//! A run has two parts: the rough one, in which the [`Fate`] strikes, and the ending, in which what can heal
-//! heals and the cluster must converge (see `ending`).
+//! A run has two phases. The first injects the faults that [`Fate`] specifies. In the second, recoverable faults end
+//! and the cluster must converge (see `ending`).
 
 use raft_core::membership::Configuration;
 use raft_core::{Envelope, Message, NodeId};

@@ -1,4 +1,4 @@
-//! The closed loop: each client asks, waits for the answer, and asks again.
+//! The closed loop: each client sends a request, waits for the response, and sends the next one.
 
 use std::cell::RefCell;
 use std::future::Future;

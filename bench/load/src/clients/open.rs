@@ -1,13 +1,13 @@
-//! The open loop: the n-th proposal is due at a moment that only the rate decides, and its latency counts from there.
+//! The open loop: the rate alone determines when each proposal is due, and latency is measured from that time.
 //!
-//! A closed loop stops asking while the system stalls, and so leaves out just the latencies that its users would have
-//! seen (coordinated omission). Here a stall delays nobody's due moment:
-//! - all that were due inside the window count, whenever they are answered;
-//! - what could not even be sent before the window closed, because too much was on its way, counts with the time that it had
-//!   waited by then, which is less than it would have taken.
+//! A closed loop stops sending while the system stalls, and so omits exactly the latencies that users would have seen
+//! (coordinated omission). Here a stall does not shift the schedule:
+//! - every proposal that is due within the window counts, however late it is answered;
+//! - a proposal that is still unsent when the window closes, because too many are in flight, counts with the time it
+//!   has waited so far, which underestimates its latency.
 //!
-//! A thread keeps the time, since a runtime's timers are too coarse for it, and hands what it has sent to another one that
-//! waits for the answers.
+//! A dedicated thread paces the proposals, because the runtime's timers are too coarse. A second thread waits for the
+//! responses.
 
 use std::future::Future;
 use std::thread;
@@ -41,7 +41,7 @@ where
     let pacer = pacer.spawn(move || pace(&ask, rate, window, &sent))?;
     let runtime = tokio::runtime::Builder::new_current_thread()
         .build()
-        .context("a runtime")?;
+        .context("cannot start a runtime")?;
     let mut seen = Seen::new()?;
     runtime.block_on(collect(answers, outstanding_max, window, &mut seen));
     let unsent = pacer.join().map_err(|_| anyhow!("the pacer panicked"))?;

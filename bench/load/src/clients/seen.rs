@@ -1,4 +1,4 @@
-//! What clients saw: latencies in a histogram, counts, the first error.
+//! The results of the clients: a latency histogram, counts and the first error.
 
 use std::time::Duration;
 
@@ -24,7 +24,8 @@ pub(super) struct Seen {
 impl Seen {
     pub(super) fn new() -> Result<Self> {
         Ok(Self {
-            latencies: Histogram::new_with_bounds(1, 120_000_000, 3).context("a histogram")?,
+            latencies: Histogram::new_with_bounds(1, 120_000_000, 3)
+                .context("cannot create a histogram")?,
             answered: 0,
             answered_in_all: 0,
             errors: 0,
@@ -53,7 +54,7 @@ impl Seen {
     pub(super) fn add(&mut self, other: Self) -> Result<()> {
         self.latencies
             .add(&other.latencies)
-            .context("histograms of the same bounds")?;
+            .context("cannot merge histograms with different bounds")?;
         self.answered += other.answered;
         self.answered_in_all += other.answered_in_all;
         self.errors += other.errors;

@@ -1,6 +1,6 @@
-//! What one difference between two clusters costs: both under the same load, in turns, seconds apart.
+//! Compares two clusters that differ in one setting, by running the same load on them alternately, seconds apart.
 //!
-//! A few percent are less than what an idle machine drifts within minutes, so that measurements of other groups do not do.
+//! Even an idle machine drifts by more than a few percent within minutes, so other groups cannot serve as the baseline.
 
 use std::path::Path;
 
@@ -58,7 +58,7 @@ pub(super) fn beside(
     }
     Ok(Beside {
         rows,
-        ratio: median(ratios).context("nothing was to be measured")?,
+        ratio: median(ratios).context("there is nothing to measure")?,
         delivered,
     })
 }

@@ -1,4 +1,4 @@
-//! What a long log costs: to read it again, to start with it, to write on.
+//! Measures how a long log affects replay, restart and further writes.
 
 use std::collections::BTreeMap;
 use std::path::Path;

@@ -1,4 +1,4 @@
-//! What the matrix is made of: groups, each a cluster that is started afresh, and the cells measured on it.
+//! The groups of the matrix. Each consists of a new cluster and the cells measured on it.
 
 use crate::cluster::{Place, Shape};
 use crate::protocol::{Load, Operation};

@@ -1,5 +1,5 @@
-//! Measurements during which the machine was left to us. What others took of it, within it or as other guests of its host, says
-//! nothing about what is measured; so where that was much, it is measured again, a while later.
+//! Repeats a measurement after a pause if other processes, or other virtual machines on the same host, used much of the
+//! CPU. Such a measurement says nothing about the system under test.
 
 use std::thread;
 use std::time::Duration;
@@ -42,7 +42,7 @@ pub(super) fn quiet<T>(
             break;
         }
         println!(
-            "           others took {:.0} % of the processors: once more",
+            "           other processes used {:.0} % of the CPU: measuring again",
             share * 100.0
         );
         patience.pause();

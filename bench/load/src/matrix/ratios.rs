@@ -1,9 +1,9 @@
-//! The figures of the matrix: what the rows and numbers of each round say, and the median over the rounds.
+//! The figures of the matrix: computed for each round, then reduced to the median over the rounds.
 //!
 //! Invariants:
-//! - A ratio is of two measurements of one round. Only ratios are put together over rounds, since a disk is another one an
-//!   hour later.
-//! - What no round has measured has no figure.
+//! - A ratio compares two measurements from the same round. Only ratios are combined across rounds, because disk
+//!   performance changes from hour to hour.
+//! - A figure is omitted if no round measured it.
 
 use processes::Figures;
 

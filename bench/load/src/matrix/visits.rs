@@ -1,6 +1,6 @@
-//! What has been measured so far, kept in a file so that an interrupted matrix goes on where it was.
+//! Saves results to a file so that an interrupted matrix can resume.
 //!
-//! The file is of one program and one form of the matrix: what another build measured is not this one's.
+//! The file is valid for one build and one variant of the matrix: results from another build are not reused.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File, OpenOptions};
@@ -47,13 +47,14 @@ pub(super) struct Visits {
 impl Visits {
     /// Those that an interrupted matrix of this `form` has left in `folder`, if any.
     pub(super) fn open(folder: &Path, form: &str) -> Result<Self> {
-        let program = std::env::current_exe().context("where this program is")?;
+        let program = std::env::current_exe().context("cannot find the path of this program")?;
         let mut hash = DefaultHasher::new();
         fs::read(&program)
             .with_context(|| format!("cannot read {}", program.display()))?
             .hash(&mut hash);
         form.hash(&mut hash);
-        fs::create_dir_all(folder).with_context(|| format!("cannot make {}", folder.display()))?;
+        fs::create_dir_all(folder)
+            .with_context(|| format!("cannot create {}", folder.display()))?;
         Self::read(folder.join(format!("{:016x}.jsonl", hash.finish())))
     }
 

@@ -1,4 +1,4 @@
-//! Synced batches: the store and a plain file in turns.
+//! Measures synced batches, alternating between the store and a plain file.
 
 use std::path::Path;
 
@@ -23,7 +23,7 @@ const LIVED: u64 = 1_000_000;
 
 pub(crate) fn measure(folder: &Path, quick: bool, figures: &mut Figures) -> Result<()> {
     println!(
-        "\n  batch    who            entries/s   median µs      p99 µs   (medians of rounds; ratios: ours to plain)"
+        "\n  batch    writer         entries/s   median µs      p99 µs   (medians of rounds; ratios: ours to plain)"
     );
     for (entries, batches) in SIZES {
         let rounds = if quick { 3 } else { 9 };
@@ -38,7 +38,7 @@ pub(crate) fn measure(folder: &Path, quick: bool, figures: &mut Figures) -> Resu
             theirs.push(their);
         }
         store.close()?;
-        line(entries, "just begun", fresh);
+        line(entries, "new store", fresh);
         line(entries, "raft-storage", Round::median(&ours));
         line(entries, "plain file", Round::median(&theirs));
         let pairs = || ours.iter().zip(&theirs);

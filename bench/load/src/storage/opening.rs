@@ -1,6 +1,6 @@
-//! How long a start takes: opening a log that another process left, closed or killed.
+//! Measures the time to open a log after another process closed it or was killed.
 //!
-//! Each opening has a copy of its own, since the first one tidies up.
+//! Each measurement uses a fresh copy, because opening a log cleans it up.
 
 use std::fs::{self, File};
 use std::io::{BufRead as _, BufReader, Write as _};
@@ -16,19 +16,19 @@ use raft_storage::open_rocksdb;
 use super::median;
 use super::writer::{NODE, Store};
 
-/// What the child is told that fills a store.
+/// Options of the child process that fills a store.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Fill {
     /// The store's folder.
     #[arg(long)]
     folder: PathBuf,
-    /// How many entries.
+    /// The number of entries to write.
     #[arg(long)]
     entries: u64,
-    /// How many at once.
+    /// The number of entries per batch.
     #[arg(long)]
     batch: u64,
-    /// Close it in an orderly way; else wait to be killed.
+    /// Close the store cleanly instead of waiting to be killed.
     #[arg(long)]
     close: bool,
 }
@@ -68,7 +68,7 @@ pub(crate) fn measure(folder: &Path, quick: bool, figures: &mut Figures) -> Resu
             let opened = open_rocksdb(&copied, Some(NODE))?;
             times.push(before.elapsed().as_secs_f64());
             let found = opened.recovered.last.index.0;
-            ensure!(found == entries, "{found} of {entries} entries are there");
+            ensure!(found == entries, "found {found} of {entries} entries");
             drop(opened);
             fs::remove_dir_all(&copied)?;
         }
@@ -89,7 +89,8 @@ pub(crate) fn measure(folder: &Path, quick: bool, figures: &mut Figures) -> Resu
 
 /// Fills a store in a process of its own.
 fn make(folder: &Path, entries: u64, batch: u64, close: bool) -> Result<()> {
-    let mut command = command(std::env::current_exe().context("where this program is")?);
+    let mut command =
+        command(std::env::current_exe().context("cannot find the path of this program")?);
     command
         .arg("storage-fill")
         .arg("--folder")
@@ -102,10 +103,13 @@ fn make(folder: &Path, entries: u64, batch: u64, close: bool) -> Result<()> {
     let mut line = String::new();
     BufReader::new(filler.stdout()?).read_line(&mut line)?;
     let wanted = if close { "closed\n" } else { "written\n" };
-    ensure!(line == wanted, "the filler failed");
+    ensure!(line == wanted, "the process that fills the store failed");
     if close {
         let status = filler.wait(Duration::from_secs(10))?;
-        ensure!(status.success(), "the filler failed at its end");
+        ensure!(
+            status.success(),
+            "the process that fills the store failed on exit"
+        );
     }
     Ok(())
 }

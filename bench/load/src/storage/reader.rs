@@ -1,4 +1,4 @@
-//! What it costs the writer that somebody far behind reads the whole log, over and over.
+//! Measures how much the writer slows down while a lagging reader repeatedly reads the whole log.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -39,7 +39,7 @@ pub(crate) fn measure(folder: &Path, quick: bool, figures: &mut Figures) -> Resu
         watched.push(Round::new(BATCH, watched_times));
     }
     store.close()?;
-    println!("\n  a writer of {BATCH} at once   entries/s   median µs      p99 µs");
+    println!("\n  writer, batches of {BATCH}    entries/s   median µs      p99 µs");
     for (who, rounds) in [("alone", &alone), ("with a reader", &watched)] {
         let round = Round::median(rounds);
         println!(
@@ -79,7 +79,10 @@ fn read(reader: &dyn LogReader, end: LogIndex, stop: &AtomicBool) -> Result<f64>
     let (mut from, mut bytes) = (LogIndex(1), 0);
     while !stop.load(Ordering::Relaxed) {
         let entries = reader.read(from, end, PIECE)?;
-        ensure!(entries[0].id.index == from, "another entry than asked for");
+        ensure!(
+            entries[0].id.index == from,
+            "the store returned a different entry than requested"
+        );
         bytes += entries.iter().map(|entry| entry.data.len()).sum::<usize>();
         from = LogIndex(from.0 + entries.len() as u64);
         if from > end {

@@ -1,4 +1,4 @@
-//! What it costs the writer that a snapshot is streamed to the disk meanwhile.
+//! Measures how much the writer slows down while a snapshot is streamed to disk.
 
 use std::path::Path;
 use std::thread;
@@ -26,7 +26,7 @@ pub(crate) fn measure(folder: &Path, quick: bool, figures: &mut Figures) -> Resu
         meanwhile.push(Round::new(BATCH, times));
     }
     store.close()?;
-    println!("\n  a writer of {BATCH} at once   entries/s   median µs      p99 µs");
+    println!("\n  writer, batches of {BATCH}    entries/s   median µs      p99 µs");
     for (who, rounds) in [("alone", &alone), ("with a snapshot", &meanwhile)] {
         let round = Round::median(rounds);
         println!(
@@ -63,7 +63,7 @@ fn with(store: &mut Store, bytes: usize) -> Result<(Vec<Duration>, f64)> {
     }
     let seconds = writing
         .join()
-        .map_err(|_| anyhow!("the snapshot panicked"))??;
+        .map_err(|_| anyhow!("the snapshot thread panicked"))??;
     store.compact(last, LogId::ZERO)?;
     Ok((times, seconds))
 }

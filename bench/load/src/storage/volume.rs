@@ -1,5 +1,4 @@
-//! Many entries in a process of its own, with compaction behind: what reaches the disk for each byte, what stays
-//! there, and how much memory it takes.
+//! Writes and compacts many entries in a separate process, and measures write amplification, disk use and memory use.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -14,13 +13,13 @@ use serde::{Deserialize, Serialize};
 use super::PAYLOAD;
 use super::writer::{Store, write_snapshot};
 
-/// What the child is told.
+/// Options of the child process that writes the entries.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Volume {
     /// The store's folder.
     #[arg(long)]
     folder: PathBuf,
-    /// How many entries.
+    /// The number of entries to write.
     #[arg(long)]
     entries: u64,
 }
@@ -49,7 +48,8 @@ const SNAPSHOT: usize = 64 << 10;
 
 pub(crate) fn measure(folder: &Path, quick: bool, figures: &mut Figures) -> Result<()> {
     let entries: u64 = if quick { 1_000_000 } else { 10_000_000 };
-    let mut command = command(std::env::current_exe().context("where this program is")?);
+    let mut command =
+        command(std::env::current_exe().context("cannot find the path of this program")?);
     command
         .arg("storage-volume")
         .arg("--folder")
@@ -67,7 +67,7 @@ pub(crate) fn measure(folder: &Path, quick: bool, figures: &mut Figures) -> Resu
     let per_s = entries as f64 / seen.seconds;
     let mb = |bytes: u64| bytes as f64 / 1e6;
     println!(
-        "\n  {entries} entries, {BATCH} at once, compacted every {COMPACT_EVERY}: {per_s:.0} entries/s, {amplification:.2} bytes to the device for each byte, \
+        "\n  {entries} entries, {BATCH} per batch, compacted every {COMPACT_EVERY}: {per_s:.0} entries/s, {amplification:.2} bytes to the device per byte, \
          memory {:.0} MB at its peak and {:.0} MB at the end, disk {:.0} MB at its peak and {:.0} MB at the end, \
          the slowest compaction {:.1} ms",
         mb(seen.peak_rss),
@@ -124,7 +124,7 @@ fn field(path: &str, name: &str) -> Result<u64> {
     let text = fs::read_to_string(path).with_context(|| path.to_owned())?;
     let line = text.lines().find_map(|line| line.strip_prefix(name));
     let number = line.and_then(|line| line.split_whitespace().next());
-    let number = number.with_context(|| format!("{path} says nothing of {name}"))?;
+    let number = number.with_context(|| format!("{path} does not contain {name}"))?;
     Ok(number.parse()?)
 }
 

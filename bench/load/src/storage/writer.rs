@@ -1,6 +1,6 @@
-//! Who writes batches and waits for the disk: the store, or a plain file beside it.
+//! The two writers of synced batches: the store, and a plain file for comparison.
 //!
-//! What is handed to either is made before its clock starts: a core hands a store entries that exist.
+//! Their input is prepared before timing starts, because the core also passes existing entries to the store.
 
 use std::fs::File;
 use std::io::Write as _;
@@ -183,7 +183,7 @@ impl Plain {
     pub(crate) fn create(path: &Path) -> Result<Self> {
         let file = File::create_new(path);
         Ok(Self {
-            file: file.with_context(|| format!("cannot make {}", path.display()))?,
+            file: file.with_context(|| format!("cannot create {}", path.display()))?,
             noise: Noise::new(),
             buffer: Vec::new(),
         })

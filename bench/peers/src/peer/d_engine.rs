@@ -1,7 +1,7 @@
-//! d-engine: three processes, each with one member of its embedded engine and files as its store; the clients are in the
-//! leader's process, as ours are.
+//! d-engine: three processes, each with one member of its embedded engine and files as its store; the clients are in
+//! the leader's process, as ours are.
 //!
-//! What it says is committed is not yet on a disk: a follower acknowledges what it has in memory, and syncs behind that.
+//! It reports commits before they are durable: a follower acknowledges entries from memory and syncs them later.
 
 use std::fmt::Write as _;
 use std::fs;
@@ -32,7 +32,7 @@ impl Peer for DEngine {
     }
 
     fn differs(&self) -> &'static str {
-        "it answers before its log is synced: followers acknowledge from memory; its clients are in the leader's process, as ours"
+        "it answers before its log is synced: followers acknowledge from memory; its clients are in the leader's process, like ours"
     }
 
     fn program(&self) -> Option<&'static str> {
@@ -62,7 +62,9 @@ impl Peer for DEngine {
             fs::write(&file, configuration(stage.member, &stage.ports, &data))?;
             let storage = FileStorageEngine::new(folder.join("storage"))?;
             let machine = FileStateMachine::new(folder.join("machine")).await?;
-            let file = file.to_str().context("a folder with a name in UTF-8")?;
+            let file = file
+                .to_str()
+                .context("the folder name is not valid UTF-8")?;
             let engine =
                 EmbeddedEngine::start_custom(Arc::new(storage), Arc::new(machine), Some(file))
                     .await?;

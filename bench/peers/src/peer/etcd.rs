@@ -1,4 +1,4 @@
-//! etcd: three processes, all as it comes, so fsync before the answer; `Put` over gRPC.
+//! etcd: three processes with default settings, which fsync before responding. Clients call `Put` over gRPC.
 
 use anyhow::{Result, bail};
 use bytes::Bytes;
@@ -27,7 +27,7 @@ impl Peer for Etcd {
     }
 
     fn differs(&self) -> &'static str {
-        "its clients come over a socket, and it keeps every revision of a key-value store; ours are in the leader's process"
+        "its clients connect over a socket, and it keeps every revision of a key-value store; ours are in the leader's process"
     }
 
     fn program(&self) -> Option<&'static str> {
@@ -116,7 +116,7 @@ async fn leader(ports: &[u16]) -> Result<u16> {
             return Ok(*port);
         }
     }
-    bail!("no node leads")
+    bail!("there is no leader")
 }
 
 struct Putter {

@@ -1,5 +1,5 @@
-//! NATS JetStream: three servers, one stream on files with three replicas; with `sync_interval: always`, and as it comes,
-//! which is an fsync every two minutes.
+//! NATS JetStream: three servers and one file-backed stream with three replicas. It is measured with
+//! `sync_interval: always` and with the default, an fsync every two minutes.
 
 use std::fs;
 use std::time::Duration;
@@ -36,7 +36,7 @@ impl Peer for Nats {
         let sync = if self.sync {
             "sync_interval: always"
         } else {
-            "as it comes, without fsync before the answer"
+            "default settings, no fsync before the response"
         };
         format!(
             "NATS JetStream {version}, three servers, a stream of three replicas on files, {sync}; clients at the stream's leader"
@@ -45,9 +45,9 @@ impl Peer for Nats {
 
     fn differs(&self) -> &'static str {
         if self.sync {
-            "its clients come over a socket; ours are in the leader's process"
+            "its clients connect over a socket; ours are in the leader's process"
         } else {
-            "it answers before anything is on a disk; its clients come over a socket"
+            "it answers before anything is on disk; its clients connect over a socket"
         }
     }
 
@@ -149,17 +149,17 @@ async fn leader(ports: &[u16]) -> Result<u16> {
         .get_or_create_stream(config)
         .await?;
     let cluster = stream.info().await?.cluster.clone();
-    let cluster = cluster.context("the stream is in no cluster")?;
+    let cluster = cluster.context("the stream is not clustered")?;
     if cluster.replicas.len() != NODES - 1
         || cluster.replicas.iter().any(|replica| !replica.current)
     {
-        bail!("not all replicas are there: {:?}", cluster.replicas);
+        bail!("not all replicas are ready: {:?}", cluster.replicas);
     }
     let leader = cluster.leader.context("the stream has no leader")?;
     let place = (0..ports.len()).find(|node| server(*node) == leader);
     place
         .map(|place| ports[place])
-        .with_context(|| format!("{leader} is none of ours"))
+        .with_context(|| format!("the leader {leader} is not one of the started servers"))
 }
 
 struct Publisher {

@@ -1,8 +1,8 @@
-//! openraft: three nodes in one process, the log in memory, the network a function call; no disk, no wire.
+//! openraft: three nodes in one process, with in-memory logs and function calls instead of a network.
 //!
-//! What its users write themselves is here as cheap as it can be: the log is a deque, the state machine only counts, a
-//! snapshot is empty. Its configuration is that of openraft's own benchmark, with election timeouts that a loaded
-//! machine does not run into.
+//! The parts that users implement are as cheap as possible: the log is a deque, the state machine only counts, and
+//! snapshots are empty. The configuration is that of openraft's own benchmark, with election timeouts long enough for a
+//! loaded machine.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::fmt::{self, Debug, Display};
@@ -43,12 +43,12 @@ impl Peer for Openraft {
     fn what(&self) -> String {
         let version = locked_version("openraft");
         format!(
-            "openraft {version}, three nodes and the clients in one process, log in memory, no wire"
+            "openraft {version}, three nodes and the clients in one process, log in memory, no network"
         )
     }
 
     fn differs(&self) -> &'static str {
-        "beside our one-process memory mode; its entries are handed over as they are, and it keeps no sessions"
+        "compared with our single-process memory mode; it passes entries without encoding them, and keeps no sessions"
     }
 
     fn program(&self) -> Option<&'static str> {
@@ -88,7 +88,11 @@ async fn cluster() -> Result<Node> {
         max_payload_entries: 1_024,
         ..Config::default()
     };
-    let config = Arc::new(config.validate().context("its configuration")?);
+    let config = Arc::new(
+        config
+            .validate()
+            .context("invalid openraft configuration")?,
+    );
     let nodes = Nodes::default();
     for id in 0..NODES {
         let node = Node::new(
@@ -98,14 +102,14 @@ async fn cluster() -> Result<Node> {
             Log::default(),
             Counter::default(),
         );
-        let node = node.await.context("a node")?;
+        let node = node.await.context("a node failed")?;
         lock(&nodes.0).insert(id, node);
     }
-    let first = nodes.get(0).context("the first node")?;
+    let first = nodes.get(0).context("the first node is missing")?;
     first
         .initialize((0..NODES).collect::<BTreeSet<_>>())
         .await
-        .context("the first membership")?;
+        .context("cannot initialize the membership")?;
     first
         .wait(Some(PATIENCE))
         .current_leader(0, "the first node leads")

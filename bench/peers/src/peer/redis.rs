@@ -1,4 +1,4 @@
-//! Redis: one process, no replica, `appendfsync always`; `SET`, one for each round trip, or pipelines of them.
+//! Redis: one process, no replica, `appendfsync always`. Clients send one `SET` per round trip, or a pipeline of them.
 
 use anyhow::Result;
 use bytes::Bytes;
@@ -27,17 +27,17 @@ impl Peer for Redis {
     fn what(&self) -> String {
         let version = version("redis-server").unwrap_or_else(|error| format!("({error:#})"));
         let pipeline = match self.pipeline {
-            1 => "one command for each round trip".to_owned(),
-            many => format!("each client in pipelines of {many}"),
+            1 => "one command per round trip".to_owned(),
+            many => format!("each client pipelines {many} commands"),
         };
         format!("one Redis {version}, appendfsync always, {pipeline}")
     }
 
     fn differs(&self) -> &'static str {
         if self.pipeline > 1 {
-            "one node and one copy: what it answered is gone with its disk; each client has 64 commands on their way, ours one"
+            "one node and one copy: losing its disk loses acknowledged writes; each client has 64 commands in flight, ours have one"
         } else {
-            "one node and one copy: what it answered is gone with its disk; its clients come over a socket"
+            "one node and one copy: losing its disk loses acknowledged writes; its clients connect over a socket"
         }
     }
 

@@ -1,4 +1,4 @@
-//! Bytes from which everything is chosen.
+//! Derives all choices from the input bytes.
 
 use raft_core::{LogIndex, NodeId, Term};
 

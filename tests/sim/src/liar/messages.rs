@@ -1,4 +1,4 @@
-//! What the others say.
+//! Generates the messages of the other members.
 
 use std::sync::Arc;
 

@@ -1,4 +1,4 @@
-//! The node that is lied to, with its disk.
+//! The node under test and its disk.
 
 use std::collections::{BTreeSet, VecDeque};
 
@@ -70,7 +70,7 @@ impl Node {
         let raft = Raft::new(config.clone(), disk.recovered(applied, tail));
         Some(Self {
             config,
-            raft: raft.expect("what was found can be a log"),
+            raft: raft.expect("the recovered state is a valid log"),
             log: disk.clone(),
             disk,
             writes: VecDeque::new(),
@@ -278,7 +278,7 @@ impl Node {
         assert_eq!(self.raft.invariants(), Ok(()));
         let status = (self.raft.term(), self.raft.last(), self.raft.log_start());
         let written = (self.log.hard_state.term, self.log.last(), self.log.start);
-        assert_eq!(status, written, "the core knows what it has not written");
+        assert_eq!(status, written, "the core's state differs from its writes");
         let durable = self.raft.durable();
         let (on_disk, known) = (self.disk.id_at(durable), self.log.id_at(durable));
         let replaced = on_disk.is_none() || known.is_none();
@@ -296,10 +296,7 @@ impl Node {
             Effect::SendSnapshot { to, message } => {
                 assert!(message.is_valid() && to != ID);
                 assert_eq!(Some(&message.snapshot), self.raft.snapshot());
-                assert!(
-                    self.sending.insert(to),
-                    "two snapshots on their way to {to}"
-                );
+                assert!(self.sending.insert(to), "two snapshots in flight to {to}");
             }
             Effect::Commit(commit) => self.hand_out(&commit),
             Effect::Restore(snapshot) => {
@@ -361,7 +358,7 @@ impl Node {
     }
 
     fn answered(&mut self, read: ReadId) {
-        assert!(self.asked.remove(&read), "an answer to what nobody asked");
+        assert!(self.asked.remove(&read), "a response without a request");
     }
 }
 

@@ -1,4 +1,4 @@
-//! What a node has written: what its disk holds, or will hold when all that is under way is done.
+//! The state that a node has written: the contents of its disk once all pending writes complete.
 
 use std::collections::VecDeque;
 

@@ -1,4 +1,4 @@
-//! What callgrind wrote down: one dump for each stretch between two calls of [`boundary`], of all threads together.
+//! Parses callgrind's output: one dump, covering all threads, for each interval between two calls of [`boundary`].
 
 use std::fs;
 use std::hint::black_box;
@@ -64,9 +64,9 @@ pub(crate) fn read(folder: &Path, parts: &[&'static str]) -> Result<Vec<Counted>
 
 /// Copies all dumps to another folder, which is made.
 pub(crate) fn copy(from: &Path, to: &Path) -> Result<()> {
-    fs::create_dir_all(to).with_context(|| format!("cannot make {}", to.display()))?;
-    for file in fs::read_dir(from).context("the dumps")? {
-        let file = file.context("the dumps")?;
+    fs::create_dir_all(to).with_context(|| format!("cannot create {}", to.display()))?;
+    for file in fs::read_dir(from).context("cannot list the dumps")? {
+        let file = file.context("cannot list the dumps")?;
         if file.file_name().to_string_lossy().starts_with(DUMP) {
             let copy = to.join(file.file_name());
             fs::copy(file.path(), &copy)
@@ -79,13 +79,16 @@ pub(crate) fn copy(from: &Path, to: &Path) -> Result<()> {
 /// The instructions of a dump, and the calls of an allocator.
 fn sums(dump: &str) -> Result<(u64, u64)> {
     let field = |name: &str| dump.lines().find_map(|line| line.strip_prefix(name));
-    let trigger = field("desc: Trigger: ").context("it does not say why it was written")?;
+    let trigger = field("desc: Trigger: ").context("the dump names no trigger")?;
     ensure!(
         trigger.contains("boundary"),
-        "it was written for another reason: {trigger}"
+        "the dump has an unexpected trigger: {trigger}"
     );
-    let instructions = field("summary: ").context("it has no sum")?;
-    let instructions = instructions.trim().parse().context("its sum")?;
+    let instructions = field("summary: ").context("the dump has no summary")?;
+    let instructions = instructions
+        .trim()
+        .parse()
+        .context("cannot parse the summary")?;
     let mut allocations = 0;
     let mut called = "";
     for line in dump.lines() {
@@ -95,7 +98,7 @@ fn sums(dump: &str) -> Result<(u64, u64)> {
             && ALLOCATING.contains(&called)
         {
             let calls = calls.split(' ').next().unwrap_or_default();
-            allocations += calls.parse::<u64>().context("a number of calls")?;
+            allocations += calls.parse::<u64>().context("cannot parse a call count")?;
         }
     }
     Ok((instructions, allocations))

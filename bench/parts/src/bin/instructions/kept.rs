@@ -1,7 +1,7 @@
-//! What was kept, and whether what is counted now costs more.
+//! Stores the baseline and compares the current counts with it.
 //!
-//! The same lines cost a little more or less with another compiler, C library or processor. So the file says with what
-//! it was counted, and elsewhere the judgement is wider.
+//! Counts vary slightly with the compiler, C library and processor. The file therefore records the toolchain, and the
+//! tolerance is wider with a different one.
 
 use std::fmt::Write as _;
 use std::fs;
@@ -34,7 +34,7 @@ impl Kept {
         let table = text.parse();
         table
             .map(Self)
-            .with_context(|| format!("cannot understand {}", file.display()))
+            .with_context(|| format!("cannot parse {}", file.display()))
     }
 
     fn toolchain(&self) -> Option<&str> {
@@ -113,9 +113,9 @@ pub(crate) fn judge(
     let kept = Kept::read(file)?;
     let elsewhere = kept.toolchain() != Some(toolchain);
     if elsewhere {
-        let other = kept.toolchain().unwrap_or("something unknown");
-        println!("instructions: kept with {other}");
-        println!("              counted with {toolchain}: more is tolerated");
+        let other = kept.toolchain().unwrap_or("an unknown toolchain");
+        println!("instructions: baseline recorded with {other}");
+        println!("              counted with {toolchain}: using a wider tolerance");
     }
     let mut lines = String::new();
     let (mut missed, mut saved) = (false, false);
@@ -146,12 +146,12 @@ pub(crate) fn judge(
     print!("{lines}");
     if missed {
         println!(
-            "instructions: something costs more than it did. If that is meant: make instructions KEEP=1, and the reason \
-             into the commit"
+            "instructions: a count exceeds the baseline. If that is intended, run `make instructions KEEP=1` and give \
+             the reason in the commit message"
         );
     } else if saved {
         println!(
-            "instructions: something costs less than it did. To keep that: make instructions KEEP=1"
+            "instructions: a count is below the baseline. To update it, run: make instructions KEEP=1"
         );
     }
     write(target, &lines)?;
@@ -170,7 +170,7 @@ fn tolerance(part: &str, elsewhere: bool) -> f64 {
 fn write(target: &Path, lines: &str) -> Result<()> {
     let folder =
         std::env::var_os("FIGURES_DIR").map_or_else(|| target.join("figures"), PathBuf::from);
-    fs::create_dir_all(&folder).with_context(|| format!("cannot make {}", folder.display()))?;
+    fs::create_dir_all(&folder).with_context(|| format!("cannot create {}", folder.display()))?;
     let file = folder.join("instructions.txt");
     fs::write(&file, lines).with_context(|| format!("cannot write {}", file.display()))
 }

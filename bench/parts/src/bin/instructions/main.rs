@@ -1,14 +1,13 @@
-//! Counts what a commit makes a processor execute, part by part, under valgrind's callgrind: figures that no load on the
-//! machine moves, judged against those that were kept in `bench/parts/instructions.toml`. A change that costs more than the
-//! tolerance fails, and one that saves more should be kept: `make instructions KEEP=1` writes the file anew, and whoever
-//! commits it says why.
+//! Counts the instructions per commit in each part, under valgrind's callgrind. The counts do not depend on machine
+//! load, and are compared with the baseline in `bench/parts/instructions.toml`. An increase beyond the tolerance fails.
+//! After a decrease beyond it, update the baseline with `make instructions KEEP=1` and give the reason in the commit.
 //!
-//! - [`measured`] what is run: this program again, under valgrind, with the word `run`
-//! - [`callgrind`] what valgrind wrote down
-//! - [`kept`] what was kept, and the judgement
+//! - [`measured`] the measured code: this program's `run` command, under valgrind
+//! - [`callgrind`] parses valgrind's output
+//! - [`kept`] the baseline and the comparison
 //!
-//! Only what runs in user space is counted: no system call's inside, no wait, no cache miss. Of a long copy each byte counts
-//! as one instruction, since that is how the C library copies where the processor is good at it.
+//! Only user-space instructions count, not work inside system calls, waits or cache misses. A long copy counts as one
+//! instruction per byte, because of how the C library copies on processors with fast string instructions.
 
 mod callgrind;
 mod kept;
@@ -23,16 +22,16 @@ use clap::Parser;
 /// Counts instructions and allocations for each commit, part by part, under callgrind.
 #[derive(Debug, Parser)]
 struct Arguments {
-    /// Where the figures are kept that these are judged by.
+    /// The baseline file to compare the counts with.
     #[arg(long, default_value = "bench/parts/instructions.toml")]
     kept: PathBuf,
-    /// Keep what is counted now instead of judging it.
+    /// Save the counts as the new baseline instead of comparing them.
     #[arg(long)]
     keep: bool,
-    /// Keep what callgrind wrote in this folder, for callgrind_annotate: `callgrind.2`, `.4` and so on are the parts.
+    /// Save callgrind's dumps in this folder, for callgrind_annotate: `callgrind.2`, `.4` and so on are the parts.
     #[arg(long)]
     dumps: Option<PathBuf>,
-    /// Without valgrind, say so and be content.
+    /// If valgrind is missing, print a notice and exit successfully.
     #[arg(long)]
     quick: bool,
     #[command(subcommand)]
@@ -41,7 +40,7 @@ struct Arguments {
 
 #[derive(Debug, clap::Subcommand)]
 enum Inner {
-    /// Runs all parts; under valgrind.
+    /// Runs all parts. Meant to be called under valgrind.
     #[command(hide = true)]
     Run,
 }
@@ -64,17 +63,17 @@ fn main() -> ExitCode {
 
 /// True when nothing costs more than was kept.
 fn count(arguments: &Arguments) -> Result<bool> {
-    let program = std::env::current_exe().context("where this program is")?;
+    let program = std::env::current_exe().context("cannot find the path of this program")?;
     let target = program.parent().and_then(Path::parent);
-    let target = target.context("this program lies in no target folder")?;
+    let target = target.context("this program is not in a cargo target folder")?;
     let Some(toolchain) = kept::toolchain()? else {
-        println!("instructions: skipped: there is no valgrind here (scripts/setup bench)");
+        println!("instructions: skipped: valgrind is not installed (scripts/setup bench)");
         return Ok(arguments.quick);
     };
     let folder = tempfile::Builder::new()
         .prefix("instructions-")
         .tempdir_in(target)
-        .with_context(|| format!("cannot make a folder in {}", target.display()))?;
+        .with_context(|| format!("cannot create a folder in {}", target.display()))?;
     let status = Command::new("valgrind")
         .args(callgrind::OPTIONS)
         .arg(format!(
@@ -88,7 +87,7 @@ fn count(arguments: &Arguments) -> Result<bool> {
         .stdin(Stdio::null())
         .status()
         .context("cannot run valgrind")?;
-    ensure!(status.success(), "the run under valgrind ended: {status}");
+    ensure!(status.success(), "the run under valgrind failed: {status}");
     let counted = callgrind::read(folder.path(), &measured::PARTS)?;
     if let Some(dumps) = &arguments.dumps {
         callgrind::copy(folder.path(), dumps)?;

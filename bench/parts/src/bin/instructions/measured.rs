@@ -1,8 +1,8 @@
-//! The parts that are counted, one after the other.
+//! Runs the measured parts one after another.
 //!
-//! Invariant: a part's run is the same every time. What depends on time lies outside of its boundaries, or is little: with a
-//! node, the ticks that happen to fall into it. Three nodes over loopback were tried, and differed by half: how their
-//! messages meet depends on who runs when.
+//! Invariant: every run of a part is the same. Time-dependent work is either outside the measured interval or small,
+//! such as the ticks of a node. Three nodes over loopback are not measured: their counts vary by half, because the
+//! interleaving of their messages depends on scheduling.
 
 use anyhow::Result;
 use parts::BATCH;
