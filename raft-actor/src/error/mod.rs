@@ -154,8 +154,10 @@ pub enum ProposeError {
     /// The node has failed. The command was not proposed.
     #[error("the node has failed: {0}")]
     Failed(NodeFailure),
-    /// The state machine refused the command, on every node. The state is unchanged, unless the reason is that the
-    /// response could not be encoded after the command was applied. This outcome is final.
+    /// The state machine refused the command, on every node. This outcome is final, and the state is unchanged.
+    ///
+    /// There is one exception: you also get this error if the command was applied, but its response cannot be encoded.
+    /// [`is_certainly_not_applied`](Self::is_certainly_not_applied) then returns `false`.
     #[error("refused by the state machine: {reason}")]
     Refused {
         /// The index of the command's log entry.
@@ -225,13 +227,14 @@ impl ProposeError {
     /// command with the same id, use [`Resolve`](crate::Resolve).
     #[must_use]
     pub fn is_certainly_not_applied(&self) -> bool {
-        !matches!(
-            self,
+        match self {
             Self::Unknown { .. }
-                | Self::SessionExpired(_)
-                | Self::Done(_)
-                | Self::ResponseForgotten { .. }
-        )
+            | Self::SessionExpired(_)
+            | Self::Done(_)
+            | Self::ResponseForgotten { .. } => false,
+            Self::Refused { reason, .. } => !reason.is_after_apply(),
+            _ => true,
+        }
     }
 }
 

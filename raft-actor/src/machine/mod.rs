@@ -338,7 +338,7 @@ impl<S: StateMachine> BytesStateMachine for S {
         let response = StateMachine::apply(self, at, command)?;
         codec::encode(&response).map_err(|error| {
             let (CodecError::Encode(why) | CodecError::Decode(why)) = error;
-            ApplyError::new(format!("its response cannot be encoded: {why}"))
+            ApplyError::new(format!("{RESPONSE_NOT_ENCODED}{why}"))
         })
     }
 
@@ -430,6 +430,10 @@ pub struct ApplyError(Arc<str>);
 /// The longest text of an [`ApplyError`] that is kept, in bytes.
 const APPLY_ERROR_BYTES_MAX: usize = 1024;
 
+/// The start of the error for a command that was applied, but whose response cannot be encoded. Snapshots and frames
+/// contain only the text of an error, so the text must identify this case.
+const RESPONSE_NOT_ENCODED: &str = "its response cannot be encoded: ";
+
 impl ApplyError {
     /// Creates an error with this reason. Only the first 1,024 bytes are kept.
     #[must_use]
@@ -455,6 +459,11 @@ impl ApplyError {
     #[must_use]
     pub fn reason(&self) -> &str {
         &self.0
+    }
+
+    /// Whether the command has changed the state despite this error.
+    pub(crate) fn is_after_apply(&self) -> bool {
+        self.0.starts_with(RESPONSE_NOT_ENCODED)
     }
 }
 

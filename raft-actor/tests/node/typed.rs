@@ -103,3 +103,56 @@ fn command_errors_show_if_an_effect_is_possible() {
         assert_eq!(error.is_certainly_not_applied(), certain, "{error}");
     }
 }
+
+/// Counts the commands `true`, and refuses `false`.
+#[derive(Default)]
+struct Counter(u32);
+
+#[derive(Debug, serde::Serialize, serde::Deserialize)]
+enum Unencodable {
+    #[serde(skip_serializing)]
+    Response,
+}
+
+impl StateMachine for Counter {
+    type Command = bool;
+    type Response = Unencodable;
+
+    fn apply(&mut self, _: EntryContext, counts: bool) -> Result<Unencodable, ApplyError> {
+        if !counts {
+            return Err(ApplyError::new("refused"));
+        }
+        self.0 += 1;
+        Ok(Unencodable::Response)
+    }
+
+    fn snapshot(&self) -> SnapshotWriter {
+        write_snapshot(self.0)
+    }
+
+    fn restore(&mut self, from: &mut dyn io::Read) -> io::Result<()> {
+        self.0 = read_snapshot(from)?;
+        Ok(())
+    }
+}
+
+#[actix::test]
+async fn a_command_whose_response_cannot_be_encoded_counts_as_applied() {
+    let cluster = TestCluster::new(3).unwrap();
+    let mut nodes = Vec::new();
+    for config in cluster.configs() {
+        let config = config.memory(MemoryDisk::new());
+        nodes.push(Raft::start_with(config, Counter::default()).await.unwrap());
+    }
+    for (node, count) in nodes.iter().zip(1..) {
+        let counter = node.of::<Counter>();
+        for counts in [true, false] {
+            let error = counter.apply(&counts).await.unwrap_err();
+            assert_eq!(error.is_certainly_not_applied(), !counts, "{error}");
+            assert_eq!(counter.read(|state| state.0).await.unwrap().value, count);
+        }
+    }
+    for node in nodes {
+        node.shutdown().await.unwrap();
+    }
+}

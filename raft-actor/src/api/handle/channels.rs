@@ -149,7 +149,7 @@ fn next_try(propose: &mut Propose, error: &ProposeError) -> NextTry {
         ProposeError::ShuttingDown | ProposeError::Failed(_) => NextTry::Ended,
         // The state machine has refused the command, or the session of its id has expired.
         error => {
-            tracing::warn!("a broadcast command was not applied: {error}");
+            tracing::warn!("a broadcast command failed and is not retried: {error}");
             NextTry::Done
         }
     }
