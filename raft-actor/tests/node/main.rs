@@ -17,6 +17,7 @@ mod machine;
 mod membership;
 mod observe;
 mod old_copies;
+mod replacing;
 mod retention;
 mod session_limit;
 mod sessions;

@@ -8,9 +8,9 @@ use super::Raft;
 use crate::{ChangeMembership, Invite, MemberRole, MembershipError};
 
 /// The longest wait until a new leader has determined which nodes are healthy.
-const NEW: Duration = Duration::from_secs(10);
+const HEALTH_TIMEOUT: Duration = Duration::from_secs(10);
 /// How often it is checked whether the new node is a voter.
-const LOOK: Duration = Duration::from_millis(100);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 impl Raft {
     /// Adds a new node to the cluster and returns its id. First call [`join`](Self::join) without addresses on the new
@@ -48,7 +48,7 @@ impl Raft {
     /// Replaces the member `old` with the node that waits at `address`, and returns the id of the new node; see
     /// [`add`](Self::add).
     ///
-    /// If the leader considers `old` [unhealthy](crate::UnhealthyReason), a single change removes it and adds the new
+    /// If `old` has not answered the leader for two election timeouts, a single change removes it and adds the new
     /// node; see [`Invite::replacing`]. Otherwise, the new node first joins and receives the log. Then a single change
     /// makes it a voter and removes `old`, so the cluster never tolerates fewer failures than before. In this case, the
     /// new node becomes a voter even if `old` was a learner.
@@ -66,15 +66,17 @@ impl Raft {
         let members = loop {
             let members = self.members().await?;
             // A new leader has not heard from any node yet.
-            if members.tolerance.is_some() || since.elapsed() >= NEW {
+            if members.tolerance.is_some() || since.elapsed() >= HEALTH_TIMEOUT {
                 break members.members;
             }
-            self.running.pause(LOOK).await;
+            self.running.pause(POLL_INTERVAL).await;
         };
         let Some(found) = members.iter().find(|member| member.id == old) else {
             return Err(MembershipError::NotAMember(old));
         };
-        if found.healthy == Some(false) {
+        // The leader refuses to replace a member that answers, even if that member is unhealthy.
+        let answers = found.progress.as_ref().is_some_and(|peer| peer.active);
+        if found.healthy == Some(false) && !answers {
             return self.invite(Invite::new(address).replacing(old)).await;
         }
         let since = Instant::now();
@@ -95,7 +97,7 @@ impl Raft {
                     self.change(change).await?;
                     return Ok(new);
                 }
-                Some(_) if since.elapsed() < timeout => self.running.pause(LOOK).await,
+                Some(_) if since.elapsed() < timeout => self.running.pause(POLL_INTERVAL).await,
                 Some(_) => {
                     let waited = since.elapsed();
                     return Err(MembershipError::TimedOut { waited });

@@ -1,0 +1,73 @@
+//! `Raft::replace` with a member that is healthy, unhealthy or stopped.
+
+use raft_actor::{NodeId, Raft};
+
+use crate::support::hosts::{Host, Node, until};
+
+/// Starts three nodes, calls `prepare` with the leader and node 2, and replaces node 2 with the returned host.
+async fn replace_after(prepare: impl AsyncFnOnce(&Raft, &Host, &Node) -> Host) {
+    let hosts = [Host::new(), Host::new(), Host::new()];
+    let first = Raft::lead(hosts[0].config()).await.unwrap();
+    let old = hosts[1].join(&[&hosts[0]]).await;
+    let third = hosts[2].join(&[&hosts[0]]).await;
+    let wait_for_voters = async |ids: [u64; 3]| {
+        until("the voters", async || {
+            let now = third.status().await.configuration;
+            let ids = ids.map(NodeId).into();
+            (now.voters == ids && now.members() == ids && !now.is_joint()).then_some(())
+        })
+        .await;
+    };
+    wait_for_voters([1, 2, 3]).await;
+
+    let host = prepare(&first, &hosts[1], &old).await;
+    let (new, replaced) = tokio::join!(host.join(&[]), first.replace(old.id, &host.address));
+    assert_eq!(replaced.unwrap(), new.id);
+    wait_for_voters([1, 3, 4]).await;
+    new.commit("after").await;
+    hosts[1].disk.release();
+    first.shutdown().await.unwrap();
+}
+
+#[actix::test]
+async fn a_healthy_member_is_replaced() {
+    replace_after(async |_, _, _| Host::new()).await;
+}
+
+#[actix::test]
+async fn a_member_whose_disk_hangs_is_replaced() {
+    replace_after(async |first, host, _| {
+        host.disk.hold();
+        first.propose("by the other two").await.unwrap();
+        until("an unhealthy voter", async || {
+            let tolerance = first.members().await.unwrap().tolerance?;
+            tolerance.is_reduced().then_some(())
+        })
+        .await;
+        Host::new()
+    })
+    .await;
+}
+
+#[actix::test]
+async fn a_member_that_has_just_stopped_is_replaced_at_its_address() {
+    replace_after(async |_, host, old| {
+        old.stop().await;
+        host.wiped()
+    })
+    .await;
+}
+
+#[actix::test]
+async fn a_silent_member_is_replaced() {
+    replace_after(async |first, _, old| {
+        old.stop().await;
+        until("a silent voter", async || {
+            let member = first.members().await.unwrap().members.remove(1);
+            (!member.progress?.active).then_some(())
+        })
+        .await;
+        Host::new()
+    })
+    .await;
+}
