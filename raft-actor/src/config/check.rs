@@ -402,7 +402,7 @@ pub enum ConfigError {
     )]
     NotSaid,
     /// [`lead`](crate::RaftActor::lead) or [`join`](crate::RaftActor::join) was called with an id in the configuration.
-    /// The cluster assigns the id; use [`Config::at`].
+    /// The cluster assigns the id; use [`Config::at`]. With a new data folder, `lead` also refuses a list of peers.
     #[error(
         "node {id} cannot choose its id, because the cluster assigns one to each node that leads or joins: leave out the id \
          and the list of peers, and give only this node's address (`at`)"

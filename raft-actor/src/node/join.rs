@@ -140,6 +140,11 @@ async fn lead(
     if let Some(id) = node {
         return prepared.go(id);
     }
+    // Refuse the list before the folder records a cluster of one node, which would contradict it.
+    if let Some(&id) = prepared.addresses.keys().find(|id| id.0 != 1) {
+        return Err(ConfigError::IdGiven { id }.into());
+    }
+    prepared.warn_of_join_settings();
     let incarnation = prepared.opened.identity.incarnation;
     let mut listening = JoinListener::open(&mut prepared)?;
     let looked_for = timeout(LISTEN.max(prepared.config.election_timeout_min), async {

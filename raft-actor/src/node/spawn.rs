@@ -76,7 +76,11 @@ fn start(config: Config, machine: Option<Box<dyn Machine>>) -> Result<Addr<RaftA
     match (identity.node, &identity.known) {
         (None, _) => Err(ConfigError::NotBorn.into()),
         (Some(id), None) if prepared.addresses.is_empty() => Err(ConfigError::Unborn { id }.into()),
-        (Some(id), _) => prepared.go(id),
+        (Some(id), None) => {
+            prepared.warn_of_join_settings();
+            prepared.go(id)
+        }
+        (Some(id), Some(_)) => prepared.go(id),
     }
 }
 
@@ -150,6 +154,22 @@ impl Prepared {
         })
     }
 
+    /// Logs the settings that have no effect, because this node creates a cluster instead of joining one.
+    pub(crate) fn warn_of_join_settings(&self) {
+        let config = &self.config;
+        for (setting, is_set) in [
+            ("learner", config.learner),
+            ("replacing", config.replacing.is_some()),
+        ] {
+            if is_set {
+                tracing::warn!(
+                    "ignoring the setting `{setting}`, which applies only to `join`: this node starts as a voter of a \
+                     new cluster"
+                );
+            }
+        }
+    }
+
     /// Records the id of the node, its cluster or the members on the disk.
     pub(crate) fn record(&mut self, record: MetadataUpdate) -> Result<(), StartError> {
         let failed = |error| StartError::Node(NodeFailure::from(error));
@@ -191,7 +211,7 @@ impl Prepared {
         let tls = files.map(|files| Tls::load(files, Some(own_name)));
         let tls = tls.transpose()?;
         let Some(bound) = bound else {
-            unreachable!("a node that goes listens")
+            unreachable!("the address is bound before the node starts")
         };
         let mut random = [0; 16];
         let failed = |error: getrandom::Error| NodeFailure::Random(error.to_string());

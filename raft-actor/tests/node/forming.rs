@@ -1,9 +1,13 @@
-//! Requests to a node whose new cluster is still forming.
+//! New clusters: settings that do not apply to them, and requests while they are still forming.
 
 use std::time::Duration;
 
+use crate::support::hosts::{Host, free_address};
 use crate::support::{configs, send};
-use raft_actor::{OpenSession, Phase, Propose, RaftActor, ReadIndex, Shutdown, Watch};
+use raft_actor::{
+    Config, ConfigError, NodeId, OpenSession, Phase, Propose, RaftActor, ReadIndex, Shutdown,
+    StartError, Watch,
+};
 
 #[actix::test]
 async fn timeouts_begin_when_the_cluster_has_formed() {
@@ -34,4 +38,23 @@ async fn timeouts_begin_when_the_cluster_has_formed() {
     for node in &nodes {
         node.send(Shutdown).await.unwrap().unwrap();
     }
+}
+
+#[actix::test]
+async fn lead_refuses_a_list_of_peers_and_leaves_the_folder_usable() {
+    let host = Host::new();
+    let peers = [
+        (NodeId(1), free_address()),
+        (NodeId(2), host.address.clone()),
+    ];
+    let error = RaftActor::lead(host.config().peers(peers.clone()))
+        .await
+        .unwrap_err();
+    assert!(
+        matches!(error, StartError::Config(ConfigError::IdGiven { .. })),
+        "{error}"
+    );
+    let config = Config::new(NodeId(2)).peers(peers).memory(host.disk);
+    let node = RaftActor::spawn(config).unwrap();
+    node.send(Shutdown).await.unwrap().unwrap();
 }

@@ -386,3 +386,16 @@ fn where_all_were_told_to_join_they_say_that_one_must_lead() {
     second.say("led", WAIT).unwrap();
     seats.end();
 }
+
+#[test]
+fn lead_warns_of_settings_that_apply_only_to_join() {
+    let seats = Seats::new("ignored", 1);
+    let mut spec = seats.spec(0, None);
+    spec.args = ["--learner", "--replacing", "3"].map(Into::into).into();
+    let node = Node::start(spec).unwrap();
+    for setting in ["`learner`", "`replacing`"] {
+        node.logged(&["WARN", "ignoring", setting], WAIT).unwrap();
+    }
+    drop(node);
+    seats.end();
+}
