@@ -10,12 +10,14 @@ use raft_core::membership::Configuration;
 use raft_core::quorum::majority;
 use raft_core::{NodeId, Raft as Protocol};
 
-use crate::view::{GroupView, Lifecycle};
+use crate::view::{GroupView, Lifecycle, Link, Peer};
 
 /// A missing leader is logged after this time. Elections usually take less.
 const REPORTED_AFTER: Duration = Duration::from_secs(5);
 /// The pause between two log lines about the same missing leader.
 const AGAIN: Duration = Duration::from_secs(60);
+/// A connected voter counts as missing if a ping to it is unanswered for this time, and for two election timeouts.
+const UNANSWERED_AFTER: Duration = Duration::from_secs(2);
 
 /// Asks why this node does not know a leader. The response is a [`MissingLeader`], or `None` if the node knows a leader
 /// or does not take part in a cluster.
@@ -34,7 +36,7 @@ pub struct MissingLeader {
     pub lasted: Duration,
     /// All voters, according to this node's log.
     pub voters: Vec<NodeId>,
-    /// The voters to which this node has no connection.
+    /// The voters that are not connected to this node, or do not answer its pings.
     pub missing: Vec<MissingVoter>,
     /// Whether too few voters remain to form a majority and elect a leader. If this is `false`, an election is in
     /// progress, or the other nodes cannot reach each other.
@@ -54,7 +56,7 @@ pub struct MissingLeader {
     pub refused_by: Vec<NodeId>,
 }
 
-/// A voter to which a node has no connection.
+/// A voter that is not connected to a node, or does not answer its pings.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct MissingVoter {
@@ -64,7 +66,7 @@ pub struct MissingVoter {
     pub address: String,
     /// How long the voter has been missing. The time before the start of this node does not count.
     pub lasted: Duration,
-    /// The result of the last attempt to connect.
+    /// Why the voter counts as missing, for example the result of the last attempt to connect.
     pub why: String,
 }
 
@@ -120,14 +122,14 @@ pub(crate) struct Watchdog {
     /// When the node first had no leader. `None` if it has one.
     leaderless: Option<Instant>,
     told: Option<Instant>,
-    /// The voters without a connection, and when each of them was first missing.
+    /// The missing voters, and when each of them was first missing.
     missing: BTreeMap<NodeId, Instant>,
 }
 
 impl Watchdog {
     /// Checks whether there is a leader. If not, returns the reason, and logs it if this lasts. `folder` is the data
     /// folder of this node, if it has one.
-    pub(crate) fn check<L>(
+    pub(crate) fn check<L: Link>(
         &mut self,
         view: &GroupView<L>,
         folder: Option<&Path>,
@@ -141,9 +143,14 @@ impl Watchdog {
         let configuration = raft.configuration();
         let voters = configuration.voters.union(&configuration.voters_outgoing);
         let voters: Vec<NodeId> = voters.copied().collect();
+        let limit = view.silence_max().max(UNANSWERED_AFTER);
+        let answers = |peer: &Peer<L>| {
+            let round_trip = peer.link.stats().round_trip;
+            peer.connected && round_trip.is_none_or(|trip| trip.last < limit)
+        };
         let is_missing = |id: &NodeId| {
             let peer = view.peers.get(id);
-            *id != view.id && !peer.is_some_and(|peer| peer.connected)
+            *id != view.id && !peer.is_some_and(answers)
         };
         let missing: BTreeSet<_> = voters.iter().copied().filter(is_missing).collect();
         self.misses(&missing, now);
@@ -186,7 +193,10 @@ impl Watchdog {
             id: *id,
             address: where_is(*id).into_iter().next().unwrap_or_default(),
             lasted: view.now.instant - *since,
-            why: view.trouble_with(*id),
+            why: match view.peers.get(id) {
+                Some(peer) if peer.connected => "connected, but does not answer pings".to_owned(),
+                _ => view.trouble_with(*id),
+            },
         });
         MissingLeader {
             lasted,

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use harness::chat::node::{Node, Spec, run_to_end};
 use harness::chat::output::Members;
 use harness::programs;
-use processes::free_ports;
+use processes::{Signal, free_ports};
 
 use crate::{WAIT, demo_chat};
 
@@ -397,5 +397,23 @@ fn lead_warns_of_settings_that_apply_only_to_join() {
         node.logged(&["WARN", "ignoring", setting], WAIT).unwrap();
     }
     drop(node);
+    seats.end();
+}
+
+#[test]
+fn voters_that_hang_are_named_while_their_connections_are_open() {
+    let seats = Seats::new("hanging", 3);
+    let first = seats.start(0, None);
+    let others = [seats.start(1, Some(0)), seats.start(2, Some(0))];
+    vote(&first, &[1, 2, 3], 1);
+    for other in &others {
+        other.signal(Signal::STOP);
+    }
+    let line = first.logged(&["no leader has been known"], WAIT).unwrap();
+    assert_eq!(line.matches("does not answer pings").count(), 2, "{line}");
+    for other in &others {
+        other.signal(Signal::CONT);
+    }
+    first.say("after", WAIT).unwrap();
     seats.end();
 }
