@@ -409,7 +409,7 @@ mod tests {
             [
                 "err 2 the command has 2097163 bytes, but the limit is 1048576\n",
                 "ack 3 9\n",
-                "err 1 too many proposals wait for their outcome: try again later\n",
+                "err 1 too many proposals are pending: try again later\n",
                 "unknown 4 the outcome was not known in time\n",
                 "unknown 5 the node ended before it answered\n",
                 "unknown 6 the program ended before the outcome was known\n",

@@ -239,7 +239,7 @@ async fn main() -> anyhow::Result<()> {
     // By default, the server stops the whole actix system on a signal, before the node can shut down.
     let server = server.workers(2).disable_signals().listen(listener)?;
     println!("node {id} serves http://{http}/kv/");
-    let server = server.run();
+    let server = server.shutdown_timeout(2).run();
     let handle = server.handle();
     actix_web::rt::spawn(server);
 
@@ -251,7 +251,7 @@ async fn main() -> anyhow::Result<()> {
         // The node has left the cluster, or has failed.
         result = node.send(WaitForEnd) => result?,
     };
-    // Waits for running requests, such as the one to `/leave`.
+    // Waits up to two seconds for running requests, such as the one to `/leave`.
     handle.stop(true).await;
     Ok(result?)
 }

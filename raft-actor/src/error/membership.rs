@@ -74,7 +74,7 @@ pub enum MembershipError {
     },
     /// No node is waiting to be added at this address. Nothing was changed. Call [`join`](crate::RaftActor::join)
     /// without addresses on the new node first.
-    #[error("no node waits to be added at {address}: {why}")]
+    #[error("no node is waiting to be added at {address}: {why}")]
     Unreachable {
         /// The address that was tried.
         address: String,
@@ -87,7 +87,7 @@ pub enum MembershipError {
     Refused(Box<Refusal>),
     /// Too many of these requests are waiting. Each node accepts 64 from its own callers, and the leader 64 in total.
     /// Try again later.
-    #[error("too many requests wait for the leader: try again later")]
+    #[error("too many requests are waiting for the leader: try again later")]
     Busy,
     /// The nodes run incompatible versions of this library. Upgrade all nodes before you change the members.
     #[error(

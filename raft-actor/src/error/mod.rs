@@ -128,7 +128,7 @@ pub enum ProposeError {
     /// ([`Config::max_pending_proposals`](crate::Config::max_pending_proposals)), or the leader has too many committed
     /// commands to apply ([`Config::max_unapplied_bytes`](crate::Config::max_unapplied_bytes)). The command was not
     /// proposed. Try again later.
-    #[error("too many proposals wait for their outcome: try again later")]
+    #[error("too many proposals are pending: try again later")]
     Busy,
     /// No leader was found before the timeout. The command was not proposed.
     /// [`Raft::missing_leader`](crate::Raft::missing_leader) says which voters are missing.
@@ -457,7 +457,7 @@ pub enum NodeFailure {
     /// The cluster was created with different nodes or data folders than this node expects. Give all nodes the same
     /// list of peers.
     #[error(
-        "cluster {cluster} was created with other nodes or other data folders than this node expects: use the same list of \
+        "cluster {cluster} was created with different nodes or data folders than this node expects: use the same list of \
          peers on all nodes"
     )]
     OtherBirth {

@@ -93,8 +93,10 @@ pub struct ReadValue<R> {
 ///
 /// Use it if a subscriber maintains a state of its own, and you want to answer linearizable reads from it: the state is
 /// recent enough when the subscriber has handled all events up to this index. The entry at this index is not always a
-/// command, so the subscriber may receive no event with exactly this index. With [`Consistency::Stale`], the response
-/// comes at once.
+/// command, so the subscriber may receive no event with exactly this index. On an idle cluster, propose a command that
+/// changes nothing to get a later event.
+///
+/// With [`Consistency::Stale`], the response comes at once.
 #[derive(Clone, Copy, Debug, Default, Message)]
 #[rtype(result = "Result<LogIndex, ReadError>")]
 pub struct ReadIndex {

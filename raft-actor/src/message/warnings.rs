@@ -41,7 +41,7 @@ pub enum HealthWarning {
     /// The usual cause is a [`StateMachine`](crate::StateMachine) whose responses or state depend on the iteration
     /// order of a `HashMap`, the time or random numbers.
     #[error(
-        "the replicas differ since an entry between {} and {index}, and no majority agrees",
+        "the replicas differ, and no majority agrees: the first difference is between entries {} and {index}",
         agreed.next()
     )]
     #[non_exhaustive]

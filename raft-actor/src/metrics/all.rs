@@ -57,7 +57,7 @@ pub const ALL: &[Metric] = &[
         Kind::Gauge,
         Unit::Count,
         &[],
-        "1 if the node is the leader, else 0; the sum over a cluster is 1",
+        "1 if the node is the leader, else 0; the sum over a cluster is 1, except around elections",
     ),
     metric(
         "raft_has_leader",
@@ -211,7 +211,7 @@ pub const ALL: &[Metric] = &[
         Kind::Gauge,
         Unit::Count,
         &[],
-        "how many more voters can fail before nothing can be committed; NaN on a node that is not the leader, or has just become the leader",
+        "how many more voters can fail without stopping commits; NaN on a node that is not the leader, or has just become the leader",
     ),
     metric(
         "raft_failure_tolerance_possible",
@@ -267,7 +267,7 @@ pub const ALL: &[Metric] = &[
         Kind::Gauge,
         Unit::Count,
         &["peer"],
-        "1 if votes and heartbeats have a separate connection to the peer, else 0: then they share the other one",
+        "1 if votes and heartbeats have a separate connection to the peer, else 0: then they use the main connection",
     ),
     metric(
         "raft_peer_round_trip_seconds",
@@ -302,7 +302,7 @@ pub const ALL: &[Metric] = &[
         Kind::Gauge,
         Unit::Bytes,
         &["peer"],
-        "bytes of these messages",
+        "bytes of the messages that wait to be sent to the peer",
     ),
     metric(
         "raft_peer_queue_frames_max",
@@ -358,7 +358,7 @@ pub const ALL: &[Metric] = &[
         Kind::Counter,
         Unit::Count,
         &["peer", "reason"],
-        "messages to the peer that were not sent, by reason: full, not_connected, too_large, lost; the protocol repeats what matters",
+        "messages to the peer that were not sent, by reason: full, not_connected, too_large, lost; the protocol resends them if necessary",
     ),
     metric(
         "raft_replicas_differ",
@@ -372,6 +372,6 @@ pub const ALL: &[Metric] = &[
         Kind::Gauge,
         Unit::Seconds,
         &[],
-        "Unix time at which the first of the node's certificate and its intermediate certificates expires; absent without TLS",
+        "Unix time at which the node's certificate or an intermediate certificate expires, whichever comes first; absent without TLS",
     ),
 ];

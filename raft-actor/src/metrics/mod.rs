@@ -15,7 +15,7 @@
 //! | `raft_proposal_duration_seconds` | histogram | s | | time from receiving a proposal until it is known to be committed, on the node that received it |
 //! | `raft_proposals_waiting` | gauge | | | proposals of this process that wait for their result |
 //! | `raft_term` | gauge | | | the current term |
-//! | `raft_is_leader` | gauge | | | 1 if the node is the leader, else 0; the sum over a cluster is 1 |
+//! | `raft_is_leader` | gauge | | | 1 if the node is the leader, else 0; the sum over a cluster is 1, except around elections |
 //! | `raft_has_leader` | gauge | | | 1 if the node takes part and knows a leader, else 0 |
 //! | `raft_leader_changes_total` | counter | | | how often the node has learned of a new leader |
 //! | `raft_last_index` | gauge | | | the last entry of the node's log |
@@ -37,7 +37,7 @@
 //! | `raft_tls_certificate_left_seconds` | gauge | s | | remaining validity of the node's certificate and its intermediate certificates; 0 after one has expired, infinite without TLS |
 //! | `raft_tls_reloads_total` | counter | | `outcome` | attempts to load changed TLS files that succeeded (`loaded`) or did not (`failed`) |
 //! | `raft_peer_messages_total` | counter | | `peer` | protocol messages that were received from the peer and accepted |
-//! | `raft_failure_tolerance` | gauge | | | how many more voters can fail before nothing can be committed; NaN on a node that is not the leader, or has just become the leader |
+//! | `raft_failure_tolerance` | gauge | | | how many more voters can fail without stopping commits; NaN on a node that is not the leader, or has just become the leader |
 //! | `raft_failure_tolerance_possible` | gauge | | | how many voters can fail when all are healthy; NaN on a node that is not the leader |
 //! | `raft_voters` | gauge | | | voters in the latest configuration in the node's log |
 //! | `raft_learners` | gauge | | | members that do not vote, in the same configuration |
@@ -45,12 +45,12 @@
 //! | `raft_changes_total` | counter | | `outcome` | requested membership changes on the leader, by their result: `committed`, `unneeded` (already the case), `refused`, `timed_out` (before they could start), `deposed` (the node is no longer the leader, and the next one knows the result) |
 //! | `raft_refused_total` | counter | | `what`, `reason` | input from other hosts that the node refused, by what it was: a `connection` (refused, or broken during the handshake), an invalid `frame`, a `message` that no working node sends, a `snapshot`, an invalid `refusal` |
 //! | `raft_peer_connected` | gauge | | `peer` | 1 if there is a connection to the peer, else 0 |
-//! | `raft_peer_urgent_connected` | gauge |  | `peer` | 1 if votes and heartbeats have a separate connection to the peer, else 0: then they share the other one |
+//! | `raft_peer_urgent_connected` | gauge |  | `peer` | 1 if votes and heartbeats have a separate connection to the peer, else 0: then they use the main connection |
 //! | `raft_peer_round_trip_seconds` | gauge | s | `peer` | round trip time of the last ping to the peer, or the time since an unanswered ping if that is longer; 0 without a connection |
 //! | `raft_peer_round_trip_smoothed_seconds` | gauge | s | `peer` | moving average of the round trip times; 0 without a connection |
 //! | `raft_peer_lag_entries` | gauge | | `peer` | entries of the leader's log that the peer has not acknowledged; 0 on a node that is not the leader |
 //! | `raft_peer_queue_frames` | gauge | | `peer` | messages that wait to be sent to the peer, on both connections |
-//! | `raft_peer_queue_bytes` | gauge | bytes | `peer` | bytes of these messages |
+//! | `raft_peer_queue_bytes` | gauge | bytes | `peer` | bytes of the messages that wait to be sent to the peer |
 //! | `raft_peer_queue_frames_max` | gauge |  | `peer` | the highest number of messages that have waited on one of the two connections |
 //! | `raft_peer_queue_bytes_max` | gauge | bytes | `peer` | the highest number of bytes that have waited on one of the two connections |
 //! | `raft_peer_sent_bytes_total` | counter | bytes | `peer` | bytes sent to the peer |
@@ -58,9 +58,9 @@
 //! | `raft_peer_dials_total` | counter |  | `peer` | attempts to connect to the peer, including failed and refused ones |
 //! | `raft_peer_connects_total` | counter | | `peer` | successful connections to the peer; all but the first are reconnects |
 //! | `raft_peer_refusals_total` | counter |  | `peer` | attempts to connect that the peer or this node refused |
-//! | `raft_peer_dropped_frames_total` | counter | | `peer`, `reason` | messages to the peer that were not sent, by reason: `full`, `not_connected`, `too_large`, `lost`; the protocol repeats what matters |
+//! | `raft_peer_dropped_frames_total` | counter | | `peer`, `reason` | messages to the peer that were not sent, by reason: `full`, `not_connected`, `too_large`, `lost`; the protocol resends them if necessary |
 //! | `raft_replicas_differ` | gauge | | | 1 if the replicas have computed different responses or states and no majority agrees, else 0 |
-//! | `raft_tls_certificate_expiry_timestamp_seconds` | gauge | s | | Unix time at which the first of the node's certificate and its intermediate certificates expires; absent without TLS |
+//! | `raft_tls_certificate_expiry_timestamp_seconds` | gauge | s | | Unix time at which the node's certificate or an intermediate certificate expires, whichever comes first; absent without TLS |
 //!
 //! Gauges, and the counters with the label `peer`, are updated every 100 ms. [`ALL`] provides this table as data.
 //!

@@ -208,9 +208,9 @@ impl SnapshotSchedule {
     pub(crate) fn written(&mut self, last: LogId, bytes: u64, took: Duration, now: Instant) {
         if let Some(retention) = &mut self.retention {
             retention.snapshot_taken(took, now);
-            tracing::debug!(%last, "compacted the log after a snapshot within {took:?}");
+            tracing::debug!(%last, "compacted the log after a snapshot in {took:?}");
         } else {
-            tracing::info!(%last, bytes, "took a snapshot within {took:?}");
+            tracing::info!(%last, bytes, "took a snapshot in {took:?}");
         }
         self.failures = 0;
         self.taking = Taking::Naming(last);

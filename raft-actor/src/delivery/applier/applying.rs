@@ -149,7 +149,7 @@ impl<P: ApplierPorts> Applier<P> {
             return self.fail(NodeFailure::StateMachine { index, message });
         }
         let took = self.ports.now().saturating_duration_since(began);
-        tracing::info!(%last, "restored a snapshot within {took:?}");
+        tracing::info!(%last, "restored a snapshot in {took:?}");
         self.target = self.target.max(last.index);
         // Nothing is left of the previous log, and the new ledger does not know which of its commands were suppressed.
         self.ports.replaced();
