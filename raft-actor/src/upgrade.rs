@@ -67,7 +67,7 @@ pub struct VersionStatus {
 pub struct AllowUpgrade;
 
 /// The content of a log entry that switches the cluster to newer versions, for tools that read a log.
-/// [`LogEntryData`](crate::LogEntryData) is the content of all other entries of the same kind.
+/// For all other [`EntryKind::Command`] entries, use [`LogEntryData`](crate::LogEntryData).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct VersionSwitch {

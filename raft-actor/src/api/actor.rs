@@ -37,8 +37,8 @@ use crate::{
 const WATCH: Duration = Duration::from_millis(100);
 
 /// The actor of a node. Start it with [`spawn`](Self::spawn), [`lead`](Self::lead) or [`join`](Self::join), and send it
-/// the messages of this crate. Programs without actix use [`Raft`](crate::Raft) instead, which offers the same requests
-/// as methods.
+/// the messages of this crate. Programs without actix use [`Raft`](crate::Raft) instead, which has methods for these
+/// requests.
 pub struct RaftActor {
     pub(crate) node: Addr<Node>,
     pub(crate) delivery: Addr<Delivery>,

@@ -47,8 +47,7 @@ const RETRY: Duration = Duration::from_millis(20);
 
 /// A handle to a node. Its async methods work with any executor.
 ///
-/// The node runs on threads of its own. If your program uses actix, you can send the same requests as messages to
-/// [`RaftActor`].
+/// The node runs on threads of its own. If your program uses actix, you can send messages to [`RaftActor`] instead.
 ///
 /// ```
 /// use raft_actor::{Config, Event, MemoryDisk, NodeId, Position, Raft};
@@ -93,7 +92,7 @@ pub struct Raft {
 #[error("the node has ended")]
 pub struct NodeEnded;
 
-/// Why a typed command has no response. [`Raft::apply`] returns it.
+/// The error that [`Raft::apply`] returns for a typed command.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum CommandError {
     /// The proposal failed, or its outcome is unknown.
@@ -242,7 +241,7 @@ impl Raft {
         })
     }
 
-    /// Returns the address of the node's actor, which accepts the same requests as messages. The address does not keep
+    /// Returns the address of the node's actor, so that you can send it messages directly. The address does not keep
     /// the node running.
     #[must_use]
     pub fn addr(&self) -> &Addr<RaftActor> {

@@ -37,7 +37,7 @@ impl Raft {
     /// ```
     ///
     /// Each node returns only its own metrics. If several nodes run in your program, give each its own endpoint,
-    /// because a response can describe each metric only once.
+    /// because the format allows each metric to be declared only once.
     ///
     /// This method does not wait for the node, and works even if the node is busy, has failed or was shut down.
     ///

@@ -458,7 +458,7 @@ impl Config {
     /// default is `None`: the log keeps all entries and grows without limit. With a state machine, this setting has no
     /// effect; use [`snapshots`](Self::snapshots).
     ///
-    /// Older entries are removed when the log exceeds this length by a tenth, or by 100 entries if that is more. New
+    /// Older entries are removed when the log exceeds this length by 10 % or 100 entries, whichever is more. New
     /// subscribers and nodes that were offline can no longer receive them. A leader also keeps the entries that a
     /// connected follower still needs, up to one million.
     #[must_use]
@@ -575,9 +575,9 @@ impl Config {
     /// Use it if `node` has failed permanently. If `node` is still running, the join is refused
     /// ([`Refusal::Alive`](crate::Refusal::Alive)).
     ///
-    /// You do not need this setting if the new node has the address of the failed one, or with TLS, the same
-    /// [`own_tls_name`](Self::own_tls_name). If a member adds the node with [`Invite`](crate::Invite), the options of
-    /// `Invite` apply instead.
+    /// You do not need this setting if the new node reuses the failed node's address. With TLS, it must instead reuse
+    /// its [`own_tls_name`](Self::own_tls_name). If a member adds the node with [`Invite`](crate::Invite), the options
+    /// of `Invite` apply instead.
     #[must_use]
     pub fn replacing(mut self, node: NodeId) -> Self {
         self.replacing = Some(node);
@@ -605,8 +605,8 @@ impl Config {
     /// Sets how long this node, as the leader, waits for a new member to connect for the first time. After that it
     /// removes the member, because its start has probably failed. The default is 10 minutes, the range 1 s to 30 days.
     ///
-    /// If more than eight learners have connected before but have been offline for this time, the leader keeps eight of
-    /// them and removes the others. It never removes [permanent learners](Self::learner).
+    /// The timeout also applies to learners that connected and then went offline: the leader keeps up to eight of them
+    /// and removes the rest. It never removes [permanent learners](Self::learner).
     #[must_use]
     pub fn pending_member_timeout(mut self, timeout: Duration) -> Self {
         self.pending_member_timeout = timeout;

@@ -55,8 +55,8 @@ pub enum StartError {
     /// The node could not create or join a cluster.
     #[error(transparent)]
     Join(#[from] JoinError),
-    /// The data folder belongs to a cluster that was created with a different set of nodes than the list of peers
-    /// names. Use the original list.
+    /// The list of peers does not match the nodes with which the cluster in the data folder was created. Use the
+    /// original list.
     #[error(
         "the data folder belongs to a cluster that was created with nodes {}, but the list of peers names {}: use the \
          original list",
@@ -415,8 +415,8 @@ pub enum NodeFailure {
         #[serde(with = "crate::serialized::refusal")]
         refusal: Box<Refusal>,
     },
-    /// The data folder is an old copy, from a time when this node was the only voter. If the node has acknowledged
-    /// commands since it was started on the copy, they are on no other node.
+    /// The data folder is an old copy, from a time when this node was the only voter. Commands that the node
+    /// acknowledged after starting from this copy exist only on this node.
     #[error(
         "the data folder is an old copy, from when this node was the only voter: node {newer} has joined the cluster since. \
          Start the node on its newest folder, or `join` the cluster with an empty one. If neither is possible, see `raftctl \

@@ -16,7 +16,7 @@ use serde::{Deserialize, Serialize};
 pub struct FailureTolerance {
     /// How many more voters can fail, in addition to those that are unhealthy now.
     pub now: usize,
-    /// How many voters could fail if all were healthy: one of three or four, two of five or six.
+    /// How many voters could fail if all were healthy: 1 with three or four voters, 2 with five or six.
     pub possible: usize,
     /// The number of voters. While several voters change (in a joint configuration), the old and the new voters are two
     /// groups. `now`, `possible` and `voters` then describe the group that tolerates fewer failures.

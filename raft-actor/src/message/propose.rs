@@ -20,7 +20,7 @@ use crate::{CodecError, ProposalId, ProposeError, SessionId};
 /// [unknown](ProposeError::Unknown).
 ///
 /// Until the timeout, the proposal waits for a leader if there is none, and is sent again if the leader changes or does
-/// not respond. It is applied only once, because the node gives it an id in a session of its own. If you want to repeat
+/// not respond. It is applied only once, because it gets an id from the node's own session. If you want to repeat
 /// proposals after a restart of your program, open a session with [`OpenSession`] and set the ids with
 /// [`with_id`](Self::with_id).
 ///

@@ -26,8 +26,8 @@ pub struct Delivered {
     pub index: LogIndex,
     /// The term of the command's log entry.
     pub term: Term,
-    /// Whether an earlier subscription on this node may have received the command, too. It is `true` if the node had
-    /// applied the command when this subscription started, or had it in its log when the node was started.
+    /// Whether an earlier subscription on this node may have received the command, too. It is `true` if the command was
+    /// applied before this subscription started, or was already in the log when the node started.
     pub replay: bool,
     /// The command as it was proposed. For a command of a state machine, [`command_as`](Self::command_as) decodes it.
     pub command: Bytes,

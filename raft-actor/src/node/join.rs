@@ -35,9 +35,8 @@ impl RaftActor {
     /// cluster, and an accidental second cluster splits your data. In scripts, call [`join`](Self::join), which also
     /// continues with an existing folder.
     ///
-    /// The first node has the id 1. Creating the cluster takes at least 1.5 s, during which the node listens for
-    /// connections: if a member of an existing cluster connects, this address belongs to a member that has lost its
-    /// folder.
+    /// The first node has the id 1. Creating the cluster takes at least 1.5 s, during which the node checks that it is
+    /// not a member that has lost its folder: if a node of an existing cluster connects, the call fails.
     ///
     /// # Errors
     /// Those of [`spawn`](Self::spawn), [`ConfigError::IdGiven`] if the configuration has an id, and
