@@ -207,8 +207,8 @@ fn an_import_refuses_unsuitable_snapshots() {
             ..MetadataUpdate::default()
         })
         .unwrap();
-    // The folder is in use.
-    let error = refused(other.path(), &file);
+    // The folder is in use. Its files are not compared, because the open store changes them in the background.
+    let error = Import::plan(other.path(), &file).unwrap_err();
     assert!(is_locked(&error), "{error}");
     store.close().unwrap();
     let error = refused(other.path(), &file);
