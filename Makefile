@@ -25,6 +25,8 @@ unexport PROFILE SEED
 LOCKED := $(if $(wildcard Cargo.lock),--locked)
 # Always the whole workspace: a part of it would need other features of the dependencies, and compile them again.
 BUILD = cargo build $(LOCKED) --workspace --profile $(PROFILE)
+# With --examples, the dependencies get the same features as for the tests, so the libraries are compiled only once.
+ALL_PROGRAMS = --bins $(if $(filter dev,$(PROFILE)),--examples)
 
 LIBRARIES = $(addprefix --package ,raft-actor-core raft-actor-storage raft-actor-net raft-actor)
 
@@ -32,13 +34,14 @@ LIBRARIES = $(addprefix --package ,raft-actor-core raft-actor-storage raft-actor
 help: ## this list
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "  make %-14s %s\n", $$1, $$2 }' $(firstword $(MAKEFILE_LIST))
 
+# With QUICK=1, as in `docs-check`, the scripted conversation reuses the programs of `make test`.
 .PHONY: demo
 demo: PROFILE := dev
 demo: rocksdb ## run three nodes, and chat on the first one (PORT=7001: the first of three ports)
 	@if [[ -t 0 && -t 1 ]]; then \
 		$(BUILD) --bin demo-chat; PROGRAMS=$(PROGRAMS) PORT=$(PORT) scripts/demo; \
 	else \
-		$(BUILD) --bin demo-chat --bin harness; $(PROGRAMS)/harness demo --port $(PORT); \
+		$(BUILD) $(if $(QUICK),$(ALL_PROGRAMS),--bin demo-chat --bin harness); $(PROGRAMS)/harness demo --port $(PORT); \
 	fi
 
 .PHONY: chat
@@ -51,7 +54,7 @@ chat: rocksdb ## run node ID=1, 2 or 3 of a chat in this terminal
 test: PROFILE := dev
 test: rocksdb ## run every unit and integration test
 	@mkdir -p $(FIGURES_DIR)
-	$(BUILD) --bins
+	$(BUILD) $(ALL_PROGRAMS)
 	DEMO_CHAT=$(PROGRAMS)/demo-chat scripts/tests $(LOCKED) --workspace --no-fail-fast
 
 # What `verify` runs, beginning with the tools that do not need `verify-programs`.
@@ -128,7 +131,7 @@ build: programs
 .PHONY: programs
 programs: rocksdb
 	@mkdir -p $(FIGURES_DIR)
-	$(BUILD) --bins
+	$(BUILD) $(ALL_PROGRAMS)
 
 # The verification tools. PART= selects a part, SEED= repeats an earlier run.
 HARNESS = $(PROGRAMS)/harness
@@ -275,7 +278,7 @@ peers: rocksdb
 	cargo build $(LOCKED) --profile fast --package bench --bins
 	scripts/peers --bench $(TARGET)/fast/bench $(if $(QUICK),--quick) $(if $(PEERS),--peers $(PEERS))
 
-# Known vulnerabilities, where the advisory database can be had.
+# Known vulnerabilities, if the advisory database can be downloaded.
 .PHONY: audit
 audit: setup
 	scripts/audit
