@@ -162,7 +162,7 @@ async fn each_node_reports_when_all_replicas_differ() {
     for line in &errors {
         for part in [
             "the replicas differ",
-            "since an entry between",
+            "the first difference is between entries",
             "iteration order of a HashMap",
         ] {
             assert!(line.contains(part), "{line}");
