@@ -80,12 +80,13 @@ verify: ## run the short form of every verification tool (after make test)
 	if [[ $$failed ]]; then echo "failed:$$failed" >&2; exit 1; fi
 
 .PHONY: lint
-lint: setup-lint rocksdb ## check format, clippy, licences, and that raft-core does no I/O
+lint: setup-lint rocksdb ## check format, clippy, API documentation, licences, and that raft-core does no I/O
 	cargo fmt --all --check
 	@for file in scripts/* .ci/run; do bash -n "$$file"; done
 	scripts/purity
 	cargo clippy $(LOCKED) --workspace --all-targets -- -D warnings
 	cargo clippy $(LOCKED) $(LIBRARIES) --lib --features raft-actor-storage/fuzzing,raft-actor-net/fuzzing,raft-actor/fuzzing -- -D warnings
+	$(MAKE) doc
 	scripts/cargo-deny licenses bans sources
 
 .PHONY: fmt

@@ -243,7 +243,7 @@ pub enum SubscriptionEnd {
 pub struct ForgetCursor(pub String);
 
 impl Delivered {
-    /// Decodes the command of a [`StateMachine`], whose command type is `C`.
+    /// Decodes the command of a [`StateMachine`](crate::StateMachine), whose command type is `C`.
     ///
     /// # Errors
     /// [`CodecError::Decode`] if the command is not of type `C`.
