@@ -57,8 +57,8 @@ test: rocksdb ## run every unit and integration test
 	$(BUILD) $(ALL_PROGRAMS)
 	DEMO_CHAT=$(PROGRAMS)/demo-chat scripts/tests $(LOCKED) --workspace --no-fail-fast
 
-# What `verify` runs, beginning with the tools that do not need `verify-programs`.
-VERIFY := order kill crash api cluster upgrade failover catchup hostile docs-check package semver sim nodes model mutants fuzz instructions
+# What `verify` runs. CI compiles `verify-programs` during the first tools, so those that judge latencies come last.
+VERIFY := order kill crash cluster upgrade docs-check package semver sim nodes model mutants fuzz instructions api failover catchup hostile
 
 # Compiles in advance what `verify` needs in other profiles than that of `make test`.
 .PHONY: verify-programs

@@ -38,8 +38,10 @@ use scene::{BORROWED, Scene, counted};
 
 /// What goes on while strangers and members are tried.
 const PACE: Pace = Pace::new(4, Duration::from_millis(2)).bytes(256);
-/// How often each is sent.
+/// How often each input is sent.
 const TIMES: u64 = 100;
+/// The same in the short form, for the many cases without TLS.
+const TIMES_QUICK: u64 = 20;
 /// How many clusters are started to have one that another node leads.
 const ATTEMPTS: usize = 20;
 
@@ -102,9 +104,10 @@ fn try_all(report: &mut Report, scene: &Scene<'_>) -> Result<(u64, u64)> {
     let name = format!("raft_peer_messages_total{{peer=\"{BORROWED}\"}}");
     let (mut refused, mut sent) = (0, 0);
     let before = counted(scene.replicas, &name)?;
+    let times = report.form(TIMES, TIMES_QUICK);
     for case in strangers::CASES.iter().chain(members::CASES) {
-        refused += case.run(scene, report, TIMES)?;
-        sent += TIMES;
+        refused += case.run(scene, report, times)?;
+        sent += times;
     }
     let in_core = counted(scene.replicas, &name)? - before;
     report
