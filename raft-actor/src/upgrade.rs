@@ -37,8 +37,8 @@ pub struct GetVersions;
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct VersionStatus {
-    /// The current version of the state machine, as of the last log entry that this node has applied. Commands of this
-    /// version can be proposed: every node applies them after the switch.
+    /// The current version of the state machine, as of the last log entry that this node has applied. You can safely
+    /// propose commands of this version: even a node that is behind switches to it before applying them.
     pub machine: u32,
     /// The current library version. It identifies the rules by which this library encodes and applies replicated data,
     /// and is not the version of the crate. From version 1 on, commands, responses and snapshots encode `Some(None)`

@@ -82,10 +82,10 @@ pub struct ReadBatch {
 }
 
 impl Term {
-    /// The highest valid term. Elections never reach it, so nodes refuse messages with a higher one.
+    /// The highest valid term. Nodes refuse messages with a higher term. A working cluster never reaches this limit.
     pub const MAX: Self = Self(u64::MAX / 2);
 
-    /// Returns the next term.
+    /// Returns this term plus one: the term of the next election. It does not check [`MAX`](Self::MAX).
     #[must_use]
     pub fn next(self) -> Self {
         Self(self.0 + 1)
@@ -99,7 +99,7 @@ impl LogIndex {
     /// The largest representable index, which is greater than the index of any entry.
     pub const MAX: Self = Self(u64::MAX);
 
-    /// The highest valid index. No log reaches it, so nodes refuse messages with a higher one.
+    /// The highest valid index. Nodes refuse messages with a higher index. A working cluster never reaches this limit.
     pub const LIMIT: Self = Self(u64::MAX / 2);
 
     /// A node with a longer log does not campaign, so that every leader has valid indexes left for new entries.

@@ -371,7 +371,8 @@ impl Raft {
     /// # Errors
     /// The error with which the proposal ended, such as [`ProposeError::Refused`] or [`ProposeError::Cancelled`].
     /// [`ProposeError::SessionExpired`] if the outcome is no longer stored, and [`ProposeError::Unknown`] if the
-    /// cluster does not answer in time.
+    /// cluster does not answer in time. [`ProposeError::Busy`], [`ProposeError::ShuttingDown`] and
+    /// [`ProposeError::Failed`] mean that the lookup failed, so the outcome is still unknown.
     pub async fn resolve(&self, id: ProposalId) -> Result<Option<Committed>, ProposeError> {
         self.settled(Some(id), |node| node.send(Resolve(id)))
             .await?

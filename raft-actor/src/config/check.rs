@@ -402,9 +402,10 @@ pub enum ConfigError {
     )]
     NotSaid,
     /// [`lead`](crate::RaftActor::lead) or [`join`](crate::RaftActor::join) was called with an id in the configuration.
-    /// The cluster assigns the id; use [`Config::at`]. With a new data folder, `lead` also refuses a list of peers.
+    /// The cluster assigns the id; use [`Config::at`]. With a new data folder, `lead` also refuses a list of peers with
+    /// any id other than 1.
     #[error(
-        "node {id} cannot choose its id, because the cluster assigns one to each node that leads or joins: leave out the id \
+        "the settings name node {id}, but a node that leads or joins gets its id from the cluster: leave out the id \
          and the list of peers, and give only this node's address (`at`)"
     )]
     IdGiven {

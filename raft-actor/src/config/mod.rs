@@ -575,9 +575,9 @@ impl Config {
     /// Use it if `node` has failed permanently. If `node` is still running, the join is refused
     /// ([`Refusal::Alive`](crate::Refusal::Alive)).
     ///
-    /// You do not need this setting if the new node reuses the failed node's address. With TLS, it must instead reuse
-    /// its [`own_tls_name`](Self::own_tls_name). If a member adds the node with [`Invite`](crate::Invite), the options
-    /// of `Invite` apply instead.
+    /// You do not need this setting if the new node has the failed node's address (without TLS) or the failed node's
+    /// [`own_tls_name`](Self::own_tls_name) (with TLS). If a member adds the node with [`Invite`](crate::Invite), the
+    /// options of `Invite` apply instead.
     #[must_use]
     pub fn replacing(mut self, node: NodeId) -> Self {
         self.replacing = Some(node);
@@ -605,8 +605,8 @@ impl Config {
     /// Sets how long this node, as the leader, waits for a new member to connect for the first time. After that it
     /// removes the member, because its start has probably failed. The default is 10 minutes, the range 1 s to 30 days.
     ///
-    /// The timeout also applies to learners that connected and then went offline: the leader keeps up to eight of them
-    /// and removes the rest. It never removes [permanent learners](Self::learner).
+    /// Learners that have connected before are removed only if more than eight of them have been offline for this long.
+    /// The leader then keeps eight. It never removes [permanent learners](Self::learner).
     #[must_use]
     pub fn pending_member_timeout(mut self, timeout: Duration) -> Self {
         self.pending_member_timeout = timeout;

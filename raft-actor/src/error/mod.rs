@@ -223,8 +223,10 @@ impl ProposeError {
     /// Returns whether the command certainly has no effect, now or later. If so, you can safely propose it again with a
     /// new id. If not, propose it again only with the same id: the command is then applied at most once.
     ///
-    /// This takes into account only what the current process has sent. If an earlier process may have proposed a
-    /// command with the same id, use [`Resolve`](crate::Resolve).
+    /// The answer covers only the call that returned this error. If you repeat a proposal [with the same
+    /// id](crate::Propose::with_id), an earlier attempt may have been applied even if this returns `true`. The same is
+    /// true if [`Resolve`](crate::Resolve) or [`Cancel`](crate::Cancel) fails. For an answer that covers earlier
+    /// attempts, propose through a [`Session`](crate::Session).
     #[must_use]
     pub fn is_certainly_not_applied(&self) -> bool {
         match self {

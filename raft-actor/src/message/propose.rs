@@ -103,7 +103,8 @@ impl Propose {
     ///
     /// You can send a proposal with the same id any number of times, on any node: only the first copy that reaches the
     /// log is applied, and the others return its response. So a client that saves the id before it proposes can find
-    /// out the outcome even after a crash, as long as the session exists.
+    /// out the outcome even after a crash, as long as the session exists. An error such as [`ProposeError::NoLeader`]
+    /// says nothing about earlier attempts, so keep the id when you retry.
     ///
     /// Sequence numbers start at 1 and can be used in any order. A session accepts 65,536 numbers, counted from the
     /// lowest one that is not [done](Self::done_below). Higher ones are refused with [`ProposeError::BeyondWindow`].

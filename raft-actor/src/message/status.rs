@@ -71,7 +71,7 @@ pub enum Phase {
     /// The node still takes part, but refuses new proposals: [`Leave`](crate::Leave) was requested, and the removal is
     /// not committed yet.
     Leaving,
-    /// The node is shutting down.
+    /// The node has received [`Shutdown`](crate::Shutdown) or has left the cluster, and refuses new proposals.
     ShuttingDown,
     /// The node has failed, for this reason, and no longer takes part.
     Failed(NodeFailure),

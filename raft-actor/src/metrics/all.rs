@@ -253,7 +253,7 @@ pub const ALL: &[Metric] = &[
         Kind::Counter,
         Unit::Count,
         &["what", "reason"],
-        "input from other hosts that the node refused, by what it was: a connection (refused, or broken during the handshake), an invalid frame, a message that no working node sends, a snapshot, an invalid refusal",
+        "rejected input from other hosts; what is connection (refused, or broken during the handshake), frame (invalid), message (one that only a faulty node sends), snapshot, or refusal (the other host refused this node with an invalid reply)",
     ),
     metric(
         "raft_peer_connected",

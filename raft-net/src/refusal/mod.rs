@@ -23,9 +23,8 @@ const ANEW: &str =
 /// Why a node refuses a connection or a request from another node. Both nodes know the reason, and the error message
 /// says what to do about it.
 ///
-/// `ours` is the value of this node and `theirs` that of the other one, whichever of them refuses. If the other node
-/// refuses, it sends only the first eight digits of the ids of its cluster and of data folders; the remaining digits
-/// are then 0.
+/// `ours` is the value of this node and `theirs` that of the other one, whichever of them refuses. In a refusal from
+/// the other node, its cluster id and any data folder ids keep only their first eight hex digits. The rest are 0.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum Refusal {

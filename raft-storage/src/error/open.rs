@@ -57,8 +57,8 @@ pub enum OpenError {
         dir: PathBuf,
         /// What the database must contain, according to the mark file.
         marked: Box<DurableState>,
-        /// What the database contains. Its `position` is the entry at the index that the mark file records, or the last
-        /// entry if the log does not have that index.
+        /// What the database contains. `found.position` is the entry at the same index as `marked.position`. If there
+        /// is none, it is the last entry in the database.
         found: Box<DurableState>,
     },
     /// The mark file and the database contain votes for different nodes in the same term.
