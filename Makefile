@@ -121,13 +121,12 @@ setup:
 setup-lint:
 	@scripts/setup lint
 
-# Compiles RocksDB once, into the cache.
 .PHONY: rocksdb
-rocksdb: setup
+rocksdb: setup ## compile RocksDB once, into the cache
 	@scripts/rocksdb-archive
 
 .PHONY: build
-build: programs
+build: programs ## build demo-chat, raftctl and the examples into target/release
 
 .PHONY: programs
 programs: rocksdb

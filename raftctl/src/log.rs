@@ -86,6 +86,11 @@ fn content_lines(content: &DatabaseStatus, lines: &mut Vec<String>) {
     }
     if content.has_departed() {
         lines.push(row("", "this node has left the cluster, or was removed"));
+    } else if content.known.is_some() && content.configuration.is_some() {
+        lines.push(row(
+            "",
+            "(when this node became a member; \"configuration\" below is newer)",
+        ));
     }
     lines.push(row("log", range(content)));
     let hidden = content.terms.len().saturating_sub(TERMS_SHOWN);

@@ -216,7 +216,7 @@ impl fmt::Display for Configuration {
             write!(f, ", priority of {id} {priority}")?;
         }
         if self.auto_leave {
-            write!(f, ", leaves by itself")?;
+            write!(f, ", change completes automatically")?;
         }
         Ok(())
     }
