@@ -3,6 +3,7 @@
 //! Invariants:
 //! - At most one batch of a connection is in the recipient's mailbox. The next one is read when it was handled.
 //! - The buffer grows with the received data, not with announced lengths.
+//! - When the peer closes the connection, the frames that have arrived are still delivered.
 
 use std::io;
 use std::pin::{Pin, pin};
@@ -101,17 +102,33 @@ impl Connection<'_> {
         loop {
             let mut batch = Batch::default();
             let decoded = self.decode_batch(decoder, &mut batch);
-            if let Some(ping) = batch.ping {
-                let pong = encoder.encode_body(FrameKind::Pong, &(ping,), 0);
-                let pong = pong.map_err(io::Error::other)?;
-                let stall_timeout = self.acceptor.limits.stall_timeout;
-                write_both(stream, pong.as_bytes(), &[], stall_timeout).await?;
-            }
-            // The frames before an invalid one are valid.
+            let answered = match batch.ping {
+                Some(ping) => self.answer_ping(stream, encoder, ping).await,
+                None => Ok(()),
+            };
+            // These frames are valid, even if the next one is invalid or the pong was not sent.
             self.deliver(theirs, batch.frames).await?;
+            answered?;
             if !decoded? {
                 return Ok(());
             }
+        }
+    }
+
+    /// Sends a pong. It is not an error if the peer has closed the connection: its last frames may still be unread, and
+    /// reading reports the end after them.
+    async fn answer_ping(
+        &self,
+        stream: &mut Stream,
+        encoder: &mut FrameEncoder,
+        ping: u64,
+    ) -> Result<(), DisconnectReason> {
+        let pong = encoder.encode_body(FrameKind::Pong, &(ping,), 0);
+        let pong = pong.map_err(io::Error::other)?;
+        let stall_timeout = self.acceptor.limits.stall_timeout;
+        match write_both(stream, pong.as_bytes(), &[], stall_timeout).await {
+            Err(reason) if !reason.is_reset() => Err(reason),
+            _ => Ok(()),
         }
     }
 

@@ -20,7 +20,7 @@ use crate::dial::{dial, handshake};
 use crate::handshake::{HandshakeError, read_frame};
 use crate::local::{Purpose, Registration};
 use crate::transport::close::Closer;
-use crate::transport::socket::write_both;
+use crate::transport::socket::{DRAIN_TIMEOUT, write_both};
 use crate::transport::stream::Stream;
 use crate::{
     DecodeError, DialError, DisconnectReason, EncodeError, EncodedFrame, FrameDecoder,
@@ -293,7 +293,13 @@ impl OutgoingSnapshot {
                     written = write => written.map(Ok),
                 }
             };
-            self.closer.run(work).await??;
+            match self.closer.run(work).await {
+                Err(reason) if reason.is_reset() => {
+                    let rejection = unread_rejection(&mut read, &mut decoder).await;
+                    return Err(rejection.unwrap_or_else(|| reason.into()));
+                }
+                written => written??,
+            }
             self.progress.sent.fetch_add(1, Ordering::Relaxed);
         }
         drop(source);
@@ -420,6 +426,17 @@ async fn read_answer(
         SnapshotFrame::Offer(_) | SnapshotFrame::Chunk { .. } => {
             Err(DecodeError::OutOfPlace { kind: frame.kind }.into())
         }
+    }
+}
+
+/// Returns the reason that the receiver sent before it closed the connection. Writing can fail before that is read.
+async fn unread_rejection(
+    read: &mut (impl AsyncRead + Unpin),
+    decoder: &mut FrameDecoder,
+) -> Option<TransferError> {
+    match timeout(DRAIN_TIMEOUT, read_answer(read, decoder)).await {
+        Ok(Err(error @ (TransferError::NotTaken(_) | TransferError::Refused(_)))) => Some(error),
+        _ => None,
     }
 }
 

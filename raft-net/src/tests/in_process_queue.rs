@@ -12,8 +12,8 @@ use crate::frame::check;
 use crate::frame::field::NUMBER_MAX;
 use crate::{
     Answer, EncodeError, ForwardOutcome, Forwarded, Frame, FrameDecoder, FrameEncoder, ITEMS_MAX,
-    Limits, Listener, MANAGE_LEN_MAX, MANAGED_LEN_MAX, NotApplied, PeerEvent, PeerSender,
-    PeerStats, REASON_LEN_MAX, SendError,
+    Limits, Listener, MANAGE_LEN_MAX, MANAGED_LEN_MAX, NotApplied, PeerSender, PeerStats,
+    REASON_LEN_MAX, SendError,
 };
 
 /// Two nodes. The first one has both connections to the second one.
@@ -156,19 +156,30 @@ async fn frames_of_both_connections_arrive_before_their_end_is_reported() {
     assert!(!stats.connected);
     assert_eq!(stats.dropped_lost, 999, "what waited then counts as lost");
     drop(held);
-    two.event(|event| matches!(event, PeerEvent::Closed { peer: ONE, .. }).then_some(()))
-        .await;
-    let (mut main, mut urgent) = (Vec::new(), Vec::new());
-    while let Ok(batch) = two.inbound.try_recv() {
-        let of_main = |frame: &Frame| *frame != heartbeat(2);
-        let (came, last): (Vec<_>, Vec<_>) = batch.frames.into_iter().partition(of_main);
-        main.extend(came);
-        urgent.extend(last);
-    }
+    let frames = two.frames_until_closed().await.into_iter();
+    let (main, urgent): (Vec<_>, Vec<_>) = frames.partition(|frame| *frame != heartbeat(2));
     assert_eq!(urgent, [heartbeat(2)]);
     assert!(main.into_iter().eq((2..1000).map(commit)));
     let stats = to_two.stats();
     assert_eq!((stats.queued_frames, stats.dropped_lost), (0, 999));
+}
+
+#[actix_rt::test]
+async fn frames_arrive_although_the_last_ping_cannot_be_answered() {
+    let ping_interval = Duration::from_millis(20);
+    let frequent_pings = Limits {
+        ping_interval,
+        ..limits()
+    };
+    let (_one, mut two, to_two) = two_nodes("memory/last-ping:2", frequent_pings).await;
+    let held = stick(&to_two, &mut two).await;
+    send(&to_two, commit(2)).unwrap();
+    // The next ping is read only after the connection was closed.
+    tokio::time::sleep(2 * ping_interval).await;
+    to_two.stop();
+    to_two.stopped().await;
+    drop(held);
+    assert_eq!(two.frames_until_closed().await, [commit(2)]);
 }
 
 #[actix_rt::test]

@@ -33,6 +33,8 @@ use bytes::Bytes;
 use raft_core::{
     ClusterId, CommitAdvanced, Heartbeat, Incarnation, LogIndex, NodeId, OpenMessage, Round, Term,
 };
+use tokio::io::AsyncWriteExt;
+use tokio::net::TcpStream;
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
@@ -149,7 +151,7 @@ pub(super) fn lead(name: &str, to: SocketAddr) {
 }
 
 /// A socket was configured.
-pub(crate) fn configured(stream: &tokio::net::TcpStream) {
+pub(crate) fn configured(stream: &TcpStream) {
     let ends = (stream.local_addr().unwrap(), stream.peer_addr().unwrap());
     CONFIGURED.with_borrow_mut(|all| all.insert(ends));
 }
@@ -339,6 +341,17 @@ impl Node {
         batch.expect("a batch arrives").expect("the sink exists")
     }
 
+    /// Waits until a peer has closed its main connection, and returns the frames that the test has not taken yet.
+    pub(super) async fn frames_until_closed(&mut self) -> Vec<Frame> {
+        self.event(|event| match event {
+            PeerEvent::Closed { reason, .. } => reason.is_reset().then_some(()),
+            _ => None,
+        })
+        .await;
+        let batches = std::iter::from_fn(|| self.inbound.try_recv().ok());
+        batches.flat_map(|batch| batch.frames).collect()
+    }
+
     /// Handles no batches until the permit is dropped.
     pub(super) async fn hold(&self) -> OwnedSemaphorePermit {
         Arc::clone(&self.gate).acquire_owned().await.unwrap()
@@ -366,6 +379,13 @@ pub(super) fn recipients(sink: &Addr<Sink>) -> Recipients {
         arrived: sink.clone().recipient(),
         visits: sink.clone().recipient(),
     }
+}
+
+/// Sends `last` and resets the connection, so that the next write of the other side fails.
+pub(super) async fn reset_after(mut stream: TcpStream, last: &[u8]) {
+    stream.set_nodelay(true).unwrap();
+    stream.write_all(last).await.unwrap();
+    stream.set_zero_linger().unwrap();
 }
 
 /// A short frame for the main connection.

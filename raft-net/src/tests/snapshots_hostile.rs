@@ -1,6 +1,7 @@
 //! Members that send or receive snapshots in invalid ways.
 
 use std::sync::atomic::Ordering;
+use std::sync::mpsc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
@@ -12,12 +13,13 @@ use tokio::time::{sleep, timeout};
 
 use super::codec::encode_unchecked;
 use super::snapshots::{CHUNK, connect_as, content, offer, until};
-use super::{Node, ONE, PATIENCE, TWO, encode, heartbeat, limits, local};
+use super::{Node, ONE, PATIENCE, TWO, encode, heartbeat, limits, local, reset_after};
 use crate::handshake::read_frame;
 use crate::snapshot::wire::SnapshotFrame;
 use crate::{
-    DisconnectReason, DiskState, FrameDecoder, FrameEncoder, FrameKind, Limits, LocalNode,
-    NotTaken, PeerEvent, SNAPSHOT_CHUNK_LEN_MAX, SnapshotOffer, TransferError, WhyNotTaken,
+    ChunkSource, DisconnectReason, DiskState, FrameDecoder, FrameEncoder, FrameKind, Limits,
+    LocalNode, NotTaken, PeerEvent, SNAPSHOT_CHUNK_LEN_MAX, SnapshotOffer, TransferError,
+    WhyNotTaken,
 };
 
 fn bytes_of(frame: &SnapshotFrame) -> Vec<u8> {
@@ -321,6 +323,51 @@ async fn an_invalid_answer_ends_the_transfer() {
         ),
         "{early:?}"
     );
+}
+
+/// Reports that it was asked for a chunk, and returns the chunk when the test sends it.
+struct SlowSource {
+    asked: mpsc::Sender<u64>,
+    chunks: mpsc::Receiver<Bytes>,
+}
+
+impl ChunkSource for SlowSource {
+    fn chunk(&mut self, number: u64) -> Result<Bytes, String> {
+        self.asked.send(number).unwrap();
+        Ok(self.chunks.recv().unwrap())
+    }
+}
+
+#[actix_rt::test]
+async fn a_sender_with_a_slow_disk_learns_why_the_receiver_closed_the_connection() {
+    let mut one = Node::new(local(ONE));
+    let (two, socket) = (local(TWO), TcpListener::bind("127.0.0.1:0").await.unwrap());
+    let address = socket.local_addr().unwrap().to_string();
+    let (asked, requests) = mpsc::channel();
+    let (disk, chunks) = mpsc::channel();
+    let source = Box::new(SlowSource { asked, chunks });
+    let sender = one.snapshots();
+    sender.send(
+        TWO,
+        address,
+        offer(10),
+        source,
+        one.sink.clone().recipient(),
+    );
+    let stream = by_hand(&socket, &two, 0).await;
+    assert_eq!(requests.recv_timeout(PATIENCE), Ok(0));
+
+    let rejection = NotTaken {
+        why: WhyNotTaken::Failed,
+        text: "no space left on device".to_owned(),
+    };
+    let last = bytes_of(&SnapshotFrame::Done(Err(rejection.clone())));
+    reset_after(stream, &last).await;
+    disk.send(content(0..10).into()).unwrap();
+    match one.ended().await {
+        Err(TransferError::NotTaken(reported)) => assert_eq!(reported, rejection),
+        other => panic!("{other:?}"),
+    }
 }
 
 #[actix_rt::test]

@@ -9,7 +9,7 @@ use super::codec::encode_unchecked;
 use super::hostile::{connect_as, established};
 use super::{
     CLUSTER, Node, ONE, PATIENCE, TWO, commit, encode, folder, heartbeat, limits, local,
-    long_frame, members_with_folders,
+    long_frame, members_with_folders, reset_after,
 };
 use crate::handshake::read_frame;
 use crate::{
@@ -408,4 +408,22 @@ async fn the_accepting_side_sends_a_pong_for_each_ping() {
             break;
         }
     }
+}
+
+#[actix_rt::test]
+async fn frames_around_a_ping_arrive_although_the_connection_was_reset() {
+    let small_batches = Limits {
+        batch_frames_max: 2,
+        ..limits()
+    };
+    let mut two = Node::with(local(TWO), small_batches);
+    let stream = established(&two).await;
+    let frames = [1, 2, 3, 4, 5].map(commit);
+    let mut bytes = Vec::new();
+    for (number, frame) in (1_u64..).zip(&frames) {
+        bytes.extend(encode(frame).as_bytes());
+        bytes.extend(encode_unchecked(FrameKind::Ping, &(number,)));
+    }
+    reset_after(stream, &bytes).await;
+    assert_eq!(two.frames_until_closed().await, frames);
 }
