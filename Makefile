@@ -28,6 +28,7 @@ BUILD = cargo build $(LOCKED) --workspace --profile $(PROFILE)
 # With --examples, the dependencies get the same features as for the tests, so the libraries are compiled only once.
 ALL_PROGRAMS = --bins $(if $(filter dev,$(PROFILE)),--examples)
 
+WORKSPACES = . tests/fuzz bench/peers
 LIBRARIES = $(addprefix --package ,raft-actor-core raft-actor-storage raft-actor-net raft-actor)
 
 .PHONY: help
@@ -81,17 +82,19 @@ verify: ## run the short form of every verification tool (after make test)
 
 .PHONY: lint
 lint: setup-lint rocksdb ## check format, clippy, API documentation, licences, and that raft-core does no I/O
-	cargo fmt --all --check
+	for folder in $(WORKSPACES); do cargo fmt --all --check --manifest-path $$folder/Cargo.toml; done
 	@for file in scripts/* .ci/run; do bash -n "$$file"; done
 	scripts/purity
 	cargo clippy $(LOCKED) --workspace --all-targets -- -D warnings
 	cargo clippy $(LOCKED) $(LIBRARIES) --lib --features raft-actor-storage/fuzzing,raft-actor-net/fuzzing,raft-actor/fuzzing -- -D warnings
+	cargo clippy $(LOCKED) --manifest-path tests/fuzz/Cargo.toml -- -D warnings
+	scripts/peers --lint
 	$(MAKE) doc
 	scripts/cargo-deny licenses bans sources
 
 .PHONY: fmt
 fmt: setup-lint ## format the code
-	cargo fmt --all
+	for folder in $(WORKSPACES); do cargo fmt --all --manifest-path $$folder/Cargo.toml; done
 
 .PHONY: doc
 doc: rocksdb ## build the API documentation
