@@ -32,7 +32,7 @@
 //! | monitor a node | [`status`](Raft::status), [`watch`](Raft::watch), [`health`](Raft::health), [`health_warnings`](Raft::health_warnings), [`missing_leader`](Raft::missing_leader), [`metrics`](Raft::metrics) | [`GetStatus`], [`Watch`], [`WatchStatus`], [`GetHealth`], [`GetHealthWarnings`], [`GetMissingLeader`], [`GetMetrics`] |
 //! | take a snapshot, stop a node | [`take_snapshot`](Raft::take_snapshot), [`shutdown`](Raft::shutdown), [`ended`](Raft::ended) | [`TakeSnapshot`], [`Shutdown`], [`WaitForEnd`] |
 //!
-//! A failed proposal returns a [`ProposeError`], which says whether the command can still have an effect
+//! A failed proposal returns a [`ProposeError`], which says whether the command certainly has no effect
 //! ([`ProposeError::is_certainly_not_applied`]). Every request that needs other nodes has a timeout, and every queue
 //! has a limit. You can set the most important timeouts and limits in [`Config`]. A node that cannot continue safely
 //! stops, answers all waiting callers, and reports a [`NodeFailure`].

@@ -37,7 +37,6 @@ use quiet::{Patience, quiet};
 use ratios::{BESIDE_RATIO, BOUND_US, QUORUM_US, median};
 use visits::{Visit, Visits};
 
-/// Benchmark options.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Options {
     /// Use fewer clients and payload sizes, and one-second measurements. Takes two to three minutes.

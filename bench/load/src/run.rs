@@ -20,7 +20,6 @@ fn at_least_one() -> RangedU64ValueParser<usize> {
     RangedU64ValueParser::new().range(1..)
 }
 
-/// Benchmark options.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Options {
     /// The number of voters: 1 to 7.

@@ -28,7 +28,6 @@ pub(crate) use volume::{Volume, volume};
 /// What each entry holds.
 const PAYLOAD: usize = 256;
 
-/// Benchmark options.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Options {
     /// Measure only these parts.

@@ -37,7 +37,6 @@ const TAKEN_MAX: f64 = 0.15;
 /// So often a side is measured at most in one turn. The time that others took the least from counts.
 const TIMES: usize = 3;
 
-/// Benchmark options.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Options {
     /// How many times each peer is measured [default: 5, with --quick 1].

@@ -253,7 +253,7 @@ impl Raft {
     ///
     /// # Errors
     /// [`ProposeError`]. Its method [`is_certainly_not_applied`](ProposeError::is_certainly_not_applied) says whether
-    /// the command can still have an effect.
+    /// the command certainly has no effect.
     pub async fn propose(&self, command: impl Into<Propose>) -> Result<Committed, ProposeError> {
         let propose = command.into();
         let id = match propose.naming {

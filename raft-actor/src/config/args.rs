@@ -138,7 +138,7 @@ pub enum SettingSource {
     /// A line of the configuration file.
     #[error("{}:{line}", .path.display())]
     File {
-        /// The path of the file.
+        /// The path that was given for the configuration file.
         path: PathBuf,
         /// The line number, starting at 1.
         line: usize,
@@ -173,7 +173,7 @@ pub enum ConfigArgsError {
         flag(.setting), variable(.setting), flag(FILE), instead_of(.setting)
     )]
     Missing {
-        /// The name of the setting.
+        /// The name that the setting has in a configuration file: `id`, `peers` or `data`.
         setting: &'static str,
     },
     /// The configuration file cannot be read.
@@ -181,7 +181,7 @@ pub enum ConfigArgsError {
     Unreadable {
         /// The flag or variable that names the file.
         origin: SettingSource,
-        /// The path of the file.
+        /// The path that was given for the configuration file.
         path: PathBuf,
         /// The operating system error, or an encoding error if the file is not UTF-8.
         error: std::io::Error,

@@ -291,7 +291,7 @@ pub enum SettingValue {
     Count(u64),
     /// A size in bytes.
     Bytes(u64),
-    /// A duration.
+    /// A duration, such as a timeout or an interval.
     Time(Duration),
 }
 

@@ -112,7 +112,7 @@ impl From<OpenError> for StartError {
 }
 
 /// Why a proposal failed, or why its outcome is unknown. [`is_certainly_not_applied`](Self::is_certainly_not_applied)
-/// says whether the command can still have an effect.
+/// says whether the command certainly has no effect.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ProposeError {
     /// The command is longer than the limit. It was not proposed.
@@ -224,9 +224,9 @@ impl ProposeError {
     /// new id. If not, propose it again only with the same id: the command is then applied at most once.
     ///
     /// The answer covers only the call that returned this error. If you repeat a proposal [with the same
-    /// id](crate::Propose::with_id), an earlier attempt may have been applied even if this returns `true`. The same is
-    /// true if [`Resolve`](crate::Resolve) or [`Cancel`](crate::Cancel) fails. For an answer that covers earlier
-    /// attempts, propose through a [`Session`](crate::Session).
+    /// id](crate::Propose::with_id), an earlier attempt may have been applied even if this returns `true`. Likewise, an
+    /// error from [`Resolve`](crate::Resolve) or [`Cancel`](crate::Cancel) does not tell you whether the proposal was
+    /// applied. For an answer that covers earlier attempts, propose through a [`Session`](crate::Session).
     #[must_use]
     pub fn is_certainly_not_applied(&self) -> bool {
         match self {
@@ -372,12 +372,12 @@ pub enum SubscribeError {
     /// 1,000 cursors, or the disk failed.
     #[error("cursor {name:?} cannot be stored: {why}")]
     Cursor {
-        /// The name of the cursor.
+        /// The cursor name that was passed in the request.
         name: String,
         /// A description of the invalid name, the limit or the disk error.
         why: String,
     },
-    /// The node has stopped.
+    /// The node has stopped. [`Raft::ended`](crate::Raft::ended) returns the reason.
     #[error("the node has ended")]
     NodeEnded,
 }
@@ -483,7 +483,7 @@ pub enum NodeFailure {
     StateMachinePanicked {
         /// The log index of the command.
         index: LogIndex,
-        /// The message of the panic.
+        /// The text that the state machine passed to `panic!`.
         message: String,
     },
     /// The state machine returned an error or panicked while it took or restored a snapshot, or while it stored its

@@ -134,8 +134,8 @@ pub struct TransferLeadership {
 /// disk, and the address can be used again. The data folder is then useless: to take part again, the node must join
 /// with an empty one.
 ///
-/// If this node is the only voter and no learner can replace it, the error is [`MembershipError::LastVoter`].
-/// Permanent and demoted learners are never chosen for this.
+/// If this node is the only voter, it first promotes a learner to replace it. It never chooses a permanent or demoted
+/// learner. If no learner can replace it, the error is [`MembershipError::LastVoter`].
 ///
 /// After any error except [`MembershipError::Failed`] and [`MembershipError::NodeEnded`], the node keeps running. You
 /// can repeat the request, even after a restart. After [`MembershipError::TimedOut`], the removal may still take

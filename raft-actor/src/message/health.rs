@@ -58,7 +58,7 @@ pub enum NotReady {
         /// The number of committed entries that are not applied.
         unapplied: u64,
     },
-    /// The node is leaving the cluster.
+    /// The node has received [`Leave`](crate::Leave), and is leaving the cluster.
     #[error("the node is leaving the cluster")]
     Leaving,
     /// The node is shutting down.

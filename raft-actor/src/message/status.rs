@@ -14,7 +14,7 @@ use crate::{FailureTolerance, NodeFailure};
 /// configuration is empty, and the term and all indexes except [`applied`](NodeStatus::applied) are 0.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NodeStatus {
-    /// The id of this node.
+    /// The id of this node, either configured or assigned by the cluster.
     pub id: NodeId,
     /// The random id of the node's data folder.
     pub incarnation: Incarnation,
@@ -81,7 +81,7 @@ pub enum Phase {
 /// returns the status; in [`Members`], it is the leader.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MemberStatus {
-    /// The id of the member.
+    /// The id of the member. The cluster never gives it to another node.
     pub id: NodeId,
     /// The address at which this node last reached the member, or is trying to reach it.
     pub address: String,
@@ -105,7 +105,7 @@ pub struct MemberStatus {
     pub progress: Option<ReplicationProgress>,
 }
 
-/// The role of a member in the cluster.
+/// Whether a member votes, and whether it is joining or leaving the cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum MemberRole {

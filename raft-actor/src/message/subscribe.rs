@@ -35,7 +35,7 @@ pub struct Delivered {
 
 /// Several [`Delivered`] events in one message, for higher throughput. A batch has up to 16,384 events or about 4 MiB,
 /// and with a [cursor](Subscribe::from_cursor) up to 512 events or about 256 KiB. Subscribers at the same position
-/// share the events. To own them, use [`Arc::unwrap_or_clone`].
+/// share the events. To get an owned `Vec`, use [`Arc::unwrap_or_clone`].
 #[derive(Clone, Debug, PartialEq, Eq, Message)]
 #[rtype(result = "()")]
 pub struct DeliveredBatch(pub Arc<Vec<Delivered>>);
@@ -92,9 +92,10 @@ impl std::fmt::Debug for SnapshotReader {
 /// A subscriber has at most 64 unhandled events, or one unhandled batch. Further commands wait in the log, so a slow
 /// subscriber does not delay the node or other subscribers.
 ///
-/// An event or a batch is handled when its handler returns. If the handler returns a future, the node also waits for
-/// this future. When the node sends several [`Delivered`] messages in a row, it waits only for the future of the last
-/// one. So if an asynchronous handler uses a [cursor](Self::from_cursor), it should receive batches.
+/// An event or a batch is handled when its handler returns. If the handler of a [`DeliveredBatch`] returns a future,
+/// the node also waits for that future. For a handler of [`Delivered`], this is not guaranteed: a
+/// [cursor](Self::from_cursor) can move past an event whose future is still running, and that event is not delivered
+/// again after a crash. So use batches if you combine a cursor with an asynchronous handler.
 ///
 /// The subscription ends when the subscriber stops, when the node stops, or when it is
 /// [cancelled](Subscription::cancel).

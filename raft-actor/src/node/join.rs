@@ -35,8 +35,9 @@ impl RaftActor {
     /// cluster, and an accidental second cluster splits your data. In scripts, call [`join`](Self::join), which also
     /// continues with an existing folder.
     ///
-    /// The first node has the id 1. Creating the cluster takes at least 1.5 s, during which the node checks that it is
-    /// not a member that has lost its folder: if a node of an existing cluster connects, the call fails.
+    /// The first node has the id 1. Before it creates the cluster, it listens for at least 1.5 s. If a node of an
+    /// existing cluster connects in this time, the call fails, because this node probably belongs to that cluster and
+    /// has lost its data folder.
     ///
     /// # Errors
     /// Those of [`spawn`](Self::spawn), [`ConfigError::IdGiven`] if the configuration has an id, and

@@ -23,8 +23,9 @@ const ANEW: &str =
 /// Why a node refuses a connection or a request from another node. Both nodes know the reason, and the error message
 /// says what to do about it.
 ///
-/// `ours` is the value of this node and `theirs` that of the other one, whichever of them refuses. In a refusal from
-/// the other node, its cluster id and any data folder ids keep only their first eight hex digits. The rest are 0.
+/// `ours` is the value of this node and `theirs` that of the other one, whichever of them refuses. The refusing node
+/// sends only the first eight hex digits of its cluster id and of data folder ids, because the full ids could be used
+/// to pass a handshake. The remaining digits are 0.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum Refusal {
@@ -295,9 +296,8 @@ impl fmt::Display for Ids<'_> {
 }
 
 impl Refusal {
-    /// The [number](Self::number) of the refusal sent to a joining node that runs the first release of this library, if
-    /// the cluster has switched to a later version. That release has no variant for this refusal, so it is sent as
-    /// [`Other`](Self::Other).
+    /// The [number](Self::number) in [`Other`](Self::Other) when a joining node's program is too old for the cluster.
+    /// This refusal has no variant of its own, because the old program would not know it.
     pub const PROGRAM_TOO_OLD: u8 = 31;
 
     /// The refusal without the ids that this node expected, because another program could use them to pass the next

@@ -53,13 +53,13 @@ pub enum TlsFile {
     Key,
 }
 
-/// A TLS file cannot be used.
+/// The CA file, the certificate file or the key file is unreadable or invalid.
 #[derive(Debug, thiserror::Error)]
 #[error("TLS: {file} {}: {problem}", .path.display())]
 pub struct TlsFileError {
     /// Which of the three files it is.
     pub file: TlsFile,
-    /// The path of the file.
+    /// The path that was configured for this file.
     pub path: PathBuf,
     /// Why it cannot be used.
     pub problem: TlsFileProblem,

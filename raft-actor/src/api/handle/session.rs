@@ -194,7 +194,8 @@ impl Session {
     /// outcome, such as [`ProposeError::Busy`], are returned as [`ProposeError::Unknown`].
     ///
     /// If [`ProposeError::is_certainly_not_applied`] returns `true`, the command has no effect. To propose it again,
-    /// reserve a new number, because the old one can return [`ProposeError::Done`].
+    /// reserve a new number. The session treats the old number as settled, so reusing it can fail with
+    /// [`ProposeError::Done`].
     pub async fn propose_as(
         &self,
         sequence: u64,
