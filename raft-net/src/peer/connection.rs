@@ -157,7 +157,10 @@ impl Link {
             let written = tokio::select! {
                 biased;
                 _ = ticks.tick() => {
-                    self.queue.begin_writing().await;
+                    batch.extend(self.queue.begin_writing().await);
+                    if let Err(reason) = self.write_batch(write, &mut batch, &mut buffer).await {
+                        return reason;
+                    }
                     self.ping(write, &mut encoder).await
                 }
                 () = self.queue.take_frames(&mut batch) => {
@@ -198,11 +201,11 @@ impl Link {
         batch: &mut VecDeque<EncodedFrame>,
         buffer: &mut Vec<u8>,
     ) -> Result<(), DisconnectReason> {
-        #[cfg(test)]
-        crate::tests::panic_if_requested(crate::tests::Panic::Write);
         let stall = self.limits.stall_timeout;
         let mut copied = 0;
         while let Some(frame) = batch.pop_front() {
+            #[cfg(test)]
+            crate::tests::panic_if_requested(crate::tests::Panic::Write);
             let is_short = frame.len() <= COPIED_LEN_MAX;
             if is_short {
                 buffer.extend_from_slice(frame.as_bytes());

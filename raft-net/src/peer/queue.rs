@@ -246,8 +246,13 @@ impl Queue {
     }
 
     /// Waits until no other thread is writing. No other thread can write until [`end_writing`](Self::end_writing).
-    pub(crate) async fn begin_writing(&self) {
+    ///
+    /// Returns the first waiting frame. The caller must write it before anything else, because another thread may have
+    /// written its beginning.
+    #[must_use]
+    pub(crate) async fn begin_writing(&self) -> Option<EncodedFrame> {
         self.begin_writing_if(|_| true).await;
+        self.state().waiting.pop_front()
     }
 
     async fn begin_writing_if(&self, wanted: impl Fn(&State) -> bool) {

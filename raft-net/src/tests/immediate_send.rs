@@ -5,6 +5,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 use std::time::{Duration, Instant};
 
+use super::snapshots::until;
 use super::tls::{Pki, secured};
 use super::{Node, ONE, PATIENCE, TWO, commit, encode, local, long_frame};
 use crate::{Frame, PeerSender, SendError};
@@ -56,7 +57,13 @@ async fn waiting_frames_are_sent_first() {
 
 #[actix_rt::test]
 async fn a_partly_written_frame_is_completed_first() {
-    let (_one, mut two, to_two) = two_nodes().await;
+    let (one, mut two, to_two) = two_nodes().await;
+    // No further ping is sent until the first one is answered.
+    until("the first pong", || to_two.stats().round_trip.is_some()).await;
+    // The timers of this test and of the next ping fire together, and the test continues first. So the connection's
+    // task finds both a partly written frame and a ping that is due.
+    let block = async { thread::sleep(one.limits.ping_interval) };
+    tokio::join!(tokio::time::sleep(Duration::from_millis(50)), block);
     // While a batch is not handled, the buffers of the sockets fill up.
     let held = two.hold().await;
     let (mut sent, since) = (0, Instant::now());
