@@ -89,9 +89,9 @@ pub enum PeerEvent {
         /// What the peer has sent about itself.
         hello: PeerHello,
     },
-    /// The main connection from the peer has ended, and all its frames were delivered. If the peer has closed it, those
-    /// of its urgent connection were delivered, too. There may be no `Accepted` before this, if the connection ended
-    /// too early.
+    /// The main connection from the peer has ended, and delivers no more frames. If the peer closed it, all frames that
+    /// arrived were delivered first. In that case, the event also waits up to 500 ms for the urgent connection to end.
+    /// There may be no `Accepted` before this, if the connection ended too early.
     Closed {
         /// The peer.
         peer: NodeId,

@@ -173,7 +173,8 @@ impl Raft {
         .await
     }
 
-    /// Creates a cluster with a state machine, or continues with the one in the data folder; see [`lead`](Self::lead).
+    /// Creates a cluster with a state machine, or continues with the cluster in the data folder; see
+    /// [`lead`](Self::lead).
     ///
     /// # Errors
     /// Those of [`RaftActor::lead_with`].
@@ -207,7 +208,8 @@ impl Raft {
         .await
     }
 
-    /// Joins a cluster with a state machine, or continues with the one in the data folder; see [`join`](Self::join).
+    /// Joins a cluster with a state machine, or continues with the cluster in the data folder; see
+    /// [`join`](Self::join).
     ///
     /// # Errors
     /// Those of [`RaftActor::join_with`].

@@ -224,9 +224,10 @@ impl ProposeError {
     /// new id. If not, propose it again only with the same id: the command is then applied at most once.
     ///
     /// The answer covers only the call that returned this error. If you repeat a proposal [with the same
-    /// id](crate::Propose::with_id), an earlier attempt may have been applied even if this returns `true`. Likewise, an
-    /// error from [`Resolve`](crate::Resolve) or [`Cancel`](crate::Cancel) does not tell you whether the proposal was
-    /// applied. For an answer that covers earlier attempts, propose through a [`Session`](crate::Session).
+    /// id](crate::Propose::with_id), an earlier attempt may have been applied even if this returns `true`. Likewise, if
+    /// a [`Resolve`](crate::Resolve) or [`Cancel`](crate::Cancel) request itself fails, for example with
+    /// [`Busy`](Self::Busy), the proposal may still have been applied. For an answer that covers earlier attempts,
+    /// propose through a [`Session`](crate::Session).
     #[must_use]
     pub fn is_certainly_not_applied(&self) -> bool {
         match self {

@@ -46,8 +46,8 @@ impl RaftActor {
         lead(config, None).await
     }
 
-    /// Creates a cluster with a state machine, or continues with the one in the data folder; see [`lead`](Self::lead)
-    /// and [`spawn_with`](Self::spawn_with).
+    /// Creates a cluster with a state machine, or continues with the cluster in the data folder; see
+    /// [`lead`](Self::lead) and [`spawn_with`](Self::spawn_with).
     ///
     /// # Errors
     /// Those of [`lead`](Self::lead) and [`spawn_with`](Self::spawn_with).
@@ -79,8 +79,8 @@ impl RaftActor {
         join(config, None, addresses).await
     }
 
-    /// Joins a cluster with a state machine, or continues with the one in the data folder; see [`join`](Self::join) and
-    /// [`spawn_with`](Self::spawn_with).
+    /// Joins a cluster with a state machine, or continues with the cluster in the data folder; see [`join`](Self::join)
+    /// and [`spawn_with`](Self::spawn_with).
     ///
     /// # Errors
     /// Those of [`join`](Self::join) and [`spawn_with`](Self::spawn_with).

@@ -53,9 +53,9 @@ impl CommandSender {
     /// busy.
     ///
     /// If a command cannot be applied, the node logs a warning and drops it. This happens if the state machine refuses
-    /// the command, or if the command exceeds the size limit of another member. The node also gives up on a failed
-    /// proposal in two cases: no sender exists any more, or a retry could apply the command twice (for example, because
-    /// its session has expired). Queued commands are lost if the node stops.
+    /// the command, or if the command exceeds the size limit of another member. The node also stops retrying a command
+    /// once all senders have been dropped, or if a retry could apply the command twice. The latter can happen when the
+    /// node's own session, which detects duplicates, has expired. Queued commands are lost if the node stops.
     ///
     /// # Errors
     /// [`ProposeError::TooLarge`] if the command exceeds

@@ -65,7 +65,7 @@ pub enum Event {
 /// which ends after its first error.
 ///
 /// The node delivers events in batches, and a batch counts as handled once you have received all of its events and ask
-/// for the next one. With [`Position::Cursor`], a batch has up to 512 events or 256 KiB. If the program stops in the
+/// for another event. With [`Position::Cursor`], a batch has up to 512 events or 256 KiB. If the program stops in the
 /// middle of a batch, the next subscription with this cursor receives the whole batch again. Without a cursor, a batch
 /// has up to 16,384 events or 4 MiB.
 ///
