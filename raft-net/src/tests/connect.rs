@@ -229,21 +229,12 @@ async fn no_task_is_left_after_a_stop() {
     to_two.stop();
     to_two.stopped().await;
     assert!(!to_two.is_connected());
-    let closed = two
-        .event(|event| match event {
-            PeerEvent::Closed { peer: ONE, reason } => Some(reason.to_string()),
-            _ => None,
-        })
-        .await;
-    assert_eq!(closed, DisconnectReason::Closed.to_string());
+    assert_eq!(two.frames_until_closed().await, []);
     // Dropping the last sender closes the connection, too.
     drop(one.dial(TWO, two.address));
     two.listener.send(StopListener).await.unwrap();
     assert!(!two.listener.connected());
-    assert!(
-        Listener::bind(two.address).is_ok(),
-        "the address is free again"
-    );
+    two.reopen();
 }
 
 #[actix_rt::test]
@@ -392,15 +383,14 @@ async fn a_panic_ends_one_connection_and_is_reported() {
     one.connected(TWO).await;
     request_panic(Panic::Read);
     to_two.try_send(encode(&commit(2))).unwrap();
-    let panicked = two
-        .event(|event| match event {
-            PeerEvent::Closed { reason, .. } if !matches!(reason, DisconnectReason::Closed) => {
-                Some(matches!(reason, DisconnectReason::Panicked))
-            }
-            _ => None,
-        })
-        .await;
-    assert!(panicked);
+    two.event(|event| match event {
+        PeerEvent::Closed {
+            reason: DisconnectReason::Panicked,
+            ..
+        } => Some(()),
+        _ => None,
+    })
+    .await;
     one.connected(TWO).await;
     to_two.try_send(encode(&commit(3))).unwrap();
     assert_eq!(frames(&two.batch().await), &[commit(3)]);

@@ -192,10 +192,10 @@ async fn the_number_of_inquiries_is_limited_and_does_not_affect_peers() {
     drop(stream);
     let next = async {
         loop {
-            let asked = ask(two.address, vec![], None);
+            let mut asked = ask(two.address, vec![], None);
             tokio::select! {
                 inquiry = two.inquiries.recv() => return (inquiry.unwrap(), asked),
-                () = tokio::time::sleep(Duration::from_millis(20)) => {}
+                answer = &mut asked => assert_eq!(refusal(answer.unwrap()), Refusal::TooManyConnections),
             }
         }
     };

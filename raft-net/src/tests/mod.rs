@@ -25,7 +25,7 @@ mod versions;
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use actix::prelude::*;
@@ -38,6 +38,7 @@ use tokio::net::TcpStream;
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
+use crate::lock::lock;
 use crate::{
     BoundListener, DiskState, EncodedFrame, Forwarded, Frame, FrameEncoder, Inbound, Inquiry,
     KnownMember, Limits, Listener, LocalNode, PeerConnection, PeerEvent, PeerSender, Recipients,
@@ -47,6 +48,10 @@ use snapshots::{Folder, Shared};
 
 /// The timeout for everything that a test waits for.
 const PATIENCE: Duration = Duration::from_secs(20);
+
+/// Locked while a test runs a child process. A starting child holds copies of the sockets of all tests, so their
+/// addresses cannot be bound again.
+pub(crate) static CHILD_PROCESS: Mutex<()> = Mutex::new(());
 
 pub(super) const ONE: NodeId = NodeId(1);
 pub(super) const TWO: NodeId = NodeId(2);
@@ -301,8 +306,9 @@ impl Node {
     }
 
     pub(super) fn reopen(&mut self) {
+        let _no_child = lock(&CHILD_PROCESS);
         self.listener = listen(
-            Listener::bind(self.address).unwrap(),
+            Listener::bind(self.address).expect("the address is free again"),
             &self.local,
             &self.limits,
             &self.sink,

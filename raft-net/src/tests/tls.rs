@@ -249,7 +249,9 @@ async fn a_snapshot_is_encrypted() {
     assert_eq!(two.receptions().await.chunks, BYTES.div_ceil(CHUNK as u64));
     let received = received.lock().unwrap();
     assert!(received.len() as u64 > BYTES + 100_000);
-    for secret in [&b"rAFt"[..], &[7; 16], &content(5000..5016)] {
+    // A shorter part of the header would sometimes occur in the ciphertext by chance.
+    let frame = encode(&long_frame(100_000));
+    for secret in [&frame.as_bytes()[..8], &[7; 16], &content(5000..5016)] {
         assert!(
             !received
                 .windows(secret.len())

@@ -152,9 +152,9 @@ async fn if_the_urgent_connection_does_not_respond_all_frames_use_the_main_one()
     let (mut main, mut decoder) = welcome_as(&two, &socket).await;
     one.connected(TWO).await;
     // After the handshake, nothing is answered.
-    let _silent = welcome_as(&two, &socket).await;
-    both_lanes(&to_two).await;
-    to_two.try_send(encode(&heartbeat(1))).unwrap();
+    let (mut silent, mut silent_decoder) = welcome_as(&two, &socket).await;
+    let ping = read_frame(&mut silent, &mut silent_decoder).await.unwrap();
+    assert_eq!(ping.kind, FrameKind::Ping);
     tokio::time::sleep(short_timeouts().ping_interval * 4).await;
     to_two.try_send(encode(&heartbeat(2))).unwrap();
     let received = async {

@@ -226,8 +226,9 @@ async fn a_new_transfer_of_the_same_file_continues_the_running_one() {
     one.offers(&sender, TWO, two.address, 2 << 20);
     until("it runs", || two.folder.chunks.load(Ordering::SeqCst) > 3).await;
     one.offers(&sender, TWO, two.address, 2 << 20);
-    one.ended().await.unwrap_err();
-    one.ended().await.unwrap();
+    // Either transfer can report first.
+    let ends = [one.ended().await, one.ended().await];
+    assert_ne!(ends[0].is_ok(), ends[1].is_ok(), "{ends:?}");
     let stats = two.receptions().await;
     assert_eq!((stats.resumed, stats.chunks), (1, 32));
     assert!(two.folder.finished.lock().unwrap()[..] == [content(0..2 << 20)]);

@@ -99,7 +99,8 @@ fn disk_space_before_the_start_of_the_log_is_freed() {
         let tables = files.map(|file| file.unwrap());
         tables
             .filter(|file| file.file_name().to_string_lossy().ends_with(".sst"))
-            .map(|file| file.metadata().unwrap().len())
+            // A listed file may have been deleted since.
+            .filter_map(|file| Some(file.metadata().ok()?.len()))
             .sum()
     };
     // 320 MiB that cannot be compressed.
