@@ -121,7 +121,7 @@ async fn each_node_reports_when_all_replicas_differ() {
     let mut nodes = [1, 2, 3].map(|node| {
         let peers = (1..).map(NodeId).zip(addresses.clone());
         let config = Config::new(NodeId(node)).peers(peers);
-        let config = config.memory(MemoryDisk::new());
+        let config = config.memory(MemoryDisk::new()).automatic_upgrade(false);
         RaftActor::spawn_with(config, machine(node)).unwrap()
     });
     let propose = async |node: &Addr<RaftActor>| {
@@ -130,6 +130,10 @@ async fn each_node_reports_when_all_replicas_differ() {
     };
     let good = propose(&nodes[0]).await;
     for node in &nodes {
+        until("the good command to be applied", async || {
+            (node.send(GetStatus).await.unwrap().applied >= good).then_some(())
+        })
+        .await;
         assert_eq!(node.send(GetHealthWarnings).await.unwrap(), []);
     }
     assert_eq!(replicas_differ(&snapshotter), [0.0; 3]);

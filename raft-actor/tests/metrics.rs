@@ -76,9 +76,11 @@ async fn every_documented_metric_is_emitted_and_no_other() {
         for _ in 0..10 {
             node.send(Propose::new("x")).await.unwrap().unwrap();
         }
+        configs.iter().for_each(|(_, disk)| disk.hold());
         let [first, second] = [1, 2].map(|_| node.send(Propose::new("at once")));
-        let (first, second) = tokio::join!(first, second);
-        assert!(first.unwrap().is_ok() && second.unwrap() == Err(ProposeError::Busy));
+        assert_eq!(second.await.unwrap(), Err(ProposeError::Busy));
+        configs.iter().for_each(|(_, disk)| disk.release());
+        first.await.unwrap().unwrap();
         let long = vec![0; 2 << 20];
         let refused = node.send(Propose::new(long)).await.unwrap().unwrap_err();
         assert!(matches!(refused, ProposeError::TooLarge { .. }));

@@ -499,7 +499,9 @@ impl Raft {
     /// This also affects all other handles to the node. If the future is dropped, the shutdown continues.
     ///
     /// # Errors
-    /// The reason, if the node had failed or could not stop cleanly. The node is stopped even if this returns an error.
+    /// The reason, if the node had failed or could not stop cleanly. The node is stopped even if this returns an error,
+    /// but its folder and address may then stay in use for a while: for example, if its disk hangs, or if your code has
+    /// stopped its actix system.
     pub async fn shutdown(&self) -> Result<(), NodeFailure> {
         self.running.shutdown().await
     }

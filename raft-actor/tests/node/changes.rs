@@ -453,9 +453,16 @@ async fn changes_are_queued_up_to_a_limit() {
     seen.dedup();
     assert_eq!((seen.len(), count), (60, 60));
     // Requests above the limit are refused at once, and do not affect the others.
+    let disks = [asked, other].map(|id| &cluster.disks[id as usize - 1]);
+    disks.iter().for_each(|disk| disk.hold());
     let many: Vec<_> = (0..200)
         .map(|n| send(cluster.node(asked), change().priority(NodeId(other), n + 1)))
         .collect();
+    until("the refusals", async || {
+        (many.iter().filter(|sent| sent.is_finished()).count() >= 200 - 64).then_some(())
+    })
+    .await;
+    disks.iter().for_each(|disk| disk.release());
     let mut busy = 0;
     for sent in many {
         match sent.await.unwrap() {
@@ -464,8 +471,7 @@ async fn changes_are_queued_up_to_a_limit() {
             Err(error) => panic!("{error}"),
         }
     }
-    // Requests that complete meanwhile make room for others.
-    assert!(busy >= 100, "{busy}");
+    assert_eq!(busy, 200 - 64);
     let (mut steps, mut count) = (change(), 0);
     while count <= 1024 {
         (steps, count) = (steps.remove(NodeId(other)), count + 1);

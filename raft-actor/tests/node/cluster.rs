@@ -1010,6 +1010,7 @@ async fn a_former_leader_detects_lost_entries() {
     };
     cluster.nodes = (1..=3).map(|id| spawn(&cluster, id)).collect();
     assert_eq!(cluster.leader().await, 1);
+    cluster.commit_acknowledged_by(2, 1, "first").await;
     // Node 2 leads, and node 1 acknowledges to it.
     cluster.crash_leader(1).await;
     let leads = async |cluster: &Cluster, id: u64| {

@@ -293,7 +293,8 @@ async fn a_state_machine_can_be_read_and_restored() {
 #[tokio::test(flavor = "multi_thread")]
 async fn without_a_state_machine_compacted_commands_are_a_gap() {
     let plan = Plan::new(1);
-    let config = plan.config(1).retention(1);
+    // The switch of versions would add an entry at an unknown time.
+    let config = plan.config(1).retention(1).automatic_upgrade(false);
     let raft = Raft::start(config.clone()).await.unwrap();
     for text in ["one", "two"] {
         raft.propose(text).await.unwrap();
@@ -574,8 +575,16 @@ async fn all_calls_return_when_the_actix_system_stops() {
     while soon(started.recv()).await.is_ok() {}
     soon(raft.shutdown()).await.unwrap_err();
     soon(raft.read(|sum: &Sum| sum.sum)).await.unwrap_err();
-    // The address and the disk are free, although there are still handles.
-    plan.start_sum(1).await;
+    // The address and the disk become free when the threads have ended, although there are still handles.
+    crate::support::until(
+        "the address and the disk to be free",
+        async || match Raft::start_with(plan.config(1), Sum::default()).await {
+            Ok(raft) => Some(raft),
+            Err(StartError::Open(_) | StartError::Listen(_)) => None,
+            Err(error) => panic!("{error}"),
+        },
+    )
+    .await;
 }
 
 /// Nine clients share a session, and leaders end meanwhile. Each addition is applied once.

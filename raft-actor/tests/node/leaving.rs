@@ -211,7 +211,14 @@ async fn a_removed_node_ends_and_cannot_restart() {
     let leader = cluster.leader().await;
     wait_until_healthy(&cluster, leader).await;
     let (gone, away) = (leader % 3 + 1, (leader + 1) % 3 + 1);
-    let cluster_id = status(cluster.node(leader)).await.cluster;
+    let known = async |id| {
+        until("the id of the cluster", async || {
+            status(cluster.node(id)).await.cluster
+        })
+        .await
+    };
+    known(away).await;
+    let cluster_id = Some(known(gone).await);
     let end = ended(&cluster, gone);
     let remove = ChangeMembership::new().remove(NodeId(gone));
     cluster.node(leader).send(remove).await.unwrap().unwrap();

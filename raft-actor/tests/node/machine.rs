@@ -81,7 +81,10 @@ async fn long_responses_reach_callers_on_followers() {
 
 #[actix::test]
 async fn a_restart_uses_the_snapshot_and_later_entries() {
-    let mut cluster = Cluster::start(1, |config| config.snapshots(on_request()));
+    // The switch of versions would add an entry at an unknown time.
+    let mut cluster = Cluster::start(1, |config| {
+        config.snapshots(on_request()).automatic_upgrade(false)
+    });
     for n in 1..=20 {
         cluster.node(1).send(add(n)).await.unwrap().unwrap();
     }
