@@ -6,19 +6,23 @@
 
 #![allow(clippy::unwrap_used)]
 
+mod bounds;
 mod changes;
 mod cluster;
 mod command_limits;
 mod first;
 mod forming;
 mod handle;
+mod identity;
 mod leaving;
 mod machine;
 mod membership;
+mod nesting;
 mod observe;
 mod old_copies;
 mod replacing;
 mod retention;
+mod serving;
 mod session_limit;
 mod sessions;
 mod snapshot_checks;

@@ -1,0 +1,1 @@
+//! Limits on the memory, disk space and traffic of a node.

@@ -1,0 +1,1 @@
+//! Typed values that are nested deeply, or that contain `Some(None)`.

@@ -1,0 +1,1 @@
+//! Nodes that run but cannot serve: they are stuck, far behind, or too old.
