@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 
 use raft_core::{LogIndex, ReadId, Rejection};
 
-use crate::delivery::{ReadJob, Replica};
+use crate::delivery::{ReadJob, ReadTimeouts, Replica};
 use crate::error::ReadTimeoutReason;
 use crate::ledger::Lookup;
 use crate::machine::guarded;
@@ -156,7 +156,7 @@ impl Reading {
     }
 }
 
-/// The reads that are not confirmed yet.
+/// The reads that are not answered yet.
 #[derive(Default)]
 pub(crate) struct PendingReads {
     /// Reads that have arrived since the last question to the protocol. They are confirmed together.
@@ -165,6 +165,8 @@ pub(crate) struct PendingReads {
     asked: BTreeMap<ReadId, Vec<ReadJob>>,
     /// Reads that the protocol is asked about again.
     waiting: Vec<ReadJob>,
+    /// Reads that were passed to the applier.
+    pub(crate) applying: Vec<ReadTimeouts>,
     last: u64,
 }
 
@@ -223,6 +225,7 @@ impl PendingReads {
             late.extend(jobs.extract_if(.., is_late));
             !jobs.is_empty()
         });
+        self.applying.retain(|reads| reads.expire(now));
         for job in late {
             job.late(now);
         }

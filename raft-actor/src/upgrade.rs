@@ -7,22 +7,17 @@
 //! Invariants:
 //! - A member that is not connected to the leader does not count as supporting newer versions: it may just be restarted
 //!   with the older program.
+//! - The first leader of a new cluster writes the switch before any command. It goes by the last handshakes, because
+//!   all members have just answered.
 //! - Versions never go down.
 //! - Programs of the first release would misread what follows a switch. So a switch is never sent to them, even before
 //!   it is applied here. Without it, their logs accept no later entries.
 
-use std::time::{Duration, Instant};
-
-use raft_core::{Entry, EntryKind, LogIndex, Message, NodeId, OpenMessage, Role, Term};
+use raft_core::{Entry, EntryKind, Message, NodeId, OpenMessage, Term};
 use raft_net::Abilities;
 
-use crate::ledger::ApplyProgress;
-use crate::ledger::{LIBRARY_VERSION, Versions};
-use crate::view::{GroupView, Lifecycle};
-use crate::{Health, NotReady};
-
-/// How often a leader checks whether all members support newer versions.
-const CHECK: Duration = Duration::from_millis(100);
+use crate::ledger::{ApplyProgress, Versions};
+use crate::view::GroupView;
 
 /// Asks which versions the cluster uses, and which members prevent a switch to newer ones. Each node responds for
 /// itself, with a [`VersionStatus`].
@@ -42,7 +37,7 @@ pub struct VersionStatus {
     pub machine: u32,
     /// The current library version. It identifies the rules by which this library encodes and applies replicated data,
     /// and is not the version of the crate. From version 1 on, commands, responses and snapshots encode `Some(None)`
-    /// differently from `None`.
+    /// differently from `None`. From version 2 on, replicas refuse commands that are nested too deeply.
     pub library: u32,
     /// The highest version of the state machine that this program [supports](crate::StateMachine::supported_version).
     pub supported_machine: u32,
@@ -93,19 +88,8 @@ pub(crate) struct Upgrade {
     automatic: bool,
     /// The last switch that this node has written, and the term in which it did.
     written: Option<(Term, Versions)>,
-    next_check: Option<Instant>,
-    /// The term that this node leads, and the commit index when it first checked the versions in this term.
-    log_known_to: Option<(Term, LogIndex)>,
     /// The versions that were in use at the last check.
     used: Versions,
-}
-
-/// What a leader does next.
-pub(crate) enum UpgradeAction {
-    /// It switches the cluster to these versions.
-    Switch(Versions),
-    /// Its own program is too old, so it transfers the leadership to this node, whose program is newer.
-    Transfer { to: NodeId },
 }
 
 impl Upgrade {
@@ -113,8 +97,6 @@ impl Upgrade {
         Self {
             automatic: config.automatic_upgrade,
             written: None,
-            next_check: None,
-            log_known_to: None,
             used: Versions::default(),
         }
     }
@@ -134,53 +116,48 @@ impl Upgrade {
         self.used != Versions::default()
     }
 
-    /// Checks whether the cluster can switch to newer versions. `supported_by` returns what a peer supports.
+    /// The versions to which this node switches the cluster now, if it leads.
     pub(crate) fn next<L>(
-        &mut self,
+        &self,
         view: &GroupView<L>,
         progress: &ApplyProgress,
-        supported_by: impl Fn(NodeId) -> Versions,
-    ) -> Option<UpgradeAction> {
-        if !progress.waits_for_program && progress.supported == progress.versions {
-            return None;
-        }
-        let Lifecycle::Running(raft) = &view.life else {
-            return None;
-        };
-        let now = view.now.instant;
-        if raft.role() != Role::Leader || self.next_check.is_some_and(|next| now < next) {
-            return None;
-        }
-        self.next_check = Some(now + CHECK);
-        let term = raft.term();
-        if raft.change_is_under_way() {
-            return None;
-        }
+    ) -> Option<Versions> {
+        let is_behind = progress.supported != progress.versions && !progress.waits_for_program;
+        let raft = view
+            .raft()
+            .filter(|_| self.automatic && is_behind && view.leads())?;
         // Before this leader has applied what earlier leaders committed, it does not know whether they have switched.
-        let known_to = match self.log_known_to {
-            Some((known, index)) if known == term => index,
-            _ => raft.commit(),
-        };
-        self.log_known_to = Some((term, known_to));
-        if progress.index < known_to {
+        let is_new = view.log_clock.is_unused() && progress.term < raft.term();
+        if !is_new && (progress.term < raft.term() || raft.change_is_under_way()) {
             return None;
         }
-        let configuration = raft.configuration();
-        if progress.waits_for_program {
-            // This leader applies nothing more, so it would leave all proposals unanswered.
-            let newer = |id: &NodeId| {
-                let theirs = supported_by(*id);
-                theirs != progress.supported && theirs.support(progress.supported)
-            };
-            let to = configuration.voters.iter().copied().find(newer)?;
-            return Some(UpgradeAction::Transfer { to });
-        }
-        let members = configuration.members().into_iter();
+        let members = raft.configuration().members().into_iter();
         let others = members.filter(|id| *id != view.id);
-        let all = others.fold(progress.supported, |all, id| all.min(supported_by(id)));
+        let supported = others.map(|id| supported_by(id, view, is_new));
+        let all = supported.fold(progress.supported, Versions::min);
         let to = progress.versions.max(all);
-        let is_new = to != progress.versions && self.written != Some((term, to));
-        (self.automatic && is_new).then_some(UpgradeAction::Switch(to))
+        (to != progress.versions && self.written != Some((raft.term(), to))).then_some(to)
+    }
+
+    /// The library version by whose rules a command that is proposed now will be decoded. `None` while a switch may
+    /// precede the command that this node has not applied.
+    pub(crate) fn library_of_new_entries<L>(
+        &self,
+        view: &GroupView<L>,
+        progress: &ApplyProgress,
+    ) -> Option<u32> {
+        let (applied, supported) = (progress.versions.library, progress.supported.library);
+        if applied >= supported {
+            return Some(applied);
+        }
+        let (term, leader) = (view.raft()?.term(), view.leader()?);
+        if let Some(peer) = view.peers.get(&leader).filter(|peer| peer.reports()) {
+            return Some(applied.max(peer.report()?.library?));
+        }
+        let switches = self
+            .written
+            .is_some_and(|(of, to)| of == term && to.library > applied);
+        (progress.term == term && !switches).then_some(applied)
     }
 
     /// The switch is in this leader's log.
@@ -188,15 +165,10 @@ impl Upgrade {
         self.written = Some((term, to));
     }
 
-    pub(crate) fn status<L>(
-        &self,
-        view: &GroupView<L>,
-        progress: &ApplyProgress,
-        supported_by: impl Fn(NodeId) -> Versions,
-    ) -> VersionStatus {
+    pub(crate) fn status<L>(&self, view: &GroupView<L>, progress: &ApplyProgress) -> VersionStatus {
         let members = view.raft().map(|raft| raft.configuration().members());
         let others = members.into_iter().flatten().filter(|id| *id != view.id);
-        let is_missing = |id: &NodeId| !supported_by(*id).support(progress.supported);
+        let is_missing = |id: &NodeId| !supported_by(*id, view, false).support(progress.supported);
         VersionStatus {
             machine: progress.versions.machine,
             library: progress.versions.library,
@@ -220,43 +192,34 @@ pub(crate) fn has_switch(message: &Message) -> bool {
     append.entries.iter().any(is_switch)
 }
 
-/// The versions that a node with these abilities supports.
-pub(crate) fn supported(abilities: Abilities) -> Versions {
-    if abilities.has(Abilities::VERSION_SWITCH) {
-        Versions {
-            library: LIBRARY_VERSION,
-            machine: abilities.machine_version,
-        }
-    } else {
-        Versions::default()
-    }
+/// What a peer supports. One that is not connected may come back with an older program, so it counts only with
+/// `even_offline`.
+fn supported_by<L>(id: NodeId, view: &GroupView<L>, even_offline: bool) -> Versions {
+    let peer = view.peers.get(&id).filter(|p| p.connected || even_offline);
+    peer.map_or_else(Versions::default, |peer| Versions::of(peer.abilities))
 }
 
 impl Versions {
-    /// Adds these versions to the abilities that this node sends to its peers.
-    pub(crate) fn tell(self, abilities: &mut Abilities) {
-        abilities.features |= Abilities::VERSION_SWITCH;
-        abilities.machine_version = self.machine;
-    }
-}
-
-impl Health {
-    /// The health of a node whose program does not support the current versions. It is never ready, even with few
-    /// unapplied entries, because it applies nothing more.
-    pub(crate) fn without_program(self, unapplied: u64) -> Self {
-        let why = self.why.unwrap_or(NotReady::Lagging { unapplied });
+    /// The versions that a node with these abilities supports. Programs with library version 1 do not announce it.
+    pub(crate) fn of(abilities: Abilities) -> Self {
+        let implied = u32::from(abilities.has(Abilities::VERSION_SWITCH));
         Self {
-            ready: false,
-            why: Some(why),
-            ..self
+            library: abilities.library_version.max(implied),
+            machine: abilities.machine_version,
         }
+    }
+
+    /// Adds these versions, and the features of this program, to the abilities that this node sends to its peers.
+    pub(crate) fn tell(self, abilities: &mut Abilities) {
+        abilities.features |= Abilities::VERSION_SWITCH | Abilities::PROGRESS_REPORTS;
+        (abilities.library_version, abilities.machine_version) = (self.library, self.machine);
     }
 }
 
 #[cfg(test)]
 mod tests {
     use bytes::Bytes;
-    use raft_core::{AppendEntries, LogId};
+    use raft_core::{AppendEntries, LogId, LogIndex};
 
     use super::*;
 

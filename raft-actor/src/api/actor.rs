@@ -13,12 +13,10 @@ use std::time::{Duration, Instant};
 
 use actix::dev::{MessageResponse, OneshotSender};
 use actix::prelude::*;
-use tokio::sync::watch;
 
 use crate::delivery::{Delivery, ReadJob};
 use crate::group::Ending;
 use crate::group::observer::Observed;
-use crate::ledger::ApplyProgress;
 use crate::message::Stop;
 use crate::message::reply::DeferredReply;
 use crate::metrics::Registry;
@@ -43,7 +41,6 @@ pub struct RaftActor {
     pub(crate) node: Addr<Node>,
     pub(crate) delivery: Addr<Delivery>,
     pub(crate) queue: Rc<ProposalQueue>,
-    pub(crate) progress: watch::Receiver<ApplyProgress>,
     pub(crate) reading: Reading,
     pub(crate) parts: Parts,
     /// The status to report when the node's actor has died.
@@ -119,8 +116,7 @@ impl<A: Actor> MessageResponse<A, Propose> for QueuedReply {
 impl Handler<Propose> for RaftActor {
     type Result = QueuedReply;
 
-    fn handle(&mut self, mut message: Propose, _: &mut Self::Context) -> Self::Result {
-        message.settle_encoding(&self.progress);
+    fn handle(&mut self, message: Propose, _: &mut Self::Context) -> Self::Result {
         #[cfg(feature = "simulation")]
         crate::simulation::tape::propose(self.last_status.id, &message);
         let reply = self.queue.propose(message, Instant::now);
@@ -131,10 +127,7 @@ impl Handler<Propose> for RaftActor {
 impl Handler<ProposeBatch> for RaftActor {
     type Result = DeferredReply<Vec<Result<Committed, ProposeError>>>;
 
-    fn handle(&mut self, mut message: ProposeBatch, _: &mut Self::Context) -> Self::Result {
-        for propose in &mut message.0 {
-            propose.settle_encoding(&self.progress);
-        }
+    fn handle(&mut self, message: ProposeBatch, _: &mut Self::Context) -> Self::Result {
         let reply = self.queue.propose_batch(message, Instant::now);
         entered(self, reply)
     }

@@ -67,9 +67,4 @@ impl Answers {
             self.give(proposal, Err(error));
         }
     }
-
-    pub(super) fn late(&mut self, proposal: Proposal) {
-        let error = proposal.unknown(UnknownCause::TimedOut);
-        self.give(proposal, Err(error));
-    }
 }

@@ -28,10 +28,9 @@ use raft_storage::{ReadEntries, Snapshots};
 
 use super::answers::Answers;
 use super::digests::{Digests, Verdict};
-use super::message::{Apply, Await, FromDelivery, LeadershipChanged, PeerDigest};
+use super::message::{Apply, FromDelivery, LeadershipChanged, PeerDigest};
 use super::reads::{Reads, ReadsReady};
 use super::replica::Replica;
-use super::waiting::WaitingProposals;
 use crate::delivery::lag::Lag;
 use crate::ledger::ApplyProgress;
 use crate::ledger::Settlement;
@@ -81,6 +80,13 @@ pub(crate) trait ApplierPorts {
     fn show(&mut self, progress: ApplyProgress);
 }
 
+/// If the applier's thread has died, the callers learn that the node has ended.
+impl<P: ApplierPorts> Drop for Applier<P> {
+    fn drop(&mut self) {
+        self.lag.proposals.lock().take(|_| true);
+    }
+}
+
 /// See the [module](self).
 pub(crate) struct Applier<P: ApplierPorts> {
     pub(super) ports: P,
@@ -96,7 +102,6 @@ pub(crate) struct Applier<P: ApplierPorts> {
     /// Whether entries are being read from the log.
     reading: bool,
     going_on: bool,
-    waiting: WaitingProposals,
     waiting_reads: Reads,
     pub(super) digests: Digests,
     leadership: LeadershipChanged,
@@ -133,7 +138,6 @@ impl<P: ApplierPorts> Applier<P> {
             target: shown.index,
             reading: false,
             going_on: false,
-            waiting: WaitingProposals::default(),
             waiting_reads: Reads::default(),
             digests: Digests::new(id, metrics),
             leadership: LeadershipChanged { leads: false },
@@ -152,15 +156,6 @@ impl<P: ApplierPorts> Applier<P> {
     #[cfg(feature = "simulation")]
     pub(crate) fn ports_mut(&mut self) -> &mut P {
         &mut self.ports
-    }
-
-    /// Adds proposals that this node has appended as the leader.
-    pub(crate) fn wait_for(&mut self, message: Await) {
-        if !self.ended {
-            // After the end, the proposals are dropped, so their callers receive `ProposeError::Unknown`.
-            self.waiting
-                .add(message.first, message.term, message.proposals);
-        }
     }
 
     /// Adds committed entries.
@@ -194,7 +189,7 @@ impl<P: ApplierPorts> Applier<P> {
         if self.leadership.leads && !leadership.leads {
             // The next leader may have these entries or not. The node sends them again, and they are applied once.
             let mut answers = self.answers();
-            for proposal in self.waiting.take(Proposal::may_be_sent_again) {
+            for proposal in self.lag.proposals.lock().take(Proposal::may_be_sent_again) {
                 answers.may_be_applied(proposal, UnknownCause::NodeEnded);
             }
             self.tell(answers);
@@ -253,7 +248,7 @@ impl<P: ApplierPorts> Applier<P> {
     pub(crate) fn finish(&mut self) {
         self.ended = true;
         let mut answers = self.answers();
-        for proposal in self.waiting.take(|_| true) {
+        for proposal in self.lag.proposals.lock().take(|_| true) {
             let error = proposal.unknown(UnknownCause::NodeEnded);
             answers.give(proposal, Err(error));
         }
@@ -316,8 +311,9 @@ impl<P: ApplierPorts> Applier<P> {
             return;
         }
         let mut answers = self.answers();
+        let mut waiting = self.lag.proposals.lock();
         for (at, settlement) in settled {
-            let met = self.waiting.meet(at, |other| answers.superseded(other));
+            let met = waiting.meet(at, |other| answers.superseded(other));
             match (met, settlement) {
                 (Some(proposal), Some(settlement)) => {
                     answers.settled(proposal, Settled { at, settlement });
@@ -326,18 +322,13 @@ impl<P: ApplierPorts> Applier<P> {
                 (None, _) => {}
             }
         }
+        drop(waiting);
         self.tell(answers);
     }
 
-    /// Answers the callers whose time is up, and announces a digest. Called every 50 ms.
+    /// Announces a digest, and compares those of the peers. Called every 50 ms.
     pub(crate) fn sweep(&mut self) {
         let now = self.ports.now();
-        let mut answers = self.answers();
-        for proposal in self.waiting.expired(now) {
-            answers.late(proposal);
-        }
-        self.tell(answers);
-        self.waiting_reads.expire(now);
         if self.leadership.leads
             && now.saturating_duration_since(self.announced_at) >= ANNOUNCE
             && let Some((index, digest)) = self.digests.announce()

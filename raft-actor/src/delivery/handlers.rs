@@ -61,7 +61,6 @@ macro_rules! applied {
 }
 
 applied! {
-    Await => Applier::wait_for,
     Apply => Applier::commit,
     GoOn => |applier, _| applier.resume(),
     LeadershipChanged => Applier::leads,

@@ -1,13 +1,15 @@
-//! How many bytes of committed entries wait in memory to be applied.
+//! What waits to be applied: the bytes of committed entries in memory, and the proposals in the log.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 
 use raft_core::{Commit, Entry, LogIndex};
 
+use super::waiting::SharedProposals;
+
 /// Shared by the node, which hands over entries, and the [`Applier`](crate::delivery::Applier), which applies them.
-#[derive(Debug)]
 pub(crate) struct Lag {
+    pub(super) proposals: SharedProposals,
     bytes: AtomicUsize,
     bytes_max: usize,
     /// The bytes of entries that were applied since the start.
@@ -21,6 +23,7 @@ fn bytes(entries: &[Entry]) -> usize {
 impl Lag {
     pub(crate) fn new(bytes_max: usize) -> Self {
         Self {
+            proposals: SharedProposals::default(),
             bytes: AtomicUsize::new(0),
             bytes_max,
             applied: AtomicU64::new(0),
@@ -75,6 +78,10 @@ impl Backlog {
         } else {
             self.lag.handed_over(&commit.entries);
         }
+    }
+
+    pub(crate) fn proposals(&self) -> &SharedProposals {
+        &self.lag.proposals
     }
 
     /// Whether too many committed entries wait to be applied.

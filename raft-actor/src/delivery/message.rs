@@ -18,8 +18,6 @@ use crate::snapshots::file::Captured;
 pub(crate) struct PartFailed(pub(crate) NodeFailure);
 
 /// Proposals that this leader has appended, from `first` on, in `term`.
-#[derive(Message)]
-#[rtype(result = "()")]
 pub(crate) struct Await {
     pub(crate) first: LogIndex,
     pub(crate) term: Term,

@@ -49,12 +49,12 @@ pub(crate) use message::{
     Apply, Await, CaptureState, Finish, FromDelivery, LeadershipChanged, PartFailed, PeerDigest,
     PeersChanged, Returned,
 };
-pub(crate) use reads::{ReadJob, ReadsReady};
+pub(crate) use reads::{ReadJob, ReadTimeouts, ReadsReady};
 pub(crate) use replica::{RecoverError, Replica};
 
 /// Committed entries kept in memory for subscribers, in bytes.
 const RECENT_BYTES_MAX: usize = 8 << 20;
-/// How often deadlines are checked, cursors saved, and digests announced.
+/// How often cursors are saved, and digests announced.
 const SWEEP: Duration = Duration::from_millis(50);
 /// `Delivery` stops when its node has been gone for this long. An orderly shutdown takes less.
 const ALONE: Duration = Duration::from_secs(15);
@@ -186,7 +186,6 @@ impl ApplierPorts for Actors {
 impl Delivery {
     pub(crate) fn new(making: DeliveryParts, thread: Thread) -> Self {
         let replica = Rc::new(RefCell::new(making.replica));
-        making.progress.send_replace(replica.borrow().progress());
         let log = Log {
             recent: RefCell::new(Recent::new(RECENT_BYTES_MAX)),
             replica: Rc::clone(&replica),

@@ -1,5 +1,7 @@
 //! Reads that wait until enough of the log is applied here.
 
+use std::collections::VecDeque;
+use std::sync::{Arc, Mutex, Weak};
 use std::time::{Duration, Instant};
 
 use actix::Message;
@@ -7,6 +9,7 @@ use raft_core::LogIndex;
 
 use super::Replica;
 use super::applier::TURN;
+use super::waiting::lock;
 use crate::ReadError;
 use crate::error::ReadTimeoutReason;
 use crate::message::Consistency;
@@ -48,7 +51,45 @@ pub(crate) struct ReadsReady {
     pub(crate) index: LogIndex,
     /// When the lease on which the reads rely ends, on the clock of [`Now::boot`](crate::view::Now::boot).
     pub(crate) until: Option<Duration>,
-    pub(crate) jobs: Vec<ReadJob>,
+    jobs: Arc<Mutex<VecDeque<ReadJob>>>,
+}
+
+/// The reads of a [`ReadsReady`] that have not run yet. The node ends them when their time is up, because the applier
+/// may be blocked.
+pub(crate) struct ReadTimeouts(Weak<Mutex<VecDeque<ReadJob>>>);
+
+impl ReadsReady {
+    pub(crate) fn new(index: LogIndex, until: Option<Duration>, jobs: Vec<ReadJob>) -> Self {
+        let jobs = Arc::new(Mutex::new(jobs.into()));
+        Self { index, until, jobs }
+    }
+
+    pub(crate) fn timeouts(&self) -> ReadTimeouts {
+        ReadTimeouts(Arc::downgrade(&self.jobs))
+    }
+
+    fn pop(&self) -> Option<ReadJob> {
+        lock(&self.jobs).pop_front()
+    }
+}
+
+impl ReadTimeouts {
+    /// Answers the reads whose time is up. Returns whether any are left.
+    pub(crate) fn expire(&self, now: Instant) -> bool {
+        let Some(jobs) = self.0.upgrade() else {
+            return false;
+        };
+        let mut jobs = lock(&jobs);
+        for mut job in std::mem::take(&mut *jobs) {
+            if job.deadline <= now {
+                job.obstacle = ReadTimeoutReason::Behind;
+                job.late(now);
+            } else {
+                jobs.push_back(job);
+            }
+        }
+        !jobs.is_empty()
+    }
 }
 
 /// See the [module](self).
@@ -56,10 +97,7 @@ pub(crate) struct ReadsReady {
 pub(crate) struct Reads(Vec<ReadsReady>);
 
 impl Reads {
-    pub(crate) fn add(&mut self, mut ready: ReadsReady) {
-        for job in &mut ready.jobs {
-            job.obstacle = ReadTimeoutReason::Behind;
-        }
+    pub(crate) fn add(&mut self, ready: ReadsReady) {
         self.0.push(ready);
     }
 
@@ -70,6 +108,7 @@ impl Reads {
         replica: &Replica,
         boot_time: impl Fn() -> Duration,
     ) -> (Vec<ReadJob>, bool) {
+        self.0.retain(|ready| !lock(&ready.jobs).is_empty());
         // Without a state, reads wait until they time out.
         if self.0.is_empty() || !replica.has_state() {
             return (Vec::new(), false);
@@ -77,11 +116,11 @@ impl Reads {
         let applied = replica.applied().index;
         let began = boot_time();
         let (mut now, mut again) = (began, Vec::new());
-        for ready in self.0.iter_mut().filter(|ready| ready.index <= applied) {
-            let mut jobs = std::mem::take(&mut ready.jobs).into_iter();
+        let is_due = |ready: &ReadsReady| ready.index <= applied;
+        for ready in self.0.iter().filter(|ready| is_due(ready)) {
             // The clock is read after each read, because a read can take long, and the lease may end meanwhile.
             while now.saturating_sub(began) < TURN
-                && let Some(job) = jobs.next()
+                && let Some(job) = ready.pop()
             {
                 if ready.until.is_some_and(|until| now >= until) {
                     again.push(job);
@@ -90,19 +129,8 @@ impl Reads {
                     now = boot_time();
                 }
             }
-            ready.jobs = jobs.collect();
         }
-        self.0.retain(|ready| !ready.jobs.is_empty());
-        (again, self.0.iter().any(|ready| ready.index <= applied))
-    }
-
-    /// Answers the reads whose time is up.
-    pub(crate) fn expire(&mut self, now: Instant) {
-        for ready in &mut self.0 {
-            for job in ready.jobs.extract_if(.., |job| job.deadline <= now) {
-                job.late(now);
-            }
-        }
-        self.0.retain(|ready| !ready.jobs.is_empty());
+        self.0.retain(|ready| !lock(&ready.jobs).is_empty());
+        (again, self.0.iter().any(is_due))
     }
 }

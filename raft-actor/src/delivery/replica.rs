@@ -156,6 +156,7 @@ impl Replica {
     pub(crate) fn progress(&self) -> ApplyProgress {
         ApplyProgress {
             index: self.applied().index,
+            term: self.applied().term,
             time_ms: self.ledger.time_ms(),
             versions: self.ledger.versions(),
             supported: self.supported,

@@ -78,6 +78,11 @@ fn delivery_with(node: &Node, opened: raft_storage::OpenedStore) -> Addr<Deliver
     delivery_for(node, opened, Replica::new(None))
 }
 
+thread_local! {
+    /// What the test shares with its `Delivery`, in place of the node.
+    static LAG: Arc<Lag> = Arc::new(Lag::new(1 << 20));
+}
+
 fn delivery_for(
     node: &Node,
     opened: raft_storage::OpenedStore,
@@ -94,7 +99,7 @@ fn delivery_for(
         metrics: Registry::new(NodeId(1)),
         replica,
         progress: watch::channel(ApplyProgress::default()).0,
-        lag: Arc::new(Lag::new(1 << 20)),
+        lag: LAG.with(Arc::clone),
         reads,
         storage,
         snapshots,
@@ -147,12 +152,12 @@ fn commit(term: u64, from: u64, through: u64) -> Commit {
     }
 }
 
-fn await_in(term: u64, first: u64, proposals: Vec<Proposal>) -> Await {
-    Await {
+fn await_in(term: u64, first: u64, proposals: Vec<Proposal>) {
+    LAG.with(Arc::clone).proposals.add(Await {
         first: LogIndex(first),
         term: Term(term),
         proposals,
-    }
+    });
 }
 
 fn index(outcome: Told1) -> u64 {
@@ -169,8 +174,8 @@ async fn each_proposal_gets_its_own_index() {
         waiter(&budget, LONG),
         waiter(&budget, LONG),
     );
-    delivery.do_send(await_in(1, 2, vec![first.0, second.0]));
-    delivery.do_send(await_in(1, 4, vec![third.0]));
+    await_in(1, 2, vec![first.0, second.0]);
+    await_in(1, 4, vec![third.0]);
     delivery
         .send(Apply::Commits(vec![commit(1, 1, 2), commit(1, 3, 4)]))
         .await
@@ -190,8 +195,8 @@ async fn an_entry_of_another_term_supersedes_a_proposal_and_all_later_ones() {
         waiter(&budget, LONG),
         waiter(&budget, LONG),
     );
-    delivery.do_send(await_in(1, 2, vec![first.0, second.0]));
-    delivery.do_send(await_in(3, 3, vec![third.0]));
+    await_in(1, 2, vec![first.0, second.0]);
+    await_in(3, 3, vec![third.0]);
     delivery
         .send(Apply::Commits(vec![
             commit(1, 1, 1),
@@ -216,15 +221,16 @@ async fn an_entry_of_another_term_supersedes_a_proposal_and_all_later_ones() {
 }
 
 #[actix::test]
-async fn an_expired_proposal_is_unknown_and_does_not_move_the_others() {
+async fn an_expired_proposal_does_not_move_the_others() {
     let (delivery, budget) = (delivery(), Budget::new(9, 99));
     let (first, second) = (
         waiter(&budget, Duration::from_millis(1)),
         waiter(&budget, LONG),
     );
-    delivery.do_send(await_in(1, 1, vec![first.0, second.0]));
-    let timed_out = unknown(UnknownCause::TimedOut);
-    assert_eq!(first.1.await.unwrap(), timed_out);
+    await_in(1, 1, vec![first.0, second.0]);
+    let later = Instant::now() + LONG / 2;
+    let expired = LAG.with(|lag| lag.proposals.lock().expired(later));
+    assert_eq!(expired.len(), 1);
     delivery.do_send(Apply::Commits(vec![commit(1, 1, 2)]));
     assert_eq!(index(second.1.await.unwrap()), 2);
 }
@@ -232,13 +238,10 @@ async fn an_expired_proposal_is_unknown_and_does_not_move_the_others() {
 #[actix::test]
 async fn all_callers_are_answered_at_the_end() {
     let (delivery, budget) = (delivery(), Budget::new(9, 99));
-    let (early, late) = (waiter(&budget, LONG), waiter(&budget, LONG));
-    delivery.do_send(await_in(1, 1, vec![early.0]));
+    let (proposal, answer) = waiter(&budget, LONG);
+    await_in(1, 1, vec![proposal]);
     delivery.send(Finish).await.unwrap();
-    delivery.do_send(await_in(1, 2, vec![late.0]));
-    let ended = unknown(UnknownCause::NodeEnded);
-    assert_eq!(early.1.await.unwrap(), ended);
-    assert_eq!(late.1.await.unwrap(), ended);
+    assert_eq!(answer.await.unwrap(), unknown(UnknownCause::NodeEnded));
     assert_eq!(budget.count(), 0);
 }
 
@@ -303,7 +306,7 @@ async fn a_slow_state_machine_yields_to_other_tasks() {
     let delivery = delivery_for(&Node::default(), opened, replica);
     let (budget, turns) = (Budget::new(1, 99), turns());
     let (last, told) = waiter(&budget, LONG);
-    delivery.do_send(await_in(1, 100, vec![last]));
+    await_in(1, 100, vec![last]);
     delivery.do_send(Apply::Commits(vec![commit(1, 1, 100)]));
     assert_eq!(index(told.await.unwrap()), 100);
     // A turn ends after eight commands at most.
@@ -328,11 +331,7 @@ fn slow_reads(count: usize, budget: &Arc<Budget>, done: &Arc<Mutex<usize>>) -> R
             _permit: budget.take(0).unwrap(),
         }
     };
-    ReadsReady {
-        index: LogIndex::ZERO,
-        until: None,
-        jobs: (0..count).map(|_| job()).collect(),
-    }
+    ReadsReady::new(LogIndex::ZERO, None, (0..count).map(|_| job()).collect())
 }
 
 #[actix::test]

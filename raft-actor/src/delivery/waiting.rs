@@ -1,11 +1,51 @@
 //! Proposals that this node has appended as the leader, and whose entries are not applied yet.
 
 use std::collections::VecDeque;
+use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Instant;
 
 use raft_core::{LogId, LogIndex, Term};
 
+use super::Await;
 use crate::proposals::Proposal;
+
+/// The waiting proposals, which the node shares with the applier, so that callers get an answer in time even if the
+/// state machine is blocked. No lock is held while the program's code runs.
+#[derive(Default)]
+pub(crate) struct SharedProposals {
+    /// New proposals have a lock of their own, so that the node does not wait while the applier answers callers.
+    added: Mutex<Vec<Await>>,
+    waiting: Mutex<WaitingProposals>,
+}
+
+pub(super) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+impl SharedProposals {
+    pub(crate) fn add(&self, proposals: Await) {
+        lock(&self.added).push(proposals);
+    }
+
+    pub(crate) fn lock(&self) -> MutexGuard<'_, WaitingProposals> {
+        self.complete(lock(&self.waiting))
+    }
+
+    pub(crate) fn try_lock(&self) -> Option<MutexGuard<'_, WaitingProposals>> {
+        Some(self.complete(self.waiting.try_lock().ok()?))
+    }
+
+    fn complete<'w>(
+        &self,
+        mut waiting: MutexGuard<'w, WaitingProposals>,
+    ) -> MutexGuard<'w, WaitingProposals> {
+        let added = std::mem::take(&mut *lock(&self.added));
+        for added in added {
+            waiting.add(added.first, added.term, added.proposals);
+        }
+        waiting
+    }
+}
 
 /// Ordered by term, and by index within a term.
 #[derive(Default)]

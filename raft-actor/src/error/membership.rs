@@ -45,10 +45,11 @@ pub enum MembershipError {
     /// [`Refusal::Alive`] instead.
     #[error("node {0} cannot be replaced while it is running: stop it, or remove it first")]
     Alive(NodeId),
-    /// No other voter can take over the leadership, or the chosen node is not a voter.
+    /// No other voter is healthy, or the chosen node is not a voter.
     #[error("there is no voter that could take over the leadership")]
     NoCandidate,
-    /// The chosen node did not take over the leadership within an election timeout. The old leader continues.
+    /// The chosen node did not take over the leadership within an election timeout, or is not
+    /// [ready](crate::Health::ready) because it is behind. The old leader continues.
     #[error("node {to} did not take over the leadership in time")]
     NotTransferred {
         /// The chosen node.

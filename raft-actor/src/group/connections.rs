@@ -26,10 +26,11 @@ impl<P: Ports> Group<P> {
                     return;
                 };
                 (peer.connected, peer.trouble) = (true, None);
-                let abilities = self.ports.abilities_of(id).unwrap_or_default();
-                peer.is_first_release = !abilities.has(Abilities::VERSION_SWITCH);
+                peer.abilities = self.ports.abilities_of(id).unwrap_or_default();
+                peer.is_first_release = !peer.abilities.has(Abilities::VERSION_SWITCH);
                 (peer.refuses, peer.says_removed) = (false, false);
                 peer.departure.connected();
+                self.report_to(id);
                 if let Lifecycle::Forming { forming, .. } = &mut self.view.life {
                     forming.heard(id, hello.incarnation);
                     self.form_cluster();

@@ -9,8 +9,8 @@
 use std::sync::Arc;
 
 use raft_core::{
-    AppendEntries, Commit, Effect, Envelope, Input, LogIndex, Message, NodeId, OpenMessage, Raft,
-    Role, StepDownReason, Term,
+    AppendEntries, Commit, Effect, Envelope, Input, LogIndex, Message, NodeId, OpenMessage,
+    Persist, Raft, Role, StepDownReason, Term,
 };
 use raft_net::Frame;
 use raft_storage::ReadEntries;
@@ -20,11 +20,12 @@ use crate::NodeFailure;
 use crate::delivery::{Apply, LeadershipChanged, PeerDigest};
 use crate::group::Group;
 use crate::group::ports::{Ports, Task, ToDelivery, Wake};
-use crate::ledger::TIME_MAX_MS;
 use crate::proposals::Proposed;
 use crate::upgrade::has_switch;
 use crate::view::Lifecycle;
 use crate::view::Urgency;
+use crate::view::log_clock::LogTime;
+use crate::view::serving::Report;
 
 impl<P: Ports> Group<P> {
     /// Passes an input to the protocol, and carries out the effects. Returns the answer to a proposal, a change of the
@@ -48,12 +49,13 @@ impl<P: Ports> Group<P> {
             Input::Received(envelope) => Some(envelope.from),
             _ => None,
         };
-        let mut proposed = None;
+        let (mut proposed, mut elected) = (None, false);
         for effect in raft.step(input) {
             match effect {
                 Effect::Persist(persist) => {
                     self.snapshots
                         .is_named_by(&persist, self.backlog.applied_bytes());
+                    self.follow_log_time(&persist);
                     self.turn.writes.push(persist);
                 }
                 // No caller waits for this message.
@@ -99,7 +101,10 @@ impl<P: Ports> Group<P> {
                     self.view.known_members.changed = true;
                 }
                 Effect::SteppedDown(why) => self.stepped_down(why),
-                Effect::RoleChanged { role, term, leader } => self.role_changed(role, term, leader),
+                Effect::RoleChanged { role, term, leader } => {
+                    elected = role == Role::Leader;
+                    self.role_changed(role, term, leader);
+                }
                 // This is the only effect of its step.
                 Effect::Ignored { from, reason } => {
                     took = None;
@@ -119,12 +124,17 @@ impl<P: Ports> Group<P> {
         if let Some(from) = took {
             self.refused.taken(from);
         }
+        if elected {
+            self.check_versions();
+        }
         proposed
     }
 
     /// Handles a frame of a peer.
     pub(crate) fn receive(&mut self, from: NodeId, frame: Frame) {
         match frame {
+            Frame::Raft(Message::Open(OpenMessage::PreVote(vote)))
+                if self.ignores_pre_vote(from, &vote) => {}
             Frame::Raft(message) => {
                 let envelope = Envelope {
                     from,
@@ -140,7 +150,10 @@ impl<P: Ports> Group<P> {
                 digest,
                 announced,
             } => self.forward_digest(from, index, digest, announced),
-            Frame::Manage { request, data } => self.request_received(from, request, &data),
+            Frame::Manage { request, data } => match Report::decode(&data) {
+                Some(report) => self.report_received(from, report),
+                None => self.request_received(from, request, &data),
+            },
             Frame::Managed { request, data } => self.request_answered(from, request, &data),
         }
     }
@@ -223,14 +236,25 @@ impl<P: Ports> Group<P> {
         leads && self.backlog.is_full(self.ports.applied().index)
     }
 
-    /// The log time for new entries: for how long the cluster has had a leader in total, as counted by the leaders.
-    pub(crate) fn log_time_ms(&self) -> u64 {
-        let applied = self.ports.applied().time_ms;
-        let led = self.view.leads_since.map_or(0, |(before, since)| {
-            let led = self.view.now.instant.saturating_duration_since(since);
-            before.saturating_add(u64::try_from(led.as_millis()).unwrap_or(u64::MAX))
-        });
-        applied.max(led).min(TIME_MAX_MS)
+    /// The log time for new entries.
+    pub(crate) fn log_time_ms(&mut self) -> u64 {
+        let (clock, now) = (&mut self.view.log_clock, self.view.now.instant);
+        // The last entries of an older program can have a lower time than those before them.
+        let (term, ms) = (clock.read(now).term, self.ports.applied().time_ms);
+        clock.correct(LogTime { term, ms }, false, now);
+        clock.read(now).ms
+    }
+
+    /// Corrects the log clock of a follower with the entries that it appends. They may be old, so they set the clock
+    /// back only if the leader sends no reports.
+    fn follow_log_time(&mut self, write: &Persist) {
+        let view = &mut self.view;
+        if let Some(time) = view.log_clock.written(write)
+            && let Some(leader) = view.leader().and_then(|id| view.peers.get(&id))
+        {
+            let exact = !leader.reports();
+            view.log_clock.correct(time, exact, view.now.instant);
+        }
     }
 
     fn committed(&mut self, mut commit: Commit) {
@@ -266,7 +290,10 @@ impl<P: Ports> Group<P> {
         });
         self.view.took_part |= leader.is_some();
         let leads = leader == Some(self.view.id);
-        self.view.leads_since = leads.then(|| (self.log_time_ms(), self.view.now.instant));
+        let now = self.view.now.instant;
+        self.view.leads_since = leads.then_some(now);
+        let clock = &mut self.view.log_clock;
+        clock.leader_changed(leader.is_some(), leads.then_some(term), now);
         if matches!(self.view.life, Lifecycle::Running(_)) {
             self.ports
                 .deliver(ToDelivery::LeadershipChanged(LeadershipChanged { leads }));

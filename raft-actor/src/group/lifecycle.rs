@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use raft_core::{Input, Role};
+use raft_core::Input;
 
 use crate::group::ports::{Ports, Task};
 use crate::group::{Ending as NodeEnding, Group};
@@ -211,13 +211,13 @@ impl<P: Ports> Group<P> {
     /// Begins to transfer the leadership before the node ends. Returns `false` if this node does not lead, or no other
     /// node can.
     fn transfer_before_end(&mut self) -> bool {
-        let leads = matches!(
-            &self.view.life,
-            Lifecycle::Draining { raft: Some(raft), .. } if raft.role() == Role::Leader
-        );
-        leads
-            && self.view.peers.values().any(|peer| peer.connected)
-            && self.step(Input::TransferLeadership { to: None }).is_none()
+        let Some(raft) = self.view.leading() else {
+            return false;
+        };
+        // Without a healthy voter, the protocol chooses one. That is faster than an election after the end.
+        let to = self.view.successor(raft, |_| true);
+        self.view.peers.values().any(|peer| peer.connected)
+            && self.step(Input::TransferLeadership { to }).is_none()
     }
 
     /// Whether another node leads now.

@@ -34,6 +34,7 @@ pub(crate) mod ports;
 mod proposals;
 mod reads;
 pub(crate) mod refused;
+mod serving;
 mod snapshots;
 pub(crate) mod start;
 pub(crate) mod turn;
@@ -54,6 +55,7 @@ use crate::group::lifecycle::EndCallers;
 use crate::group::observer::Observer;
 use crate::group::ports::Ports;
 use crate::group::refused::Refused;
+use crate::group::serving::Handover;
 use crate::group::turn::Turn;
 use crate::membership::changes::Changes;
 use crate::membership::joining::{Admissions, Invitations, Search};
@@ -96,6 +98,7 @@ pub(crate) struct Group<P: Ports> {
     /// Shared with the threads that receive snapshots.
     pub(crate) expected: Arc<Mutex<Expected>>,
     pub(crate) upgrade: Upgrade,
+    pub(crate) handover: Handover,
     pub(crate) inquiry: DiskInquiry,
     pub(crate) observer: Observer,
     pub(crate) refused: Refused,
@@ -196,6 +199,7 @@ impl<P: Ports> Group<P> {
     }
 
     fn tick(&mut self) {
+        self.check_serving();
         self.watch_parts();
         self.expire_proposals();
         self.check_reads();

@@ -30,20 +30,17 @@ const PENDING_MAX: u32 = 10;
 /// The state that [`RaftActor`](crate::RaftActor) can read without sending a message to the node.
 pub(crate) struct Observed {
     view: watch::Sender<NodeView>,
-    /// The number of committed entries that are not applied yet.
-    unapplied: Cell<u64>,
+    /// If the node cannot serve, the number of committed entries that it has not applied.
+    lagging: Cell<Option<u64>>,
     missing_leader: RefCell<Option<MissingLeader>>,
-    /// Whether this program is too old for the versions that the cluster uses.
-    waits_for_program: Cell<bool>,
 }
 
 impl Observed {
     pub(crate) fn new() -> Rc<Self> {
         Rc::new(Self {
             view: watch::Sender::new(NodeView::unborn()),
-            unapplied: Cell::new(0),
+            lagging: Cell::new(None),
             missing_leader: RefCell::new(None),
-            waits_for_program: Cell::new(false),
         })
     }
 
@@ -52,12 +49,7 @@ impl Observed {
     }
 
     pub(crate) fn health(&self) -> Health {
-        let unapplied = self.unapplied.get();
-        let health = Health::of(&self.view.borrow(), unapplied);
-        match self.waits_for_program.get() {
-            true => health.without_program(unapplied),
-            false => health,
-        }
+        Health::of(&self.view.borrow(), self.lagging.get())
     }
 
     /// Why there is no leader, if there is none.
@@ -210,12 +202,10 @@ impl<P: Ports> Group<P> {
     /// Shows what has changed since the last call. Called at the end of every turn, and so at least with every tick.
     pub(super) fn observe(&mut self) {
         let now = self.view.now.boot;
-        let raft = self.view.raft();
-        let (commit, applied) = (raft.map(Raft::commit), self.ports.applied().index);
-        let unapplied = commit.map_or(0, |commit| commit.0.saturating_sub(applied.0));
-        self.observer.shared.unapplied.set(unapplied);
-        let waits = self.ports.applied().waits_for_program;
-        self.observer.shared.waits_for_program.set(waits);
+        self.view.serving.progress = self.ports.applied();
+        let (view, raft) = (&self.view, self.view.raft());
+        let lagging = (!view.can_serve(view.id)).then(|| view.unapplied_by(view.id));
+        self.observer.shared.lagging.set(lagging);
         let signs = Signs {
             phase: std::mem::discriminant(&self.view.life),
             role: raft.map_or(Role::Follower, Raft::role),

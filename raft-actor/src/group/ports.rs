@@ -19,7 +19,7 @@ use raft_core::{
 use raft_net::{Abilities, Claim, DiskState, Frame, KnownMember, PeerCertificate, TlsStats};
 use raft_storage::{MetadataUpdate, ReadEntries, StorageError};
 
-use crate::delivery::{Apply, Await, CaptureState, LeadershipChanged, PeerDigest, ReadsReady};
+use crate::delivery::{Apply, CaptureState, LeadershipChanged, PeerDigest, ReadsReady};
 use crate::ledger::ApplyProgress;
 use crate::membership::joining::{Invitation, JoinRequest};
 use crate::proposals::OwnSessionReply;
@@ -98,7 +98,6 @@ pub(crate) struct Written {
 
 /// A message to the thread that applies commands.
 pub(crate) enum ToDelivery {
-    Await(Await),
     Apply(Apply),
     LeadershipChanged(LeadershipChanged),
     LogBegins(LogBegins),

@@ -26,9 +26,7 @@ impl<P: Ports> Group<P> {
             let is_stale = |job: &mut ReadJob| job.consistency == Consistency::Stale;
             let stale: Vec<_> = jobs.extract_if(.., is_stale).collect();
             if !stale.is_empty() {
-                let (index, until, jobs) = (LogIndex::ZERO, None, stale);
-                let ready = ReadsReady { index, until, jobs };
-                self.ports.deliver(ToDelivery::Reads(ready));
+                self.run_reads(ReadsReady::new(LogIndex::ZERO, None, stale));
             }
         }
         if jobs.is_empty() {
@@ -56,11 +54,12 @@ impl<P: Ports> Group<P> {
             return; // Their time was up.
         }
         let lease = |ticks| self.clock.began().saturating_add(duration_of(ticks));
-        let ready = ReadsReady {
-            index: ready.index,
-            until: ready.lease_until_ticks.map(lease),
-            jobs,
-        };
+        let until = ready.lease_until_ticks.map(lease);
+        self.run_reads(ReadsReady::new(ready.index, until, jobs));
+    }
+
+    fn run_reads(&mut self, ready: ReadsReady) {
+        self.pending_reads.applying.push(ready.timeouts());
         self.ports.deliver(ToDelivery::Reads(ready));
     }
 

@@ -20,6 +20,7 @@ use crate::group::lifecycle::EndCallers;
 use crate::group::observer::{Observed, Observer};
 use crate::group::ports::Ports;
 use crate::group::refused::Refused;
+use crate::group::serving::Handover;
 use crate::group::{Group, Turn};
 use crate::machine::Machine;
 use crate::membership::changes::Changes;
@@ -36,9 +37,11 @@ use crate::snapshots::retention::Retention;
 use crate::upgrade::Upgrade;
 use crate::view::Now;
 use crate::view::formation::Forming;
+use crate::view::log_clock::LogClock;
 use crate::view::members::KnownMembers;
+use crate::view::serving::Serving;
 use crate::view::{GroupView, Lifecycle};
-use crate::{Config, StartError};
+use crate::{Config, NodeFailure, StartError};
 
 /// A group that is recovered and does not run yet.
 pub(crate) struct GroupStart {
@@ -57,6 +60,8 @@ pub(crate) struct GroupStart {
     pub(crate) own_address: String,
     pub(crate) uses_tls: bool,
     has_machine: bool,
+    log_clock: LogClock,
+    serving: Serving,
     life: Lifecycle,
     clock_began: Duration,
 }
@@ -147,6 +152,9 @@ impl GroupStart {
             last: recovered.last,
         };
         let (first, last) = (recovered.log_start.index.next(), recovered.last.index);
+        let progress = replica.progress();
+        let log_clock = LogClock::recover(store.reader().as_ref(), &progress, last)
+            .map_err(NodeFailure::from)?;
         let life = match &identity.known {
             None => {
                 let listed = addresses.keys().copied().collect();
@@ -184,6 +192,8 @@ impl GroupStart {
             last,
             uses_tls,
             has_machine: replica.has_machine(),
+            log_clock,
+            serving: Serving::new(progress, last),
             life,
             clock_began: boot,
         };
@@ -202,6 +212,8 @@ impl GroupStart {
             own_address,
             uses_tls,
             has_machine,
+            log_clock,
+            serving,
             life,
             clock_began,
             ..
@@ -225,6 +237,8 @@ impl GroupStart {
                 peers: BTreeMap::new(),
                 known_members,
                 leads_since: None,
+                log_clock,
+                serving,
                 took_part: false,
                 is_reading_first_entry: false,
                 early_campaign: config.early_campaign,
@@ -247,6 +261,7 @@ impl GroupStart {
             changes: Changes::default(),
             leaving: Leaving::default(),
             upgrade: Upgrade::new(&config),
+            handover: Handover::new(now.instant),
             inquiry: DiskInquiry::new(config.election_timeout_min, now.instant),
             turn: Turn::new(),
             observer: Observer::new(id, &shared.metrics, shared.observed),

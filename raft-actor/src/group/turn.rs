@@ -5,6 +5,7 @@ use std::sync::PoisonError;
 use raft_core::{Commit, Input, NodeId, OpenMessage, Persist, Raft, WriteId};
 
 use super::{Group, Lifecycle};
+use crate::config::TICK;
 use crate::delivery::Apply;
 use crate::group::clock::Passed;
 use crate::group::event::Event;
@@ -53,12 +54,23 @@ impl<P: Ports> Group<P> {
     /// Handles an event: the only way into the group, except for [`read`](Self::read), which only queues.
     pub(crate) fn handle(&mut self, now: Now, event: Event) {
         let _span = self.span().entered();
+        self.skip_pause(now);
         self.view.now = now;
         // This comes before anything that could advance the commit index.
         self.forget_lost();
         self.handle_writes();
         self.dispatch(event);
         self.end_turn();
+    }
+
+    /// Keeps a long pause of this process out of the log time. The only voter leads even while it is paused.
+    fn skip_pause(&mut self, now: Now) {
+        let view = &mut self.view;
+        let election = TICK * view.core_config.election_timeout_ticks_max;
+        let replaced_at = view.now.instant + election;
+        if now.instant > replaced_at && !view.raft().is_some_and(Raft::is_only_voter) {
+            view.log_clock.skip(now.instant - replaced_at, now.instant);
+        }
     }
 
     /// Ends a turn: passes the ticks of the clock to the protocol, and hands over what the turn has gathered.

@@ -7,32 +7,30 @@ use crate::group::Group;
 use crate::group::ports::Ports;
 use crate::ledger::Versions;
 use crate::proposals::Proposed;
-use crate::upgrade::{UpgradeAction, supported};
-use crate::view::GroupView;
 
 impl<P: Ports> Group<P> {
-    /// Checks whether the cluster can switch to newer versions. Called with every tick.
+    /// Checks whether the cluster can switch to newer versions. Called with every tick, and after an election.
     pub(super) fn check_versions(&mut self) {
         let progress = self.ports.applied();
         if self.upgrade.uses(progress.versions) {
             self.leave_old_peers();
         }
-        let supported_by = |id| supported_by(id, &self.view, &self.ports);
-        match self.upgrade.next(&self.view, &progress, supported_by) {
-            None => {}
-            Some(UpgradeAction::Transfer { to }) => {
-                self.step(Input::TransferLeadership { to: Some(to) });
-            }
-            Some(UpgradeAction::Switch(to)) => {
-                let switch = to.switch(self.log_time_ms());
-                if let Some(Proposed::Appended { first, term, .. }) =
-                    self.step(Input::Propose(vec![switch]))
-                {
-                    self.upgrade.written(term, to);
-                    tracing::info!(index = %first, "all members support {to}: switching the cluster to it");
-                }
-            }
+        let Some(to) = self.upgrade.next(&self.view, &progress) else {
+            return;
+        };
+        let switch = to.switch(self.log_time_ms());
+        if let Some(Proposed::Appended { first, term, .. }) =
+            self.step(Input::Propose(vec![switch]))
+        {
+            self.upgrade.written(term, to);
+            tracing::info!(index = %first, "all members support {to}: switching the cluster to it");
         }
+    }
+
+    /// See [`Upgrade::library_of_new_entries`](crate::upgrade::Upgrade::library_of_new_entries).
+    pub(super) fn library_of_new_entries(&self) -> Option<u32> {
+        let progress = &self.view.serving.progress;
+        self.upgrade.library_of_new_entries(&self.view, progress)
     }
 
     /// Sends nothing more to peers whose program is of the first release, once the cluster has switched.
@@ -66,15 +64,6 @@ impl<P: Ports> Group<P> {
     }
 
     pub(crate) fn version_status(&self) -> VersionStatus {
-        let supported_by = |id| supported_by(id, &self.view, &self.ports);
-        let progress = self.ports.applied();
-        self.upgrade.status(&self.view, &progress, supported_by)
+        self.upgrade.status(&self.view, &self.ports.applied())
     }
-}
-
-/// What a peer supports, as far as is known. If it is not connected, it may come back with an older program.
-fn supported_by<P: Ports>(peer: NodeId, view: &GroupView<P::Link>, ports: &P) -> Versions {
-    let is_connected = view.peers.get(&peer).is_some_and(|peer| peer.connected);
-    let abilities = is_connected.then(|| ports.abilities_of(peer)).flatten();
-    abilities.map_or_else(Versions::default, supported)
 }

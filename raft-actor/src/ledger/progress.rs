@@ -1,6 +1,6 @@
 //! How far a node has applied the log.
 
-use raft_core::LogIndex;
+use raft_core::{LogIndex, Term};
 
 use crate::ledger::Versions;
 
@@ -8,6 +8,8 @@ use crate::ledger::Versions;
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct ApplyProgress {
     pub(crate) index: LogIndex,
+    /// The term of that entry.
+    pub(crate) term: Term,
     /// The log time of that entry.
     pub(crate) time_ms: u64,
     /// The versions that the cluster uses after that entry.

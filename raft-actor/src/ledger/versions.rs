@@ -13,8 +13,8 @@ use bytes::Bytes;
 use raft_core::{Entry, EntryKind};
 
 /// The newest version of the library's own rules that this program knows. Version 1 distinguishes `Some(None)` from
-/// `None` in commands, responses and snapshots.
-pub(crate) const LIBRARY_VERSION: u32 = 1;
+/// `None` in commands, responses and snapshots. Version 2 limits their nesting.
+pub(crate) const LIBRARY_VERSION: u32 = 2;
 
 /// The first byte of the entry's data.
 const SWITCH: u8 = raft_storage::VERSION_SWITCH;

@@ -1,9 +1,10 @@
 //! The members of the cluster as this node knows them, and which of them are healthy, if it leads.
 
+use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
 use raft_core::membership::Configuration;
-use raft_core::{NodeId, PeerState, Role, Status};
+use raft_core::{NodeId, PeerState, Raft, Role, Status};
 
 use crate::config::TICK;
 use crate::membership::tolerance::{FailureTolerance, UnhealthyReason, tolerance};
@@ -19,8 +20,10 @@ pub(crate) const TROUBLE_LEN_MAX: usize = 200;
 impl<L: Link> GroupView<L> {
     /// Why a node is not healthy, according to this leader and its `status`.
     pub(crate) fn unhealthy_reason(&self, id: NodeId, status: &Status) -> Option<UnhealthyReason> {
+        let unapplied = || UnhealthyReason::Behind(self.unapplied_by(id));
+        let cannot_serve = (!self.can_serve(id)).then(unapplied);
         if id == self.id {
-            return None;
+            return cannot_serve;
         }
         let peer = self.peers.get(&id);
         let patience = 2 * self.core_config.election_timeout_ticks_min;
@@ -47,7 +50,8 @@ impl<L: Link> GroupView<L> {
                     // A hanging disk delays acknowledgements of entries, but not the answers to heartbeats.
                     PeerState::Replicate => {
                         let is_behind = behind > BEHIND_MAX || behind > 0 && is_overdue();
-                        is_behind.then_some(UnhealthyReason::Behind(behind))
+                        let reason = is_behind.then_some(UnhealthyReason::Behind(behind));
+                        reason.or(cannot_serve)
                     }
                 }
             }
@@ -59,12 +63,31 @@ impl<L: Link> GroupView<L> {
         }
     }
 
+    /// The healthy voter that should take over from this leader, among those that are `eligible`.
+    pub(crate) fn successor(
+        &self,
+        raft: &Raft,
+        eligible: impl Fn(NodeId) -> bool,
+    ) -> Option<NodeId> {
+        let (status, configuration) = (raft.status(), raft.configuration());
+        let candidates = status.peers.iter().filter(|peer| {
+            configuration.voters.contains(&peer.id)
+                && eligible(peer.id)
+                && self.unhealthy_reason(peer.id, &status).is_none()
+        });
+        let best = candidates.max_by_key(|peer| {
+            let (id, priority) = (peer.id, configuration.priority(peer.id));
+            (self.is_reliable(id), priority, peer.matched, Reverse(id))
+        });
+        best.map(|peer| peer.id)
+    }
+
     /// Whether this node has led for two of the shortest election timeouts, so that all healthy nodes have had the time
     /// to answer.
     pub(crate) fn knows_its_peers(&self) -> bool {
         let enough = TICK * self.core_config.election_timeout_ticks_min * 2;
         self.leads_since
-            .is_some_and(|(_, since)| self.now.instant.saturating_duration_since(since) >= enough)
+            .is_some_and(|since| self.now.instant.saturating_duration_since(since) >= enough)
     }
 
     /// How many more voters may fail. `None` if this node does not lead, or has not led long enough to tell.

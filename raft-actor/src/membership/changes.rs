@@ -22,7 +22,7 @@ use raft_core::membership::{Configuration, MemberChange};
 use raft_core::{Input, LogIndex, NodeId, Raft, Rejection, Term};
 use raft_net::PeerCertificate;
 
-use self::begin::{Begin, about_members, begin_change};
+use self::begin::{Begin, about_members, begin_change, begin_transfer};
 pub(crate) use self::request::{Origin, Plan, Undone, Wanted};
 use crate::config::step::Step;
 use crate::membership::joining::JoinRequest;
@@ -298,12 +298,7 @@ impl Changes {
             }
             let first = self.queue.front()?;
             let begin = match &first.goal {
-                Goal::Transfer { to } if *to == Some(view.id) => {
-                    Begin::End(Ok(Done::Transferred(view.id)))
-                }
-                Goal::Transfer { to } => {
-                    Begin::Ask(Attempt::Transfer, Input::TransferLeadership { to: *to })
-                }
+                Goal::Transfer { to } => begin_transfer(*to, first.since, raft, view),
                 Goal::Change { plan, forced } => {
                     let steps = match plan {
                         Plan::Members(steps) => about_members(steps, raft.configuration()),

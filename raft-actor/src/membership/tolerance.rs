@@ -41,10 +41,13 @@ pub enum UnhealthyReason {
     /// The member needs entries that were removed from the log, and is receiving a snapshot.
     #[error("receiving a snapshot")]
     Snapshot,
-    /// The member is behind; the value is the number of entries that it has not acknowledged. This is reported in three
-    /// cases: the number exceeds 10,000, the same entry has been unacknowledged for two election timeouts (for example
-    /// because its disk hangs), or the leader has not yet found the last entry that both logs have in common.
-    #[error("{0} entries not acknowledged")]
+    /// The member is behind by this many entries, in one of two ways:
+    ///
+    /// - It has not acknowledged them: the number exceeds 10,000, the same entry has been unacknowledged for two election
+    ///   timeouts (for example because its disk hangs), or the leader has not yet found the last entry that both logs
+    ///   have in common.
+    /// - It has not applied them, and is therefore not [ready](crate::Health::ready). This can also be the leader.
+    #[error("{0} entries not acknowledged or not applied")]
     Behind(u64),
 }
 
@@ -343,7 +346,7 @@ mod tests {
         assert!(reduced.is_reduced());
         assert_eq!(
             reduced.to_string(),
-            "0 of 3 voters may fail, instead of 1: node 2: not connected: connection refused, node 3: 20000 entries not acknowledged"
+            "0 of 3 voters may fail, instead of 1: node 2: not connected: connection refused, node 3: 20000 entries not acknowledged or not applied"
         );
     }
 }

@@ -6,10 +6,6 @@ use serde::{Deserialize, Serialize};
 
 use crate::{NodeFailure, NodeView, Phase};
 
-/// How many committed entries may wait to be applied on a node that is ready: what a busy cluster commits in a
-/// fraction of a second.
-const UNAPPLIED_MAX: u64 = 10_000;
-
 /// Asks whether this node can serve requests, and whether its process should be restarted. The response is [`Health`].
 ///
 /// The node answers from memory, without using the disk or the network, and even if its main actor has died. If there
@@ -22,15 +18,17 @@ pub struct GetHealth;
 ///
 /// - A supervisor that restarts failed processes needs [`live`](Self::live). It remains `true` while a node waits for
 ///   others, is behind or shuts down, because a restart would not help.
-/// - A load balancer needs [`ready`](Self::ready). It is `true` on the leader, and on every other node that knows the
-///   leader and has recent data.
+/// - A load balancer needs [`ready`](Self::ready). It is `true` on every node that knows the leader and has recent
+///   data.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Health {
     /// `false` if the node has failed. It does not recover by itself: restart the process, and find out the reason if
     /// it fails again.
     pub live: bool,
-    /// Whether the node takes part in the cluster, knows a leader, and has at most 10,000 committed entries left to
-    /// apply. If not, [`why`](Self::why) has the reason.
+    /// Whether the node takes part in the cluster, knows a leader, and has applied every entry that was committed two
+    /// seconds ago. If four times the [shortest election timeout](crate::Config::election_timeout) is longer, that time
+    /// counts. After a start, the node must also have applied the log that it had. If it is not ready,
+    /// [`why`](Self::why) has the reason.
     pub ready: bool,
     /// The current leader, or `None` if this node does not know one.
     pub leader: Option<NodeId>,
@@ -51,8 +49,9 @@ pub enum NotReady {
     /// No leader is known: there is an election, or this node has no connection to the majority.
     #[error("no leader is known")]
     NoLeader,
-    /// The node has more than 10,000 committed entries to apply, or its program is too old for the version that the
-    /// cluster uses. In the latter case, it applies nothing until it is started with a newer program.
+    /// The node has not applied committed entries [in time](Health::ready): it replays its log, waits for entries or a
+    /// snapshot, or its state machine is slow or blocked. Or its program is too old for the version that the cluster
+    /// uses, and it applies nothing until it is started with a newer one.
     #[error("{unapplied} committed entries are not applied yet")]
     Lagging {
         /// The number of committed entries that are not applied.
@@ -70,8 +69,8 @@ pub enum NotReady {
 }
 
 impl Health {
-    /// The health of a node with this view, and with `unapplied` committed entries that it has not applied.
-    pub(crate) fn of(view: &NodeView, unapplied: u64) -> Self {
+    /// The health of a node with this view. If it cannot serve, `lagging` is the number of unapplied entries.
+    pub(crate) fn of(view: &NodeView, lagging: Option<u64>) -> Self {
         let why = match &view.phase {
             Phase::Forming { waiting_for } => Some(NotReady::Forming {
                 waiting_for: waiting_for.iter().map(|(id, _)| *id).collect(),
@@ -80,8 +79,7 @@ impl Health {
             Phase::ShuttingDown => Some(NotReady::ShuttingDown),
             Phase::Failed(failure) => Some(NotReady::Failed(failure.clone())),
             Phase::Running if view.leader.is_none() => Some(NotReady::NoLeader),
-            Phase::Running if unapplied > UNAPPLIED_MAX => Some(NotReady::Lagging { unapplied }),
-            Phase::Running => None,
+            Phase::Running => lagging.map(|unapplied| NotReady::Lagging { unapplied }),
         };
         Self {
             live: !matches!(view.phase, Phase::Failed(_)),
@@ -106,12 +104,12 @@ mod tests {
     }
 
     fn of(phase: Phase) -> Health {
-        Health::of(&NodeView { phase, ..running() }, 0)
+        Health::of(&NodeView { phase, ..running() }, None)
     }
 
     #[test]
     fn a_node_is_ready_if_it_takes_part_has_a_leader_and_keeps_up() {
-        let health = Health::of(&running(), UNAPPLIED_MAX);
+        let health = Health::of(&running(), None);
         let leader = Some(NodeId(2));
         let ready = Health {
             live: true,
@@ -124,13 +122,13 @@ mod tests {
 
     #[test]
     fn each_problem_has_its_reason_and_only_a_failed_node_is_dead() {
-        let lagging = Health::of(&running(), UNAPPLIED_MAX + 1);
+        let lagging = Health::of(&running(), Some(10_001));
         let no_leader = Health::of(
             &NodeView {
                 leader: None,
                 ..running()
             },
-            0,
+            None,
         );
         let forming = of(Phase::Forming {
             waiting_for: vec![(NodeId(3), "no answer yet".into())],

@@ -7,9 +7,7 @@ use bytes::Bytes;
 use raft_core::{LogIndex, Term};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
-use tokio::sync::watch;
 
-use crate::ledger::ApplyProgress;
 use crate::machine::codec::{self, Encoded};
 use crate::{CodecError, ProposalId, ProposeError, SessionId};
 
@@ -31,7 +29,7 @@ use crate::{CodecError, ProposalId, ProposeError, SessionId};
 pub struct Propose {
     pub(crate) command: Bytes,
     /// The same command as later versions of the library encode it, if that differs.
-    later: Option<Box<Bytes>>,
+    pub(crate) later: Option<Box<Bytes>>,
     pub(crate) timeout: Option<Duration>,
     pub(crate) naming: Naming,
 }
@@ -70,23 +68,6 @@ impl Propose {
             later: nested.map(Box::new),
             ..Self::new(first)
         })
-    }
-
-    /// Encodes the command by the rules of the library's version that this node has applied last. The command's log
-    /// entry comes later, so it has at least this version.
-    #[inline]
-    pub(crate) fn settle_encoding(&mut self, progress: &watch::Receiver<ApplyProgress>) {
-        if self.later.is_some() {
-            self.choose_encoding(progress.borrow().versions.library);
-        }
-    }
-
-    fn choose_encoding(&mut self, library: u32) {
-        let encoded = Encoded {
-            first: std::mem::take(&mut self.command),
-            nested: self.later.take().map(|later| *later),
-        };
-        self.command = encoded.into_version(library);
     }
 
     /// Sets how long to wait for the outcome. The default is

@@ -148,7 +148,6 @@ impl Ports for Shell {
     fn deliver(&mut self, message: ToDelivery) {
         let delivery = &self.parts.delivery;
         match message {
-            ToDelivery::Await(message) => delivery.do_send(message),
             ToDelivery::Apply(message) => delivery.do_send(message),
             ToDelivery::LeadershipChanged(message) => delivery.do_send(message),
             ToDelivery::LogBegins(message) => delivery.do_send(message),

@@ -21,7 +21,6 @@ use crate::delivery::lag::Lag;
 use crate::delivery::{Delivery, DeliveryParts, Replica, Thread};
 use crate::group::observer::Observed;
 use crate::group::start::{Given, GroupStart, Shared};
-use crate::ledger::ApplyProgress;
 use crate::machine::{BytesStateMachine, Machine};
 use crate::metrics::Registry;
 use crate::node::Node;
@@ -302,7 +301,6 @@ fn assemble(ctx: &mut Context<RaftActor>, start: Start) -> RaftActor {
 
     let mut parts = None;
     let mut last_status = None;
-    let mut progress_shown = None;
     let node = Node::create(|ctx| {
         let address = ctx.address();
         let events: Recipient<PeerEvent> = address.clone().recipient();
@@ -352,7 +350,7 @@ fn assemble(ctx: &mut Context<RaftActor>, start: Start) -> RaftActor {
             false => LogStorage::start(store, reporter),
         };
         let storage = storage.addr;
-        let (progress, progress_seen) = watch::channel(ApplyProgress::default());
+        let (progress, progress_seen) = watch::channel(replica.progress());
         let has_machine = replica.has_machine();
         let making = DeliveryParts {
             id,
@@ -405,7 +403,6 @@ fn assemble(ctx: &mut Context<RaftActor>, start: Start) -> RaftActor {
             next: ForContext::default(),
         };
         parts = Some(shell.parts.clone());
-        progress_shown = Some(shell.progress.clone());
         let now = Now::read();
         #[cfg(feature = "simulation")]
         crate::simulation::tape::created(id, now);
@@ -415,8 +412,7 @@ fn assemble(ctx: &mut Context<RaftActor>, start: Start) -> RaftActor {
         Node { group, timer }
     });
     // The closure above has run by now, and has set all of them.
-    let (Some(parts), Some(last_status), Some(progress)) = (parts, last_status, progress_shown)
-    else {
+    let (Some(parts), Some(last_status)) = (parts, last_status) else {
         unreachable!("an actor is made before it is started")
     };
     let delivery = parts.delivery.clone();
@@ -424,7 +420,6 @@ fn assemble(ctx: &mut Context<RaftActor>, start: Start) -> RaftActor {
         node,
         delivery,
         queue,
-        progress,
         reading: Reading::new(config.propose_timeout),
         parts,
         last_status,

@@ -20,9 +20,11 @@ pub(crate) use outcome::{FromPeer, Settled, committed, from_peer};
 use outcome::{cancelled, closed, for_peer, opened};
 use std::time::{Duration, Instant};
 
+use bytes::Bytes;
 use raft_core::{LogIndex, NodeId, Rejection, Term};
 
 use crate::ledger::{Request, Settlement};
+use crate::machine::codec::Encoded;
 use crate::message::reply::Reply;
 use crate::proposals::batch::BatchPlace;
 use crate::proposals::own_session::Ticket;
@@ -67,6 +69,8 @@ impl OneLook {
 /// A proposal on its way into the log, and its caller.
 pub(crate) struct Proposal {
     pub(crate) request: Request,
+    /// Its command as later versions of the library encode it, if that differs and the encoding is not chosen yet.
+    pub(crate) later: Option<Box<Bytes>>,
     /// Whether it still needs an id from the node's own session.
     pub(crate) needs_id: bool,
     /// Its number among the outstanding ones of the node's own session.
@@ -122,10 +126,22 @@ impl Proposal {
     pub(crate) fn new(request: Request, waiter: Waiter) -> Self {
         Self {
             request,
+            later: None,
             needs_id: false,
             ticket: None,
             copies: 0,
             waiter,
+        }
+    }
+
+    /// Encodes its command for this version of the library.
+    pub(crate) fn choose_encoding(&mut self, library: u32) {
+        if let Some(later) = self.later.take()
+            && let Request::Plain { command } | Request::InSession { command, .. } =
+                &mut self.request
+        {
+            let (first, nested) = (std::mem::take(command), Some(*later));
+            *command = Encoded { first, nested }.into_version(library);
         }
     }
 

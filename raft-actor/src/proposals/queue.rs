@@ -294,9 +294,9 @@ impl ProposalQueue {
     fn proposal(&self, message: Propose, to: ReplyTo, permit: Permit) -> Proposal {
         let Propose {
             command,
+            later,
             timeout,
             naming,
-            ..
         } = message;
         let request = match naming {
             Naming::Client { id, done_below } => Request::InSession {
@@ -307,7 +307,7 @@ impl ProposalQueue {
             Naming::Node | Naming::Nothing => Request::Plain { command },
         };
         let mut proposal = Proposal::new(request, self.waiter(to, timeout, permit));
-        proposal.needs_id = naming == Naming::Node;
+        (proposal.needs_id, proposal.later) = (naming == Naming::Node, later);
         proposal
     }
 

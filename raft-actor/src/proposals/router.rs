@@ -58,7 +58,7 @@ pub(crate) struct ProposalRouter {
     peer_budget: (usize, usize),
     /// Proposals that peers have forwarded in this turn.
     from_peers: Vec<Proposal>,
-    /// Proposals that wait for the node's session, from which they get their ids.
+    /// Proposals that wait for the node's session, from which they get their ids, or until their encoding is known.
     without_id: VecDeque<Proposal>,
     /// Proposals that wait for a leader, or until it can take more. Those that were sent to it are in `forwarded`.
     waiting: VecDeque<Proposal>,
@@ -151,12 +151,26 @@ impl ProposalRouter {
 
     /// Gives ids to the proposals that need them, beginning with those that have waited for a session. The others keep
     /// waiting, and a session must be opened.
-    pub(crate) fn assign_ids(&mut self, gathered: &mut Vec<Proposal>, now: Instant) {
+    ///
+    /// `library` is the library version of new entries. While it is not known, a command whose encoding depends on it
+    /// waits, and so do those behind it.
+    pub(crate) fn assign_ids(
+        &mut self,
+        gathered: &mut Vec<Proposal>,
+        library: Option<u32>,
+        now: Instant,
+    ) {
         if !self.without_id.is_empty() {
             // Those that have waited come first.
             let mut all = Vec::from(std::mem::take(&mut self.without_id));
             all.append(gathered);
             *gathered = all;
+        }
+        if let Some(first) = gathered.iter().position(|p| p.later.is_some()) {
+            match library {
+                Some(library) => gathered.iter_mut().for_each(|p| p.choose_encoding(library)),
+                None => gathered.drain(first..).for_each(|p| self.wait_for_id(p)),
+            }
         }
         let without_id = |proposal: &&Proposal| proposal.needs_id;
         let count = gathered.iter().filter(without_id).count();
@@ -185,13 +199,11 @@ impl ProposalRouter {
             proposal.ticket = Some(named.ticket);
         }
         if is_any_left {
-            for proposal in std::mem::take(gathered) {
-                if proposal.needs_id {
-                    self.wait_for_id(proposal);
-                } else {
-                    gathered.push(proposal);
-                }
+            let mut later = std::mem::take(&mut self.without_id);
+            for proposal in gathered.extract_if(.., |proposal| proposal.needs_id) {
+                self.wait_for_id(proposal);
             }
+            self.without_id.append(&mut later);
         }
     }
 

@@ -52,7 +52,6 @@ impl Node {
         };
         match message {
             Delivered::Message(message) => match message {
-                ToDelivery::Await(message) => self.applier.wait_for(message),
                 ToDelivery::Apply(message) => self.applier.commit(message),
                 ToDelivery::LeadershipChanged(message) => self.applier.leads(message),
                 ToDelivery::LogBegins(message) => self.applier.log_begins(message),

@@ -6,14 +6,17 @@
 pub(crate) mod departure;
 pub(crate) mod formation;
 pub(crate) mod link;
+pub(crate) mod log_clock;
 pub(crate) mod members;
 mod now;
+pub(crate) mod serving;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use raft_core::{ClusterId, Incarnation, NodeId, Raft, Recovered, Role};
+use raft_net::Abilities;
 use tokio::sync::Semaphore;
 
 use crate::NodeFailure;
@@ -21,7 +24,9 @@ use crate::config::TICK;
 use crate::config::step::Steps;
 use crate::view::departure::Departure;
 use crate::view::formation::Forming;
+use crate::view::log_clock::LogClock;
 use crate::view::members::KnownMembers;
+use crate::view::serving::{Reported, Serving};
 
 pub(crate) use link::{Link, NotSent, Urgency};
 pub(crate) use now::Now;
@@ -38,8 +43,10 @@ pub(crate) struct GroupView<L> {
     pub(crate) life: Lifecycle,
     pub(crate) peers: BTreeMap<NodeId, Peer<L>>,
     pub(crate) known_members: KnownMembers,
-    /// The log time when this node became the leader, and when that was.
-    pub(crate) leads_since: Option<(u64, Instant)>,
+    /// When this node became the leader.
+    pub(crate) leads_since: Option<Instant>,
+    pub(crate) log_clock: LogClock,
+    pub(crate) serving: Serving,
     /// Whether this process has known a leader.
     pub(crate) took_part: bool,
     /// Whether the first entry, which names the cluster, is being read from the log.
@@ -88,6 +95,9 @@ pub(crate) struct Peer<L> {
     pub(crate) connected: bool,
     /// Whether its program does not support switches of versions.
     pub(crate) is_first_release: bool,
+    /// What its program supports, as of the last time that this node connected to it.
+    pub(crate) abilities: Abilities,
+    pub(crate) reported: Option<Reported>,
     /// The last turn in which this node sent it entries.
     pub(crate) last_fed_turn: u64,
     /// The signs that its process has ended.
@@ -128,6 +138,8 @@ impl<L> Peer<L> {
             is_provisional: false,
             connected: false,
             is_first_release: false,
+            abilities: Abilities::default(),
+            reported: None,
             last_fed_turn: 0,
             departure: Departure::default(),
             trouble: None,
@@ -142,6 +154,11 @@ impl<L> GroupView<L> {
     /// The protocol, while it runs.
     pub(crate) fn raft(&self) -> Option<&Raft> {
         self.life.raft()
+    }
+
+    /// The leader, if this node knows one.
+    pub(crate) fn leader(&self) -> Option<NodeId> {
+        self.raft().and_then(Raft::leader)
     }
 
     /// Whether this node leads and takes part.

@@ -126,7 +126,7 @@ async fn until<T>(what: &str, mut check: impl AsyncFnMut() -> Option<T>) -> T {
 async fn wait_for_version(raft: &Raft, machine: u32) -> VersionStatus {
     until("the switch", async || {
         let versions = raft.versions().await.unwrap();
-        (versions.machine == machine && versions.library == 1).then_some(versions)
+        (versions.machine == machine && versions.library == 2).then_some(versions)
     })
     .await
 }

@@ -18,7 +18,7 @@ mod snapshots;
 mod transfer;
 mod validate;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use crate::log::{Configurations, Log, Writes};
@@ -64,6 +64,8 @@ pub struct Raft {
     election_timeout: u32,
     /// Ticks until the next early pre-vote, which does not wait for the election timeout because the leader has ended.
     early_pre_vote: Option<u32>,
+    /// The voters that get no automatic transfer, whatever their priority.
+    unreliable: BTreeSet<NodeId>,
     rng: Rng,
     /// The number of the last read from the log on disk.
     last_read_request: RequestId,
@@ -142,6 +144,7 @@ impl Raft {
             election_elapsed: 0,
             election_timeout: 0,
             early_pre_vote: None,
+            unreliable: BTreeSet::new(),
             last_read_request: RequestId(0),
             output: StepOutput::default(),
             halted: false,

@@ -8,6 +8,8 @@
 //! - The receiver asks for pre-votes first, and continues with them although it hears from the leader. So a target that
 //!   cannot reach the others does not depose the leader.
 
+use std::collections::BTreeSet;
+
 use super::{Raft, RoleState};
 use crate::{Effect, NodeId, OpenMessage, PeerState, Rejection, TimeoutNow};
 
@@ -27,6 +29,13 @@ const TRANSFER_WAIT: u32 = 10;
 const DOUBLINGS_MAX: u32 = 5;
 
 impl Raft {
+    /// Sets the voters to which this node does not transfer the leadership because of their priority. Only the caller
+    /// knows whether a node applies its log. This lasts until the next call.
+    #[doc(hidden)]
+    pub fn set_unreliable(&mut self, voters: BTreeSet<NodeId>) {
+        self.unreliable = voters;
+    }
+
     pub(super) fn transfer_target(&self) -> Option<NodeId> {
         match &self.role {
             RoleState::Leader(state) => state.transfer.as_ref().map(|transfer| transfer.to),
@@ -176,6 +185,7 @@ impl Raft {
         let better = state.peers.iter().filter(|(id, peer)| {
             configuration.voters.contains(id)
                 && configuration.priority(**id) > own
+                && !self.unreliable.contains(id)
                 && peer.state == PeerState::Replicate
                 && peer.was_active
                 && last.0 - peer.matched.0 <= self.config.append_entries_max as u64

@@ -318,6 +318,7 @@ fn introduction(choices: &mut Choices<'_>) -> Option<Introduction> {
                 features: run & from,
                 machine_version: listed.into(),
                 max_command_bytes: run & 0xff_ffff,
+                library_version: flags.into(),
             },
         },
         address: Address(match flags & 128 {

@@ -20,12 +20,18 @@ pub struct Abilities {
     /// The longest command, in bytes, that the node accepts from a client or in an entry of the log. 0 if the node did
     /// not send it.
     pub max_command_bytes: u64,
+    /// The highest version of the library's rules for replicated data that the node's program supports. 0 if the node
+    /// did not send it.
+    pub library_version: u32,
 }
 
 impl Abilities {
     /// In [`features`](Self::features): the node understands entries of the log that switch the version of the state
     /// machine.
     pub const VERSION_SWITCH: u64 = 1 << 0;
+    /// In [`features`](Self::features): the node reports how far it has applied the log, and understands the reports of
+    /// its peers.
+    pub const PROGRESS_REPORTS: u64 = 1 << 1;
 
     /// Whether the node has all of `features`.
     #[must_use]
@@ -38,6 +44,9 @@ impl Abilities {
         extra.put_u64(self.features);
         extra.put_u32(self.machine_version);
         extra.put_u64(self.max_command_bytes);
+        if self.library_version > 0 {
+            extra.put_u32(self.library_version);
+        }
     }
 
     /// Reads as many fields as `extra` has.
@@ -47,6 +56,7 @@ impl Abilities {
             abilities.features = extra.try_get_u64()?;
             abilities.machine_version = extra.try_get_u32()?;
             abilities.max_command_bytes = extra.try_get_u64()?;
+            abilities.library_version = extra.try_get_u32()?;
             Ok::<_, bytes::TryGetError>(())
         };
         // It ends early if the sender is older and has fewer fields.
@@ -65,10 +75,11 @@ mod tests {
             features: 0x0102_0304_0506_0708,
             machine_version: 0x090a_0b0c,
             max_command_bytes: 0x0d0e_0f10_1112_1314,
+            library_version: 0x1516_1718,
         };
         let mut extra = Vec::new();
         all.encode(&mut extra);
-        assert_eq!(extra, (1..=0x14).collect::<Vec<u8>>());
+        assert_eq!(extra, (1..=0x18).collect::<Vec<u8>>());
         assert_eq!(Abilities::decode(&extra), all);
         extra.extend(*b"of a later version");
         assert_eq!(Abilities::decode(&extra), all);

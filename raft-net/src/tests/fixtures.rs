@@ -358,6 +358,7 @@ fn introductions() -> [(&'static str, FrameKind, Introduction); 6] {
         features: Abilities::VERSION_SWITCH,
         machine_version: 7,
         max_command_bytes: 4 << 20,
+        library_version: 0,
     };
     [
         ("hello", FrameKind::Hello, members_without_folders),

@@ -15,6 +15,7 @@ const ABILITIES: Abilities = Abilities {
     features: Abilities::VERSION_SWITCH | 1 << 63,
     machine_version: 7,
     max_command_bytes: 4 << 20,
+    library_version: 2,
 };
 
 /// An introduction as the first release encodes it.

@@ -74,7 +74,8 @@ impl<P: ApplierPorts> Applier<P> {
     ) -> Result<(), NodeFailure> {
         let start = run.partition_point(|entry| entry.id.index < next);
         let mut end = start;
-        if !self.waiting.is_empty() {
+        let has_callers = !self.lag.proposals.lock().is_empty();
+        if has_callers {
             settled.reserve(run.len() - start);
         }
         let mut replica = self.replica.borrow_mut();
@@ -88,7 +89,7 @@ impl<P: ApplierPorts> Applier<P> {
             end += 1;
             let settlement = replica.apply(entry)?;
             self.digests.push(entry.id.index, replica.ledger.digest());
-            if !self.waiting.is_empty() {
+            if has_callers {
                 settled.push((entry.id, settlement));
             }
         }
@@ -159,7 +160,8 @@ impl<P: ApplierPorts> Applier<P> {
             self.ports.tell(FromDelivery::Cluster(cluster));
         }
         let mut answers = self.answers();
-        for proposal in self.waiting.take_through(last.index) {
+        let covered = self.lag.proposals.lock().take_through(last.index);
+        for proposal in covered {
             match proposal
                 .id()
                 .map(|id| self.replica.borrow().ledger.lookup(id))

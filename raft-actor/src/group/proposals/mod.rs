@@ -9,7 +9,7 @@ use raft_core::{Input, Rejection, Role};
 use crate::UnknownCause;
 use crate::delivery::Await;
 use crate::group::Group;
-use crate::group::ports::{Ports, ToDelivery};
+use crate::group::ports::Ports;
 use crate::proposals::Proposed;
 use crate::proposals::router::encode;
 use crate::proposals::{Proposal, ReplyTo};
@@ -23,7 +23,8 @@ impl<P: Ports> Group<P> {
             return;
         }
         let mut gathered = self.queue.take();
-        self.router.assign_ids(&mut gathered, now);
+        let library = self.library_of_new_entries();
+        self.router.assign_ids(&mut gathered, library, now);
         if matches!(self.view.life, Lifecycle::Running(_)) && self.router.must_open_session() {
             let to = ReplyTo::Node(self.ports.own_session_reply());
             gathered.extend(self.queue.open_for_node(to, now));
@@ -63,11 +64,11 @@ impl<P: Ports> Group<P> {
                 for proposal in &mut proposals {
                     proposal.copies += 1;
                 }
-                self.ports.deliver(ToDelivery::Await(Await {
+                self.backlog.proposals().add(Await {
                     first,
                     term,
                     proposals,
-                }));
+                });
             }
             Some(Proposed::Rejected(Rejection::Busy)) => {
                 let answers = self.router.busy(proposals, self.view.now.instant);
@@ -99,10 +100,33 @@ impl<P: Ports> Group<P> {
         }
     }
 
+    /// Answers the proposals in this node's log whose time is up. If the node has stopped leading and cannot serve, the
+    /// next leader answers the others sooner than this node's state machine.
+    fn expire_appended(&mut self) {
+        let now = self.view.now.instant;
+        let is_stuck = !self.view.leads() && !self.view.can_serve(self.view.id);
+        let Some(mut waiting) = self.backlog.proposals().try_lock() else {
+            return;
+        };
+        let late = waiting.expired(now);
+        let again = is_stuck.then(|| waiting.take(Proposal::may_be_sent_again));
+        drop(waiting);
+        for proposal in again.into_iter().flatten() {
+            self.router
+                .may_be_applied(proposal, UnknownCause::NodeEnded, &self.view);
+        }
+        let answers = late.into_iter().filter_map(|proposal| {
+            let error = proposal.unknown(UnknownCause::TimedOut);
+            proposal.answer(Err(error), now)
+        });
+        self.answer_peers(answers.collect());
+    }
+
     /// Answers the proposals whose time is up, and tries again to send those that wait.
     pub(crate) fn expire_proposals(&mut self) {
         let is_forming = matches!(self.view.life, Lifecycle::Forming { .. });
         self.router.expire(self.view.now.instant, is_forming);
+        self.expire_appended();
         // This is also where gathering ends if nothing else ends it.
         if self.queued_count() > 0 {
             self.flush();

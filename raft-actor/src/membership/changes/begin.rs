@@ -1,10 +1,12 @@
 //! How a change begins: with the steps that lead from the current configuration to the requested one.
 
+use std::time::Instant;
+
 use raft_core::membership::{Change, ChangeError, Configuration, MemberChange, apply};
 use raft_core::{Input, NodeId, Raft};
 
 use crate::MembershipError;
-use crate::membership::changes::healthy::{Guard, guard, successor};
+use crate::membership::changes::healthy::{Guard, guard};
 use crate::membership::changes::{Attempt, Undone};
 use crate::membership::requests::Done;
 use crate::view::GroupView;
@@ -60,13 +62,41 @@ pub(crate) fn begin_change<L: Link>(
     let loses_vote = now.votes(view.id) && !target.voters.contains(&view.id);
     if loses_vote
         && !steps_down
-        && let Some(to) = successor(view, raft, &target)
+        && let Some(to) = view.successor(raft, |id| target.voters.contains(&id))
     {
         tracing::info!(%to, "transferring the leadership to node {to}, because this node will no longer be a voter");
         return Begin::Ask(Attempt::MakeWay, Input::TransferLeadership { to: Some(to) });
     }
     let removes = now.members().iter().any(|id| !target.contains(*id));
     Begin::Ask(Attempt::Change { removes }, input)
+}
+
+/// Begins a transfer that was requested at `since`. A node that is catching up gets some time to finish.
+pub(crate) fn begin_transfer<L: Link>(
+    to: Option<NodeId>,
+    since: Instant,
+    raft: &Raft,
+    view: &GroupView<L>,
+) -> Begin {
+    let voters = &raft.configuration().voters;
+    let is_connected = |id| view.peers.get(&id).is_some_and(|peer| peer.connected);
+    let error = match to.or_else(|| view.successor(raft, |_| true)) {
+        Some(to) if to == view.id => return Begin::End(Ok(Done::Transferred(to))),
+        Some(to) if voters.contains(&to) && is_connected(to) && !view.can_serve(to) => {
+            MembershipError::NotTransferred { to }
+        }
+        Some(to) => {
+            return Begin::Ask(
+                Attempt::Transfer,
+                Input::TransferLeadership { to: Some(to) },
+            );
+        }
+        None => MembershipError::NoCandidate,
+    };
+    match voters.len() > 1 && view.now.instant < since + view.silence_max() {
+        true => Begin::Wait,
+        false => Begin::fail(error),
+    }
 }
 
 /// The only voter wants to leave: a learner that has joined and caught up becomes a voter first.

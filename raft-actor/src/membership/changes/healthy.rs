@@ -1,6 +1,4 @@
-//! Which voters must be healthy before a change begins, and which of them takes over the leadership.
-
-use std::cmp::Reverse;
+//! Which voters must be healthy before a change begins.
 
 use raft_core::membership::Configuration;
 use raft_core::quorum::majority;
@@ -42,23 +40,4 @@ pub(super) fn guard<L: Link>(view: &GroupView<L>, raft: &Raft, target: &Configur
         });
     }
     Guard::Pass
-}
-
-/// The healthy voter that can take over the leadership most quickly, among those that remain voters in `target`.
-pub(super) fn successor<L: Link>(
-    view: &GroupView<L>,
-    raft: &Raft,
-    target: &Configuration,
-) -> Option<NodeId> {
-    let status = raft.status();
-    let voters = status.peers.iter().filter(|peer| {
-        let id = peer.id;
-        raft.configuration().voters.contains(&id) && target.voters.contains(&id)
-    });
-    let healthy = voters.filter(|peer| view.unhealthy_reason(peer.id, &status).is_none());
-    let best = healthy.max_by_key(|peer| {
-        let priority = target.priority(peer.id);
-        (priority, peer.matched, Reverse(peer.id))
-    });
-    best.map(|peer| peer.id)
 }

@@ -110,9 +110,9 @@ impl Admissions {
         };
         // A new leader has not heard from any node yet.
         let (now, patience) = (view.now.instant, view.silence_max());
-        let led = view.leads_since.map_or(Duration::ZERO, |(_, since)| {
-            now.saturating_duration_since(since)
-        });
+        let led = view
+            .leads_since
+            .map_or(Duration::ZERO, |since| now.saturating_duration_since(since));
         let is_active = old == view.id
             || raft
                 .status()

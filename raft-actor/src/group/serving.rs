@@ -1,0 +1,199 @@
+//! Keeps the leadership with a node that [can serve](crate::view::serving), and exchanges the reports that tell which
+//! nodes can.
+//!
+//! Invariants:
+//! - A leader that cannot serve hands over only to a voter that has been ahead of it for a while. So a command that is
+//!   slow on all nodes causes no election.
+//! - The leadership moves only by a transfer, which ends the lease of the leader first.
+//! - A voter ignores the pre-votes of a node that cannot serve only while a better one can be elected, and only for
+//!   [`IGNORED_ELECTIONS`] election timeouts.
+
+use std::time::Instant;
+
+use raft_core::quorum::majority;
+use raft_core::{Input, NodeId, PreVote};
+use raft_net::Frame;
+
+use crate::config::TICK;
+use crate::group::Group;
+use crate::group::ports::Ports;
+use crate::ledger::Versions;
+use crate::membership::requests::Op;
+use crate::view::Lifecycle;
+use crate::view::serving::{REPORT_INTERVAL, Report};
+
+/// After this many of the longest election timeouts without a leader, any leader is better than none.
+const IGNORED_ELECTIONS: u32 = 4;
+/// The number of requests whose answer is not needed. No other request has it.
+const NO_ANSWER: u64 = 0;
+
+/// The timers of this module.
+pub(crate) struct Handover {
+    /// The last report to the peers, and when it was sent.
+    sent: (Report, Instant),
+    /// When this node last knew a leader.
+    leader_seen: Instant,
+    /// Since when this node leads and cannot serve, and whether that was logged.
+    stuck: Option<(Instant, bool)>,
+    /// Since when another voter could take over.
+    overtaken: Option<Instant>,
+}
+
+impl Handover {
+    pub(crate) fn new(now: Instant) -> Self {
+        Self {
+            sent: (Report::default(), now),
+            leader_seen: now,
+            stuck: None,
+            overtaken: None,
+        }
+    }
+}
+
+impl<P: Ports> Group<P> {
+    /// Called with every tick.
+    pub(super) fn check_serving(&mut self) {
+        let now = self.view.now.instant;
+        self.view.serving.progress = self.ports.applied();
+        self.view.update_due();
+        if self.view.leader().is_some() {
+            self.handover.leader_seen = now;
+        }
+        let (report, (last, at)) = (self.report(), self.handover.sent);
+        let is_news = (report.serves, report.library) != (last.serves, last.library);
+        if is_news || now >= at + REPORT_INTERVAL {
+            self.handover.sent = (report, now);
+            for id in self.view.peers.keys().copied().collect::<Vec<_>>() {
+                self.report_to(id);
+            }
+            self.replace_old_leader();
+        }
+        self.hand_over_if_stuck();
+        let peers = self.view.peers.keys().copied();
+        let unreliable = peers.filter(|id| !self.view.is_reliable(*id)).collect();
+        if let Lifecycle::Running(raft) = &mut self.view.life {
+            raft.set_unreliable(unreliable);
+        }
+    }
+
+    fn report(&self) -> Report {
+        let view = &self.view;
+        Report {
+            serves: view.can_serve(view.id),
+            applied: view.serving.progress.index,
+            due: view.serving.own_due,
+            time: view.log_clock.read(view.now.instant),
+            library: self.library_of_new_entries().filter(|_| view.leads()),
+        }
+    }
+
+    /// Sends a peer the report of this node. Learners need none from each other.
+    pub(super) fn report_to(&mut self, id: NodeId) {
+        let Some(raft) = self.view.raft() else { return };
+        let learns = |id| raft.configuration().learners.contains(id);
+        let understands = self.view.peers.get(&id).is_some_and(|peer| peer.reports());
+        if understands && !(learns(&id) && learns(&self.view.id)) {
+            self.send_unanswered(id, self.report().encode());
+        }
+    }
+
+    fn send_unanswered(&mut self, to: NodeId, data: Result<bytes::Bytes, crate::CodecError>) {
+        let request = NO_ANSWER;
+        self.tell(to, |data| Frame::Manage { request, data }, data);
+    }
+
+    pub(super) fn report_received(&mut self, from: NodeId, report: Report) {
+        let view = &mut self.view;
+        view.record_report(from, report);
+        let is_member = view.peers.get(&from).is_some_and(|p| !p.is_provisional);
+        // Followers do not correct each other while they have a leader, or the fastest clock would prevail.
+        let is_leader = view.leader() == Some(from);
+        if is_leader || view.leader().is_none() && is_member {
+            view.log_clock
+                .correct(report.time, is_leader, view.now.instant);
+        }
+    }
+
+    fn hand_over_if_stuck(&mut self) {
+        let (view, state) = (&self.view, &mut self.handover);
+        let (now, progress) = (view.now.instant, view.serving.progress);
+        let is_stuck = view.leads() && !view.can_serve(view.id);
+        let Some(raft) = view.raft().filter(|_| is_stuck) else {
+            (state.stuck, state.overtaken) = (None, None);
+            return;
+        };
+        let (wait, index) = (view.lag_max() / 2, progress.index.next());
+        let (since, is_logged) = state.stuck.get_or_insert((now, false));
+        if now >= *since + wait && !std::mem::replace(is_logged, true) {
+            tracing::warn!(
+                unapplied = view.unapplied_by(view.id),
+                "this leader cannot serve: it has not applied entry {index} in time. Its state machine is slow, blocked or \
+                 too old. A voter that applies this entry first will take over"
+            );
+        }
+        let is_ahead = |id| {
+            view.peers.get(&id).is_some_and(|peer| match peer.report() {
+                Some(report) => report.applied >= index,
+                None => {
+                    let theirs = Versions::of(peer.abilities);
+                    progress.waits_for_program && !progress.supported.support(theirs)
+                }
+            })
+        };
+        let Some(to) = view.successor(raft, is_ahead) else {
+            state.overtaken = None;
+            return;
+        };
+        let since = *state.overtaken.get_or_insert(now);
+        if progress.waits_for_program || now >= since + wait {
+            state.overtaken = None;
+            if self
+                .step(Input::TransferLeadership { to: Some(to) })
+                .is_none()
+            {
+                tracing::warn!(%to, "transferring the leadership to node {to}, because this node has not applied entry {index}");
+            }
+        }
+    }
+
+    /// Whether this node could lead, and would serve.
+    fn would_serve_as_leader(&self) -> bool {
+        let id = self.view.id;
+        matches!(&self.view.life, Lifecycle::Running(raft) if raft.configuration().voters.contains(&id))
+            && self.view.can_serve(id)
+    }
+
+    /// Asks a leader whose program is too old for the leadership. A program that sends no reports does not hand over by
+    /// itself.
+    fn replace_old_leader(&mut self) {
+        if let Some(leader) = self.view.leader()
+            && let Some(peer) = self.view.peers.get(&leader)
+            && peer.connected
+            && !peer.reports()
+            && !self.view.can_serve(leader)
+            && self.would_serve_as_leader()
+        {
+            let to = Some(self.view.id);
+            self.send_unanswered(leader, Op::Transfer { to }.encode());
+        }
+    }
+
+    /// Whether to ignore a pre-vote, because its sender cannot serve and a node that can is able to win: this one, or
+    /// one of a majority that does not need the sender's vote.
+    pub(super) fn ignores_pre_vote(&self, from: NodeId, vote: &PreVote) -> bool {
+        let view = &self.view;
+        let Some(raft) = view.raft() else {
+            return false;
+        };
+        let limit = TICK * view.core_config.election_timeout_ticks_max * IGNORED_ELECTIONS;
+        let voters = &raft.configuration().voters;
+        let is_up = |id: &NodeId| view.peers.get(id).is_none_or(|peer| peer.connected);
+        let able = voters.iter().filter(|id| is_up(id) && view.can_serve(**id));
+        !vote.transfer
+            && raft.configuration().votes(from)
+            && !view.can_serve(from)
+            && self.would_serve_as_leader()
+            && view.now.instant < self.handover.leader_seen + limit
+            && (raft.last() >= vote.last || able.count() >= majority(voters.len()))
+    }
+}

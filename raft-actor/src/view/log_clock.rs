@@ -1,0 +1,118 @@
+//! The clock from which a leader takes the log time of new entries.
+//!
+//! Every node counts while it knows a leader, so the next leader continues where the last one stopped, and an idle
+//! cluster writes nothing. A node corrects its clock with the entries that it appends and the reports of its peers.
+//!
+//! Invariants:
+//! - A leader's clock is not corrected. So between two of its entries, the log time advances by the real time.
+//! - A reading belongs to the term of the leader from which it comes, and one of a later term replaces it even if it is
+//!   lower. Otherwise, a node that was cut off while the others restarted would make the log time jump.
+
+use std::time::{Duration, Instant};
+
+use raft_core::{Entry, EntryKind, LogIndex, Persist, Term};
+use raft_storage::{LogReader, StorageError};
+use serde::{Deserialize, Serialize};
+
+use crate::ledger::{ApplyProgress, Request, TIME_MAX_MS, Versions};
+
+/// A reading of the clock. Of two readings, the greater one is the more recent.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub(crate) struct LogTime {
+    pub(crate) term: Term,
+    pub(crate) ms: u64,
+}
+
+impl LogTime {
+    /// The log time in an entry, if it has one.
+    fn of(entry: &Entry) -> Option<Self> {
+        if entry.kind != EntryKind::Command {
+            return None;
+        }
+        let request = Request::parse(&entry.data).ok().map(|(ms, _)| ms);
+        let ms = request.or_else(|| Some(Versions::parse(&entry.data)?.0))?;
+        let term = entry.id.term;
+        Some(Self { term, ms })
+    }
+}
+
+/// See the [module](self).
+#[derive(Debug)]
+pub(crate) struct LogClock {
+    time: LogTime,
+    /// When the clock showed `time`. `None` while it stands still.
+    since: Option<Instant>,
+    /// The log contains a log time unless it is truncated here or before. `None` if it contains none.
+    first_timed: Option<LogIndex>,
+}
+
+impl LogClock {
+    /// A clock that shows the last time in a log that ends at `last`, and is applied as far as `applied`.
+    ///
+    /// # Errors
+    /// The log cannot be read.
+    pub(crate) fn recover(
+        log: &dyn LogReader,
+        applied: &ApplyProgress,
+        last: LogIndex,
+    ) -> Result<Self, StorageError> {
+        let (term, ms) = (applied.term, applied.time_ms);
+        let mut time = (applied.index > LogIndex::ZERO).then_some(LogTime { term, ms });
+        for index in (applied.index.0 + 1..=last.0).rev().map(LogIndex) {
+            if let Some(found) = log.read(index, index, 1)?.first().and_then(LogTime::of) {
+                time = Some(found);
+                break;
+            }
+        }
+        Ok(Self {
+            time: time.unwrap_or_default(),
+            since: None,
+            first_timed: time.map(|_| LogIndex::ZERO),
+        })
+    }
+
+    pub(crate) fn read(&self, now: Instant) -> LogTime {
+        let counted = self.since.map(|since| now.saturating_duration_since(since));
+        let ms = u64::try_from(counted.unwrap_or_default().as_millis()).unwrap_or(u64::MAX);
+        let ms = self.time.ms.saturating_add(ms).min(TIME_MAX_MS);
+        LogTime { ms, ..self.time }
+    }
+
+    /// Whether no entry has a log time yet, so that the cluster has never had a command or a version switch.
+    pub(crate) fn is_unused(&self) -> bool {
+        self.first_timed.is_none()
+    }
+
+    /// Takes over a reading, unless this clock has a more recent one. With `exact`, it also goes back within a term.
+    pub(crate) fn correct(&mut self, time: LogTime, exact: bool, now: Instant) {
+        if time > self.read(now) || exact && time.term == self.time.term {
+            (self.time, self.since) = (time, self.since.map(|_| now));
+        }
+    }
+
+    /// Notes a write to the log, and returns the last log time in it.
+    pub(crate) fn written(&mut self, write: &Persist) -> Option<LogTime> {
+        if write.snapshot.is_some() {
+            self.first_timed = Some(LogIndex::ZERO);
+        }
+        if write.truncate_from.is_some() && write.truncate_from <= self.first_timed {
+            self.first_timed = None;
+        }
+        if self.first_timed.is_none() {
+            let first = write.append.iter().find(|e| LogTime::of(e).is_some());
+            self.first_timed = first.map(|entry| entry.id.index);
+        }
+        write.append.iter().rev().find_map(LogTime::of)
+    }
+
+    /// Lets the clock run or stand still. If this node leads, `leads` is its term.
+    pub(crate) fn leader_changed(&mut self, has_leader: bool, leads: Option<Term>, now: Instant) {
+        (self.time, self.since) = (self.read(now), has_leader.then_some(now));
+        self.time.term = leads.unwrap_or(self.time.term);
+    }
+
+    /// Does not count a time in which this process was paused, because the cluster may have had no leader.
+    pub(crate) fn skip(&mut self, paused: Duration, now: Instant) {
+        self.since = self.since.map(|since| (since + paused).min(now));
+    }
+}

@@ -1,0 +1,212 @@
+//! Whether a node *can serve*: it has applied every entry that was committed [`lag_max`](GroupView::lag_max) ago, and
+//! its program supports the versions of the cluster.
+//!
+//! This one definition decides whether a node is ready, whether it is healthy, and whether it should lead. Nodes send
+//! each other a [`Report`], from which a follower learns what is committed even if it lacks the entries.
+//! `group/serving.rs` acts on the result.
+//!
+//! Invariants:
+//! - Safety does not depend on anything here.
+//! - Entries from before the start of a process are due at once, because their age is not known.
+//! - A peer whose program sends no reports can serve unless this program is too old.
+
+use std::collections::VecDeque;
+use std::time::{Duration, Instant};
+
+use bytes::Bytes;
+use raft_core::{LogIndex, NodeId};
+use raft_net::Abilities;
+use serde::{Deserialize, Serialize};
+
+use crate::config::TICK;
+use crate::ledger::{ApplyProgress, Versions};
+use crate::view::log_clock::LogTime;
+use crate::view::{GroupView, Peer};
+
+/// How often a node reports to its peers.
+pub(crate) const REPORT_INTERVAL: Duration = Duration::from_millis(100);
+/// The lower limit of [`GroupView::lag_max`].
+const LAG_MAX: Duration = Duration::from_secs(2);
+/// The first bytes of a report: a version and a kind, as in the requests that share its frame.
+const REPORT_TAG: [u8; 2] = [1, 6];
+/// How often the time is doubled for which a node must serve before its priority counts again.
+const DOUBLINGS_MAX: u32 = 5;
+/// When a node has been reliable for this long, its earlier failures no longer count.
+const FAILURES_EXPIRE: Duration = Duration::from_secs(600);
+
+/// What a node tells its peers about itself. Later versions can append bytes to the encoding.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Report {
+    pub(crate) serves: bool,
+    pub(crate) applied: LogIndex,
+    /// Every node should have applied the log up to here, according to the sender's own commit index.
+    pub(crate) due: LogIndex,
+    pub(crate) time: LogTime,
+    /// The library version of new entries, if the sender leads and knows it.
+    pub(crate) library: Option<u32>,
+}
+
+impl Report {
+    pub(crate) fn encode(&self) -> Result<Bytes, crate::CodecError> {
+        let mut bytes = REPORT_TAG.to_vec();
+        rmp_serde::encode::write(&mut bytes, self)
+            .map_err(|error| crate::CodecError::Encode(error.to_string()))?;
+        Ok(bytes.into())
+    }
+
+    pub(crate) fn decode(data: &[u8]) -> Option<Self> {
+        rmp_serde::from_slice(data.strip_prefix(&REPORT_TAG)?).ok()
+    }
+}
+
+/// The last report of a peer, and what the earlier ones have shown.
+pub(crate) struct Reported {
+    pub(crate) report: Report,
+    at: Instant,
+    /// When the peer counts as reliable if it serves without interruption until then. `None` before it first serves.
+    reliable_from: Option<Instant>,
+    /// Whether it was the leader when the last report arrived, and could serve.
+    led: bool,
+    /// How often it was interrupted while it led.
+    failures: u32,
+}
+
+/// How far this node has applied the log, and how far it should have.
+#[derive(Default)]
+pub(crate) struct Serving {
+    pub(crate) progress: ApplyProgress,
+    /// The end of the log when this process started.
+    last_at_start: LogIndex,
+    /// The commit indexes that are not due yet, with the time at which this node learned each.
+    commits: VecDeque<(Instant, LogIndex)>,
+    /// What is due by the commit index of this node.
+    pub(crate) own_due: LogIndex,
+    /// What is due by that of any member.
+    due: LogIndex,
+}
+
+impl Serving {
+    pub(crate) fn new(progress: ApplyProgress, last_at_start: LogIndex) -> Self {
+        Self {
+            progress,
+            last_at_start,
+            ..Self::default()
+        }
+    }
+}
+
+impl<L> Peer<L> {
+    /// Whether its program sends and understands reports.
+    pub(crate) fn reports(&self) -> bool {
+        self.abilities.has(Abilities::PROGRESS_REPORTS)
+    }
+
+    /// Its last report, unless it runs an older program since.
+    pub(crate) fn report(&self) -> Option<&Report> {
+        let reported = self.reported.as_ref().filter(|_| self.reports());
+        reported.map(|reported| &reported.report)
+    }
+}
+
+impl<L> GroupView<L> {
+    /// How long after its commit an entry must be applied.
+    pub(crate) fn lag_max(&self) -> Duration {
+        LAG_MAX.max(2 * self.silence_max())
+    }
+
+    /// A longer time without a report is an interruption: a leader would have been replaced.
+    fn report_gap_max(&self) -> Duration {
+        (TICK * self.core_config.election_timeout_ticks_min).max(3 * REPORT_INTERVAL)
+    }
+
+    /// Updates which entries are due.
+    pub(crate) fn update_due(&mut self) {
+        let (now, lag_max) = (self.now.instant, self.lag_max());
+        let Some(raft) = self.life.raft() else { return };
+        let (serving, commit) = (&mut self.serving, raft.commit());
+        if serving.commits.back().map_or(serving.own_due, |c| c.1) < commit {
+            serving.commits.push_back((now, commit));
+        }
+        while let Some(&(at, index)) = serving.commits.front()
+            && at + lag_max <= now
+        {
+            serving.own_due = index;
+            serving.commits.pop_front();
+        }
+        serving.own_due = serving.own_due.max(commit.min(serving.last_at_start));
+        let members = self.peers.values().filter(|peer| !peer.is_provisional);
+        let reported = members.filter_map(|peer| Some(peer.report()?.due));
+        serving.due = reported.fold(serving.own_due, Ord::max);
+    }
+
+    pub(crate) fn record_report(&mut self, from: NodeId, report: Report) {
+        let (now, gap_max, wait) = (self.now.instant, self.report_gap_max(), 3 * self.lag_max());
+        let leads = self.leader() == Some(from);
+        let Some(peer) = self.peers.get_mut(&from) else {
+            return;
+        };
+        let last = peer.reported.get_or_insert(Reported {
+            report,
+            at: now,
+            reliable_from: None,
+            led: false,
+            failures: 0,
+        });
+        match last.reliable_from {
+            None => last.reliable_from = report.serves.then_some(now),
+            Some(from) if !report.serves || now > last.at + gap_max => {
+                if last.at > from + FAILURES_EXPIRE {
+                    last.failures = 0;
+                }
+                last.failures += u32::from(last.led);
+                let doublings = last.failures.saturating_sub(1).min(DOUBLINGS_MAX);
+                last.reliable_from = Some(now + wait * (1 << doublings));
+            }
+            Some(_) => {}
+        }
+        (last.report, last.at, last.led) = (report, now, leads && report.serves);
+        self.update_due();
+    }
+
+    /// Whether this node or a peer can serve.
+    pub(crate) fn can_serve(&self, id: NodeId) -> bool {
+        let Serving { progress, due, .. } = &self.serving;
+        let Some(raft) = self.raft() else {
+            return false;
+        };
+        if id != self.id {
+            return self.peers.get(&id).is_some_and(|peer| match peer.report() {
+                Some(report) => report.serves && report.applied >= *due,
+                None => !peer.reports() && Versions::of(peer.abilities).support(progress.versions),
+            });
+        }
+        // Heartbeats have a connection of their own, and do not tell a follower about entries that it lacks.
+        let leader = raft.leader().and_then(|leader| self.peers.get(&leader));
+        let is_informed = leader.filter(|peer| peer.reports()).is_none_or(|peer| {
+            let at = peer.reported.as_ref().map(|reported| reported.at);
+            at.is_some_and(|at| self.now.instant < at + self.lag_max())
+        });
+        let old = self.serving.last_at_start.min(raft.last().index);
+        is_informed && !progress.waits_for_program && progress.index >= old.max(*due)
+    }
+
+    /// Whether a peer can serve, and has not been interrupted recently.
+    pub(crate) fn is_reliable(&self, id: NodeId) -> bool {
+        let now = self.now.instant;
+        let peer = self.peers.get(&id).filter(|peer| peer.reports());
+        let reported = peer.and_then(|peer| peer.reported.as_ref());
+        self.can_serve(id)
+            && reported.is_none_or(|last| {
+                last.reliable_from <= Some(now) && now <= last.at + self.report_gap_max()
+            })
+    }
+
+    /// How many committed entries this node or a peer has not applied, as far as is known.
+    pub(crate) fn unapplied_by(&self, id: NodeId) -> u64 {
+        let reported = || Some(self.peers.get(&id)?.report()?.applied);
+        let own = (id == self.id).then_some(self.serving.progress.index);
+        let commit = self.raft().map(|raft| raft.commit().max(self.serving.due));
+        let applied = own.or_else(reported).unwrap_or_default();
+        commit.map_or(0, |commit| commit.0.saturating_sub(applied.0))
+    }
+}
