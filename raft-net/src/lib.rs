@@ -56,6 +56,8 @@ mod log_limit;
 mod peer;
 mod random;
 mod refusal;
+#[doc(hidden)]
+pub mod simulation;
 mod snapshot;
 mod tls;
 mod transport;

@@ -1,33 +1,38 @@
 //! A whole node in memory, for the simulation in `tests/nodes`. Not for users.
 //!
 //! A [`Node`] has the parts of a real node that make decisions: the queue for proposals, the [`Group`], the [`Applier`]
-//! and a log store. Threads, connections and timers are replaced by queues. The simulation decides when the next
-//! message of each queue is handled ([`Work`]), so that everything follows from one seed.
+//! the storage's actor, and the rules of handshakes. Threads, connections and timers are replaced by queues.
+//! The simulation decides when the next message of each queue is handled ([`Work`]), so that everything follows from
+//! one seed.
 //!
 //! Invariants:
 //! - A node acts only within a call, and depends on neither a clock nor randomness.
 //! - The messages of one queue are handled in their order, as those of an actor are.
 
+mod disk;
+pub mod joining;
 mod ports;
 pub(crate) mod tape;
+mod thread;
 mod work;
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use raft_core::{ClusterId, LogId, NodeId};
+use raft_core::membership::Configuration;
+use raft_core::{ClusterId, LogId, LogIndex, NodeId};
 use raft_net::{
-    DialError, Frame, Inbound, PeerEvent, PeerHello, SnapshotArrived, SnapshotOffer,
+    Abilities, DialError, Frame, Inbound, LocalNode, PeerEvent, SnapshotArrived, SnapshotOffer,
     SnapshotReceiver, SnapshotSent, TransferError,
 };
-use raft_storage::{LogReader, LogStore, MemoryDisk, Snapshots};
+use raft_storage::{LogReader, MemoryDisk, Snapshots};
 use tokio::sync::oneshot::{self, Receiver};
 
-use crate::delivery::Applier;
 use crate::delivery::lag::Lag;
+use crate::delivery::{Applier, ReadJob};
 use crate::group::Group;
 use crate::group::event::Event;
 use crate::group::observer::Observed;
@@ -40,19 +45,33 @@ use crate::reads::Reading;
 use crate::snapshots::file::Incoming;
 use crate::view::Lifecycle;
 use crate::view::Now;
+use crate::view::members::add_listed_addresses;
 use crate::{
-    BytesStateMachine, ChangeMembership, Committed, Config, Leave, MembershipChanged,
-    MembershipError, NodeFailure, NodeStatus, Propose, ProposeError, Read, ReadError, ReadValue,
-    Role, SnapshotError, StartError, Term,
+    BytesStateMachine, Cancel, Cancellation, ChangeMembership, Committed, Config, Health, Leave,
+    MembershipChanged, MembershipError, NodeFailure, NodeStatus, OpenSession, Propose,
+    ProposeError, Read, ReadError, ReadValue, Resolve, Role, SessionId, SnapshotError, StartError,
+    Term, VersionStatus,
 };
 
 pub use tape::Tape;
 
+use disk::Disk;
+use joining::Reach;
 use ports::{AboveGroup, OfApplier, World};
 
 /// The limit of committed entries that wait in memory, in bytes. Further ones are read from the log when they are
 /// applied. The limit of a real node is at least a megabyte, which no simulation reaches.
 const UNAPPLIED_BYTES: usize = 2_000;
+
+thread_local! {
+    /// The time that the state machine has taken in the current turn of an applier.
+    static SPENT: Cell<Duration> = const { Cell::new(Duration::ZERO) };
+}
+
+/// Called by a state machine: the current command takes this time, in which its thread does nothing else.
+pub fn spend(time: Duration) {
+    SPENT.set(SPENT.get() + time);
+}
 
 /// Work that a node has to do. The simulation decides when it is done.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -63,6 +82,10 @@ pub enum Work {
     Apply,
     /// That thread continues with the work that it has postponed.
     ApplyMore,
+    /// That thread receives the entries that it has requested from the log.
+    ApplyRead,
+    /// That thread has [spent](spend) the time that its commands take.
+    Applied,
     /// The disk syncs all writes that wait.
     Sync,
     /// The oldest task ends: a read of the log, a record, or the file of a snapshot.
@@ -73,10 +96,12 @@ pub enum Work {
 
 impl Work {
     /// All kinds of work.
-    pub const ALL: [Self; 6] = [
+    pub const ALL: [Self; 8] = [
         Self::Event,
         Self::Apply,
         Self::ApplyMore,
+        Self::ApplyRead,
+        Self::Applied,
         Self::Sync,
         Self::Task,
         Self::Gathered,
@@ -99,6 +124,17 @@ pub enum Output {
     },
     /// A snapshot for a peer.
     Snapshot(Transfer),
+    /// It checks whether a node that wants to join can be reached. [`Node::reached`] receives the result.
+    Reach(Reach),
+    /// It asks a node for the addresses of the others. [`Node::nodes_found`] receives the answer.
+    FindNodes {
+        /// The address of that node.
+        address: String,
+        /// The request for [`Node::inquire`].
+        question: Bytes,
+    },
+    /// It records that it is no longer a member, so it can never be started again.
+    Departs,
     /// The node has ended.
     Ended,
 }
@@ -131,17 +167,20 @@ pub struct Node {
     applier: Applier<OfApplier>,
     queue: Rc<ProposalQueue>,
     reading: Reading,
-    store: Box<dyn LogStore>,
+    disk: Disk,
     reader: Arc<dyn LogReader>,
     snapshots: Arc<dyn Snapshots>,
     incoming: Incoming,
-    failed: bool,
+    observed: Rc<Observed>,
+    abilities: Abilities,
     base: Instant,
 }
 
 impl Node {
     /// Starts a node on `disk`. `base` is the same for all nodes, and `now` the time since then. `cluster` is the id of
     /// the cluster, should this node be the first leader of a new one.
+    ///
+    /// The caller must have entered a Tokio runtime with timers, and must not run it.
     ///
     /// # Errors
     /// As for a real node.
@@ -170,10 +209,13 @@ impl Node {
     ) -> Result<Self, StartError> {
         let config = config.memory(disk.clone());
         let addresses = config.validate()?;
-        let opened = disk.open(config.id)?;
+        let mut opened = disk.open(config.id)?;
         let id = opened.identity.node.unwrap_or_default();
         if opened.identity.has_departed() {
             return Err(StartError::Departed { node: Some(id) });
+        }
+        if let Some(known) = &mut opened.identity.known {
+            add_listed_addresses(known, &addresses);
         }
         let given = Given {
             id,
@@ -202,9 +244,11 @@ impl Node {
             has_machine: true,
             expected: Arc::clone(&shared.expected),
         };
-        let mut world = World::new(start.held, Rc::clone(&above));
-        world.abilities.max_command_bytes = config.max_command_bytes as u64;
-        replica.supported().tell(&mut world.abilities);
+        let mut abilities = Abilities::default();
+        abilities.max_command_bytes = config.max_command_bytes as u64;
+        replica.supported().tell(&mut abilities);
+        let world = World::new(local_node(&start, abilities), Rc::clone(&above));
+        let observed = Rc::clone(&shared.observed);
         let of_applier = OfApplier::new(above, now);
         let replica = Rc::new(RefCell::new(replica));
         Ok(Self {
@@ -220,11 +264,12 @@ impl Node {
             group: start.group(world, shared, now),
             queue,
             reading: Reading::new(config.propose_timeout),
-            store,
+            disk: Disk::new(store),
             reader,
             snapshots,
             incoming,
-            failed: false,
+            observed,
+            abilities,
             base: now.instant,
         })
     }
@@ -254,10 +299,14 @@ impl Node {
         let world = &self.group.ports;
         match work {
             Work::Event => !world.above.events().is_empty(),
+            Work::Applied => self.busy_until().is_some(),
+            Work::Apply | Work::ApplyMore | Work::ApplyRead if self.busy_until().is_some() => false,
             Work::Apply => !world.delivery.is_empty(),
-            Work::ApplyMore => self.applier_ports().goes_on,
-            Work::Sync => !world.writes.is_empty() && !self.failed,
-            Work::Task => !world.tasks.is_empty() || self.applier_ports().read.is_some(),
+            Work::ApplyRead => self.applier_ports().read.is_some(),
+            // The applier handles the waiting messages first.
+            Work::ApplyMore => self.applier_ports().goes_on && world.delivery.is_empty(),
+            Work::Sync => !world.writes.is_empty(),
+            Work::Task => !world.tasks.is_empty(),
             Work::Gathered => world.gather.is_some(),
         }
     }
@@ -266,6 +315,12 @@ impl Node {
     #[must_use]
     pub fn gathers_for(&self) -> Option<Duration> {
         self.group.ports.gather
+    }
+
+    /// When [`Work::Applied`] is due, if the state machine is busy.
+    #[must_use]
+    pub fn busy_until(&self) -> Option<Duration> {
+        Some(self.applier_ports().busy_until? - self.base)
     }
 
     /// Does the next piece of this work. Nothing happens if there is none.
@@ -290,38 +345,34 @@ impl Node {
             starts,
             frames,
         };
-        let now = self.time(now);
-        self.group.handle(now, Event::Received(inbound));
+        self.handle(now, Event::Received(inbound));
     }
 
-    /// What this node sends in a handshake.
+    /// What the handshakes of this node are validated against.
     #[must_use]
-    pub fn hello(&self) -> PeerHello {
-        PeerHello {
-            incarnation: self.group.view.incarnation,
-            starts: self.group.view.core_config.start,
-            cluster: self.group.view.cluster,
-            held: self.group.ports.held,
-            address: self.group.view.own_address.clone(),
-        }
+    pub fn local(&self) -> &LocalNode {
+        &self.group.ports.local
+    }
+
+    /// How often the node has been started, which identifies its process.
+    #[must_use]
+    pub fn starts(&self) -> u64 {
+        self.group.view.core_config.start
     }
 
     /// The state of a connection has changed.
     pub fn peer_event(&mut self, now: Duration, event: PeerEvent) {
         let world = &mut self.group.ports;
         match &event {
-            PeerEvent::Connected { peer, hello } => {
+            PeerEvent::Connected { peer, .. } => {
                 world.connected.insert(*peer);
-                world.met(*peer, hello.starts);
             }
-            PeerEvent::Accepted { peer, hello } => world.met(*peer, hello.starts),
             PeerEvent::Lost { peer, .. } => {
                 world.connected.remove(peer);
             }
             _ => {}
         }
-        let now = self.time(now);
-        self.group.handle(now, Event::Peer(event));
+        self.handle(now, Event::Peer(event));
     }
 
     /// A snapshot has arrived. Returns whether the node uses it.
@@ -352,9 +403,7 @@ impl Node {
         };
         let (caller, mut answer) = oneshot::channel();
         let answers = Reply::to(Some(caller), || false);
-        let now = self.time(now);
-        let event = Event::SnapshotArrived(arrived, answers);
-        self.group.handle(now, event);
+        self.handle(now, Event::SnapshotArrived(arrived, answers));
         answer.try_recv().unwrap_or(false)
     }
 
@@ -365,9 +414,7 @@ impl Node {
         } else {
             Err(TransferError::Unreachable(DialError::NoAddress))
         };
-        let now = self.time(now);
-        self.group
-            .handle(now, Event::SnapshotSent(SnapshotSent { to, arrived }));
+        self.handle(now, Event::SnapshotSent(SnapshotSent { to, arrived }));
     }
 
     /// Proposes a command.
@@ -401,12 +448,54 @@ impl Node {
         message: Read<S, R>,
     ) -> Receiver<Result<ReadValue<R>, ReadError>> {
         let now = self.time(now);
-        let (later, job) = self.reading.read(message, now.instant);
+        self.asked(self.reading.read(message, now.instant))
+    }
+
+    /// Asks for the outcome of a proposal.
+    pub fn resolve(
+        &mut self,
+        now: Duration,
+        message: Resolve,
+    ) -> Receiver<Result<Option<Committed>, ProposeError>> {
+        let now = self.time(now);
+        self.asked(self.reading.resolve(message, now.instant))
+    }
+
+    /// Opens a session.
+    pub fn open_session(
+        &mut self,
+        now: Duration,
+        message: OpenSession,
+    ) -> Receiver<Result<SessionId, ProposeError>> {
+        self.entered(self.queue.open_session(message, || self.base + now))
+    }
+
+    /// Cancels a proposal.
+    pub fn cancel(
+        &mut self,
+        now: Duration,
+        message: Cancel,
+    ) -> Receiver<Result<Cancellation, ProposeError>> {
+        self.entered(self.queue.cancel(message, || self.base + now))
+    }
+
+    fn asked<R>(&mut self, (later, job): (DeferredReply<R>, Option<ReadJob>)) -> Receiver<R> {
         if let Some(job) = job {
-            self.group.view.now = now;
             self.group.read(job);
         }
         receiver(later)
+    }
+
+    fn entered<R>(&self, (later, must_notify): (DeferredReply<R>, bool)) -> Receiver<R> {
+        if must_notify {
+            self.group.ports.above.push(Event::ProposalsQueued);
+        }
+        receiver(later)
+    }
+
+    /// Allows the node to switch the cluster to newer versions.
+    pub fn allow_upgrade(&mut self, now: Duration) {
+        self.handle(now, Event::AllowUpgrade);
     }
 
     /// Transfers the leadership.
@@ -438,8 +527,12 @@ impl Node {
     }
 
     /// Leaves the cluster.
-    pub fn leave(&mut self, now: Duration) -> Receiver<Result<(), MembershipError>> {
-        self.request(now, ended, |answer| Event::Leave(Leave::default(), answer))
+    pub fn leave(
+        &mut self,
+        now: Duration,
+        message: Leave,
+    ) -> Receiver<Result<(), MembershipError>> {
+        self.request(now, ended, |answer| Event::Leave(message, answer))
     }
 
     /// Shuts the node down.
@@ -452,6 +545,25 @@ impl Node {
     #[must_use]
     pub fn status(&self) -> NodeStatus {
         self.group.status()
+    }
+
+    /// The health of the node.
+    #[must_use]
+    pub fn health(&self) -> Health {
+        self.observed.health()
+    }
+
+    /// The versions of the cluster and of the node's program.
+    #[must_use]
+    pub fn versions(&self) -> VersionStatus {
+        self.group.version_status()
+    }
+
+    /// The commit index and the members as of it, while the node takes part.
+    #[must_use]
+    pub fn committed(&self) -> Option<(LogIndex, &Configuration)> {
+        let raft = self.group.view.life.raft()?;
+        Some((raft.commit(), raft.committed_configuration()))
     }
 
     /// The role and the term of the node, while it takes part.
@@ -470,6 +582,11 @@ impl Node {
         }
     }
 
+    fn handle(&mut self, now: Duration, event: Event) {
+        let now = self.time(now);
+        self.group.handle(now, event);
+    }
+
     fn request<R>(
         &mut self,
         now: Duration,
@@ -477,8 +594,7 @@ impl Node {
         event: impl FnOnce(Reply<R>) -> Event,
     ) -> Receiver<R> {
         let (later, answer) = deferred_reply(fallback);
-        let now = self.time(now);
-        self.group.handle(now, event(answer));
+        self.handle(now, event(answer));
         receiver(later)
     }
 
@@ -495,6 +611,29 @@ impl Node {
         self.applier_ports_mut().now = now;
         now
     }
+}
+
+/// What the handshakes of a node are validated against when it starts.
+fn local_node(start: &GroupStart, abilities: Abilities) -> LocalNode {
+    let (identity, mut first) = (&start.identity, start.known_members.first());
+    let (folder, starts) = (identity.incarnation, identity.starts);
+    if let Some(own) = first.get_mut(&start.id) {
+        own.incarnation = Some(folder);
+    }
+    let local = LocalNode::new(
+        start.id,
+        folder,
+        starts,
+        identity.cluster,
+        first,
+        start.held,
+    );
+    for (id, address) in &start.known_members.listed {
+        local.list(*id, address);
+    }
+    local.advertise(&start.own_address);
+    local.set_abilities(abilities);
+    local
 }
 
 /// Returns a receiver for the reply.

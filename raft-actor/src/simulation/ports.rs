@@ -8,14 +8,14 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use raft_core::{ClusterId, Entry, LogId, LogIndex, NodeId, Persist, Term};
-use raft_net::{Abilities, Claim, DiskState, Frame, KnownMember, PeerStats, TlsStats};
+use raft_net::{Abilities, Claim, DiskState, Frame, KnownMember, LocalNode, PeerStats, TlsStats};
 use raft_storage::ReadEntries;
 
-use super::{Bug, Output};
+use super::{Bug, Output, SPENT};
 use crate::NodeFailure;
 use crate::delivery::{ApplierPorts, FromDelivery};
 use crate::group::event::Event;
-use crate::group::ports::{Ports, Task, ToDelivery, Wake, Written};
+use crate::group::ports::{AfterRecord, Ports, Task, ToDelivery, Wake, Written};
 use crate::ledger::ApplyProgress;
 use crate::proposals::OwnSessionReply;
 use crate::view::{Link, NotSent, Now, Urgency};
@@ -54,21 +54,18 @@ impl AboveGroup {
 }
 
 /// A connection, identified by the peer.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct SimLink(NodeId);
+#[derive(Clone, Debug)]
+pub(crate) struct SimLink(NodeId, LocalNode);
 
 impl Link for SimLink {
     fn address(&self) -> String {
-        address_of(self.0)
+        let addresses = self.1.addresses(self.0);
+        addresses.into_iter().next().unwrap_or_default()
     }
 
     fn stats(&self) -> PeerStats {
         PeerStats::default()
     }
-}
-
-fn address_of(node: NodeId) -> String {
-    format!("node-{node}:7001")
 }
 
 /// A message to the applier.
@@ -81,46 +78,37 @@ pub(super) enum Delivered {
 pub(crate) struct World {
     pub(super) above: Rc<AboveGroup>,
     pub(super) delivery: VecDeque<Delivered>,
-    pub(super) writes: VecDeque<Persist>,
+    pub(super) writes: Vec<Persist>,
     pub(super) written: Written,
     /// Whether the group waits for the next write.
     pub(super) awaited: bool,
     pub(super) tasks: VecDeque<Task>,
     pub(super) gather: Option<Duration>,
     pub(super) connected: BTreeSet<NodeId>,
-    pub(super) held: DiskState,
-    /// What all nodes support.
-    pub(super) abilities: Abilities,
+    pub(super) local: LocalNode,
+    /// What the peers of a replay support, which has no handshakes.
+    pub(super) replayed: Option<Abilities>,
     /// Whether the node has stopped sending frames.
     pub(super) silent: bool,
     pub(super) bug: Option<Bug>,
-    /// How often each peer has been started, according to its handshakes.
-    starts: BTreeMap<NodeId, u64>,
 }
 
 impl World {
-    pub(super) fn new(held: DiskState, above: Rc<AboveGroup>) -> Self {
+    pub(super) fn new(local: LocalNode, above: Rc<AboveGroup>) -> Self {
         Self {
             above,
             delivery: VecDeque::new(),
-            writes: VecDeque::new(),
+            writes: Vec::new(),
             written: Written::default(),
             awaited: false,
             tasks: VecDeque::new(),
             gather: None,
             connected: BTreeSet::new(),
-            held,
-            abilities: Abilities::default(),
+            local,
+            replayed: None,
             silent: false,
             bug: None,
-            starts: BTreeMap::new(),
         }
-    }
-
-    /// Records how often a peer has been started, according to a handshake.
-    pub(super) fn met(&mut self, peer: NodeId, starts: u64) {
-        let newest = self.starts.entry(peer).or_default();
-        *newest = starts.max(*newest);
     }
 }
 
@@ -129,7 +117,7 @@ impl Ports for World {
 
     fn connect(&mut self, peer: NodeId) -> SimLink {
         self.above.output(Output::Dial(peer));
-        SimLink(peer)
+        SimLink(peer, self.local.clone())
     }
 
     fn disconnect(&mut self, peer: NodeId, _: &SimLink) {
@@ -150,32 +138,40 @@ impl Ports for World {
         Ok(())
     }
 
-    fn set_members(&mut self, _: BTreeMap<NodeId, KnownMember>, _: NodeId) {}
+    fn set_members(&mut self, members: BTreeMap<NodeId, KnownMember>, highest_id: NodeId) {
+        self.local.set_members(members, highest_id);
+    }
 
-    fn set_cluster(&mut self, _: ClusterId) {}
+    fn set_cluster(&mut self, cluster: ClusterId) {
+        self.local.set_cluster(cluster);
+    }
 
-    fn list(&mut self, _: NodeId, _: String) {}
+    fn list(&mut self, peer: NodeId, address: String) {
+        self.local.list(peer, address);
+    }
 
     fn addresses(&self, peer: NodeId) -> Vec<String> {
-        vec![address_of(peer)]
+        self.local.addresses(peer)
     }
 
-    fn abilities_of(&self, _: NodeId) -> Option<Abilities> {
-        Some(self.abilities)
+    fn abilities_of(&self, peer: NodeId) -> Option<Abilities> {
+        self.replayed.or_else(|| self.local.abilities_of(peer))
     }
 
-    fn witness(&mut self, peer: NodeId, starts: u64, _: Option<Claim>) -> bool {
-        self.starts.get(&peer) == Some(&starts)
+    fn witness(&mut self, peer: NodeId, starts: u64, claim: Option<Claim>) -> bool {
+        self.replayed.is_some() || self.local.witness(peer, starts, claim)
     }
 
-    fn committed(&self, _: Term, _: LogIndex) {}
+    fn committed(&self, term: Term, commit: LogIndex) {
+        self.local.committed(term, commit);
+    }
 
     fn take_lost(&mut self) -> BTreeSet<NodeId> {
-        BTreeSet::new()
+        self.local.take_lost()
     }
 
     fn held(&self) -> DiskState {
-        self.held
+        self.local.disk_state()
     }
 
     fn tls_stats(&self) -> Option<TlsStats> {
@@ -226,6 +222,13 @@ impl Ports for World {
     fn start(&mut self, task: Task) {
         match task {
             Task::AskListener => {}
+            Task::Record {
+                then: AfterRecord::Depart,
+                ..
+            } => {
+                self.above.output(Output::Departs);
+                self.tasks.push_back(task);
+            }
             task => {
                 self.silent |= matches!(task, Task::Close);
                 self.tasks.push_back(task);
@@ -253,6 +256,18 @@ pub(crate) struct OfApplier {
     pub(super) read: Option<ReadEntries>,
     pub(super) goes_on: bool,
     pub(super) tries_later: bool,
+    /// Whether a sweep was due while the applier was busy.
+    pub(super) must_sweep: bool,
+    /// Until when the state machine works on the commands that it has received.
+    pub(super) busy_until: Option<Instant>,
+    /// What other threads and nodes learn only then.
+    effects: Vec<Effect>,
+}
+
+enum Effect {
+    Output(Output),
+    Event(Event),
+    Progress(ApplyProgress),
 }
 
 impl OfApplier {
@@ -263,6 +278,29 @@ impl OfApplier {
             read: None,
             goes_on: false,
             tries_later: false,
+            must_sweep: false,
+            busy_until: None,
+            effects: Vec::new(),
+        }
+    }
+
+    /// The applier has handled a message. If that has taken time, it is busy for so long.
+    pub(super) fn end_turn(&mut self) {
+        match SPENT.take() {
+            Duration::ZERO => self.release(),
+            spent => self.busy_until = Some(self.now.instant + spent),
+        }
+    }
+
+    /// The applier is no longer busy.
+    pub(super) fn release(&mut self) {
+        self.busy_until = None;
+        for effect in self.effects.drain(..) {
+            match effect {
+                Effect::Output(output) => self.above.output(output),
+                Effect::Event(event) => self.above.push(event),
+                Effect::Progress(progress) => self.above.progress.set(progress),
+            }
         }
     }
 }
@@ -271,17 +309,18 @@ impl ApplierPorts for OfApplier {
     type Link = SimLink;
 
     fn now(&self) -> Instant {
-        self.now.instant
+        self.now.instant + SPENT.get()
     }
 
     fn boot_time(&self) -> Duration {
-        self.now.boot
+        self.now.boot + SPENT.get()
     }
 
     fn send(&mut self, to: &SimLink, frame: Frame) -> Result<(), NotSent> {
         // The network drops the frame if there is no connection.
         let to = to.0;
-        self.above.output(Output::Frame { to, frame });
+        self.effects
+            .push(Effect::Output(Output::Frame { to, frame }));
         Ok(())
     }
 
@@ -289,11 +328,11 @@ impl ApplierPorts for OfApplier {
         if self.above.loses_answers.get() && matches!(told, FromDelivery::Returned(_)) {
             return;
         }
-        self.above.push(Event::Delivery(told));
+        self.effects.push(Effect::Event(Event::Delivery(told)));
     }
 
     fn fail(&mut self, failure: NodeFailure) {
-        self.above.push(Event::PartFailed(failure));
+        self.effects.push(Effect::Event(Event::PartFailed(failure)));
     }
 
     fn read(&mut self, read: ReadEntries) {
@@ -317,6 +356,6 @@ impl ApplierPorts for OfApplier {
     }
 
     fn show(&mut self, progress: ApplyProgress) {
-        self.above.progress.set(progress);
+        self.effects.push(Effect::Progress(progress));
     }
 }

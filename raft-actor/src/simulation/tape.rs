@@ -98,6 +98,7 @@ impl Tape {
         let unapplied = config.max_unapplied_bytes;
         let node = Node::start_at(config, disk, machine, first, cluster, unapplied);
         let mut node = node.map_err(|error| error.to_string())?;
+        node.group.ports.replayed = Some(node.abilities);
         let mut sent = VecDeque::new();
         for (number, entry) in self.0.into_iter().enumerate() {
             let error = |text: String| Err(format!("entry {number}: {text}"));
@@ -153,15 +154,10 @@ impl Node {
                 frames,
             }),
             Recorded::Connected(peer, hello) => {
-                let world = &mut self.group.ports;
-                world.connected.insert(peer);
-                world.met(peer, hello.starts);
+                self.group.ports.connected.insert(peer);
                 Event::Peer(PeerEvent::Connected { peer, hello })
             }
-            Recorded::Accepted(peer, hello) => {
-                self.group.ports.met(peer, hello.starts);
-                Event::Peer(PeerEvent::Accepted { peer, hello })
-            }
+            Recorded::Accepted(peer, hello) => Event::Peer(PeerEvent::Accepted { peer, hello }),
             Recorded::Lost(peer, reset) => {
                 self.group.ports.connected.remove(&peer);
                 let reason = DisconnectReason::Reset;

@@ -2,15 +2,16 @@
 
 use std::time::Duration;
 
-use raft_core::{InstallSnapshot, LogIndex, NodeId, Persist, WithheldMessages};
+use raft_core::{InstallSnapshot, LogIndex, NodeId};
 use raft_net::Frame;
-use raft_storage::{Batch, StorageError};
+use raft_storage::{DurableWrites, StorageError, WriteResult};
 
 use super::ports::Delivered;
 use crate::NodeFailure;
 use crate::group::event::Event;
 use crate::group::ports::{Task, ToDelivery};
-use crate::simulation::{Node, Output, Transfer, Work};
+use crate::membership::joining::VisitRequest;
+use crate::simulation::{Node, Output, Reach, Transfer, Work};
 use crate::snapshots::file::Outgoing;
 use crate::view::Now;
 
@@ -23,10 +24,25 @@ impl Node {
                     self.group.handle(now, event);
                 }
             }
+            Work::Apply | Work::ApplyMore | Work::ApplyRead if self.busy_until().is_some() => {}
             Work::Apply => self.apply(),
             Work::ApplyMore => {
                 if std::mem::take(&mut self.applier_ports_mut().goes_on) {
                     self.applier.resume();
+                    self.applier_ports_mut().end_turn();
+                }
+            }
+            Work::ApplyRead => {
+                if let Some(read) = self.applier_ports_mut().read.take() {
+                    let read = self.reader.read(read.from, read.through, read.bytes_max);
+                    self.applier.entries_read(read);
+                    self.applier_ports_mut().end_turn();
+                }
+            }
+            Work::Applied => {
+                self.applier_ports_mut().release();
+                if self.applier_ports().must_sweep {
+                    self.sweep();
                 }
             }
             Work::Sync => self.sync(now),
@@ -40,10 +56,16 @@ impl Node {
     }
 
     pub(crate) fn sweep(&mut self) {
+        let is_busy = self.busy_until().is_some();
+        self.applier_ports_mut().must_sweep = is_busy;
+        if is_busy {
+            return;
+        }
         self.applier.sweep();
         if std::mem::take(&mut self.applier_ports_mut().tries_later) {
             self.applier.go_on();
         }
+        self.applier_ports_mut().end_turn();
     }
 
     fn apply(&mut self) {
@@ -61,64 +83,34 @@ impl Node {
             },
             Delivered::Peers(links, voters) => self.applier.set_peers(links, voters),
         }
+        self.applier_ports_mut().end_turn();
     }
 
-    /// Writes everything that waits as one batch, and then sends the messages that depend on it.
+    /// Hands everything that waits to the storage, and sends the messages that it releases.
     fn sync(&mut self, now: Now) {
-        let writes = std::mem::take(&mut self.group.ports.writes);
-        let Some(through) = writes.back().map(|persist| persist.write) else {
-            return;
-        };
-        let mut batch = Batch::new();
-        let mut then: Vec<WithheldMessages> = Vec::new();
-        for persist in writes {
-            if let Some(from) = persist.removes_log_from() {
-                for withheld in &mut then {
-                    withheld.drop_claims_from(from);
-                }
-            }
-            let Persist {
-                hard_state,
-                snapshot,
-                truncate_from,
-                append,
-                then: withheld,
-                ..
-            } = persist;
-            if let Some(write) = snapshot {
-                batch.push_snapshot(*write);
-            }
-            batch.push(hard_state, truncate_from, append);
-            then.push(withheld);
-        }
         let world = &mut self.group.ports;
-        match self.store.write(&batch) {
-            Ok(()) => {
-                world.written.durable.push((through, now.instant));
-                let messages = then.into_iter().flat_map(WithheldMessages::release);
-                for (to, message) in messages.filter(|_| !world.silent) {
-                    if world.connected.contains(&to) {
-                        let frame = Frame::Raft(message.into());
-                        world.above.output(Output::Frame { to, frame });
+        self.disk.write(std::mem::take(&mut world.writes));
+        while let Some(WriteResult(result)) = self.disk.result() {
+            match result {
+                Ok(DurableWrites { through, messages }) => {
+                    world.written.durable.push((through, now.instant));
+                    for (to, message) in messages {
+                        if !world.silent && world.connected.contains(&to) {
+                            let frame = Frame::Raft(message.into());
+                            world.above.output(Output::Frame { to, frame });
+                        }
                     }
                 }
+                Err(error) => world.written.failed = Some(error),
             }
-            Err(error) => {
-                self.failed = true;
-                world.written.failed = Some(error);
+            if world.awaited || world.written.failed.is_some() {
+                world.above.push(Event::DiskProgress);
             }
-        }
-        if world.awaited || world.written.failed.is_some() {
-            world.above.push(Event::DiskProgress);
         }
     }
 
     /// Ends the oldest task.
     pub(crate) fn end_task(&mut self) {
-        if let Some(read) = self.applier_ports_mut().read.take() {
-            let read = self.reader.read(read.from, read.through, read.bytes_max);
-            return self.applier.entries_read(read);
-        }
         let Some(task) = self.group.ports.tasks.pop_front() else {
             return;
         };
@@ -135,7 +127,7 @@ impl Node {
                 let first = LogIndex(1);
                 Event::FirstEntryRead(self.reader.read(first, first, 1))
             }
-            Task::Record { record, then } => Event::Recorded(then, self.store.record(&record)),
+            Task::Record { record, then } => Event::Recorded(then, self.disk.record(record)),
             Task::WriteSnapshot { captured, meta } => Event::SnapshotWritten {
                 result: captured.write(self.snapshots.as_ref(), &meta),
                 meta,
@@ -154,17 +146,21 @@ impl Node {
             }
             Task::Close => {
                 self.applier.finish();
-                let closed = self.store.close().map_err(NodeFailure::from);
+                self.applier_ports_mut().release();
+                let closed = self.disk.close().map_err(NodeFailure::from);
                 Event::Closed(closed)
             }
             Task::Stop => return self.group.ports.above.output(Output::Ended),
-            // The simulation has no nodes that join or search for others.
-            Task::Reach { .. }
-            | Task::FindNodes { .. }
-            | Task::Invite { .. }
-            | Task::AskListener => {
-                return;
+            Task::Reach { request, .. } => {
+                return self.group.ports.above.output(Output::Reach(Reach(request)));
             }
+            Task::FindNodes { address, cluster } => {
+                let question = VisitRequest::who(cluster).encode();
+                let find = Output::FindNodes { address, question };
+                return self.group.ports.above.output(find);
+            }
+            // The simulation invites no nodes, and has no listener.
+            Task::Invite { .. } | Task::AskListener => return,
         };
         self.group.ports.above.push(event);
     }

@@ -2,187 +2,191 @@
 
 use std::time::Duration;
 
-use raft_actor::{Committed, ProposeError, ReadError, ReadValue, UnknownCause};
+use bytes::Bytes;
+use raft_actor::simulation::Node;
+use raft_actor::{Committed, Propose, ProposeError, Read, ReadValue, UnknownCause};
 use tokio::sync::oneshot::Receiver;
 use tokio::sync::oneshot::error::TryRecvError;
 
-use crate::events::{Counts, Event};
-use crate::history::{Command, History};
+use crate::events::Event;
+use crate::history::Command;
+use crate::machine::Machine;
+use crate::world::{TIMEOUT, World};
 
-/// How much later than its deadline an answer may come, because a paused process answers only after the pause.
-const SLACK: Duration = Duration::from_secs(4);
+/// How much later than its deadline an answer may come from a node that is neither paused nor busy.
+const SLACK: Duration = Duration::from_millis(500);
 
 /// A request that has no answer yet.
 pub(crate) struct Waiting {
-    /// The index of the node, and the number of the process that received the request.
-    pub(crate) node: usize,
-    pub(crate) run: u64,
-    pub(crate) deadline: Duration,
-    /// The leader when the request was made.
-    pub(crate) leader: Option<usize>,
-    pub(crate) what: What,
+    what: &'static str,
+    deadline: Duration,
+    /// Checks the answer if it has arrived, and returns whether it has.
+    poll: Box<dyn FnMut(&mut World) -> bool>,
 }
 
-pub(crate) enum What {
-    Propose {
-        command: Command,
-        /// Whether the proposal has an id, so that it may be sent again.
-        is_named: bool,
-        answer: Receiver<Result<Committed, ProposeError>>,
-    },
-    Read {
-        /// The number of commands that the read must see.
-        least: u64,
-        answer: Receiver<Result<ReadValue<u64>, ReadError>>,
-    },
-}
-
-/// See the [module](self).
-#[derive(Default)]
-pub(crate) struct Callers {
-    pub(crate) waiting: Vec<Waiting>,
-    /// The number of commands that a caller knows to be applied. Every later read must see them.
-    pub(crate) known: u64,
-    /// Commands whose outcome is unknown to their callers.
-    unknown: Vec<Command>,
-}
-
-/// The state of the cluster, for the checks.
-pub(crate) struct Now {
-    pub(crate) leader: Option<usize>,
-}
-
-impl Callers {
-    /// Receives and checks the answers of a node. `is_up` returns whether the process with this number still runs.
-    pub(crate) fn hear(
-        &mut self,
-        node: usize,
-        now: &Now,
-        is_up: impl Fn(u64) -> bool,
-        history: &mut History,
-        counts: &mut Counts,
-    ) {
-        let mut at = 0;
-        while at < self.waiting.len() {
-            if self.waiting[at].node != node || !self.judge(at, now, &is_up, history, counts) {
-                at += 1;
-            } else {
-                self.waiting.swap_remove(at);
-            }
-        }
-    }
-
-    /// Returns whether the answer to this request has arrived. If so, checks it.
-    fn judge(
+impl World {
+    /// Sends a request to a node, which must answer within `timeout`. Returns `false` if the node does not run or is
+    /// paused. `check` receives the answer, and must not call a node.
+    pub(crate) fn ask<R: 'static>(
         &mut self,
         at: usize,
-        now: &Now,
-        is_up: impl Fn(u64) -> bool,
-        history: &mut History,
-        counts: &mut Counts,
+        (what, timeout): (&'static str, Duration),
+        request: impl FnOnce(&mut Node, Duration) -> Receiver<R>,
+        check: impl FnOnce(&mut Self, R) + 'static,
     ) -> bool {
-        let waiting = &mut self.waiting[at];
-        let (node, leader, up) = (waiting.node, waiting.leader, is_up(waiting.run));
-        match &mut waiting.what {
-            What::Propose {
-                command,
-                is_named,
-                answer,
-            } => {
-                let (command, is_named) = (*command, *is_named);
-                match answer.try_recv() {
-                    Err(TryRecvError::Empty) => return false,
-                    Err(TryRecvError::Closed) => {
-                        history.break_off(format!("answered: nobody answers command {command}"));
-                    }
-                    Ok(Ok(committed)) => {
-                        let place = history.place_of(command);
-                        let response = committed.response.first_chunk().copied();
-                        let told =
-                            response.map(|bytes| (u64::from_be_bytes(bytes), committed.index.0));
-                        if place.is_none() || place != told {
-                            history.break_off(format!(
-                                "outcome-true: the caller of command {command} was told {told:?}, but it is at {place:?}"
-                            ));
-                        }
-                        self.known = self.known.max(place.map_or(0, |(place, _)| place));
-                        counts.add(Event::Committed);
-                        if leader.is_some_and(|leader| leader != node) {
-                            counts.add(Event::CommittedByFollower);
-                        }
-                        if leader.is_some() && now.leader.is_some() && leader != now.leader {
-                            counts.add(Event::CommittedAcrossLeaders);
-                        }
-                    }
-                    Ok(Err(error)) => {
-                        if error.is_certainly_not_applied() {
-                            history.never(command);
-                            counts.add(Event::NotApplied);
-                        } else {
-                            self.unknown.push(command);
-                            counts.add(Event::Unknown);
-                        }
-                        if error == ProposeError::Busy {
-                            counts.add(Event::Busy);
-                        }
-                        let cause = match error {
-                            ProposeError::Unknown { cause, .. } => Some(cause),
-                            _ => None,
-                        };
-                        // A proposal with an id is sent again until it times out.
-                        if up && is_named && cause == Some(UnknownCause::NodeEnded) {
-                            history.break_off(format!(
-                                "answered: the caller of command {command} was told that its node has ended, and it has not"
-                            ));
-                        }
+        if self.is_paused(at) {
+            return false;
+        }
+        let Some(mut answer) = self.with(at, request) else {
+            return false;
+        };
+        let mut check = Some(check);
+        let poll = Box::new(move |world: &mut Self| {
+            match answer.try_recv() {
+                Err(TryRecvError::Empty) => return false,
+                Err(TryRecvError::Closed) => world.fail(format!("answered: n{at} dropped {what}")),
+                Ok(answer) => {
+                    if let Some(check) = check.take() {
+                        check(world, answer);
                     }
                 }
             }
-            What::Read { least, answer } => match answer.try_recv() {
-                Err(TryRecvError::Empty) => return false,
-                Err(TryRecvError::Closed) => {
-                    history.break_off("answered: nobody answers a read".to_owned());
-                }
-                Ok(Ok(ReadValue { value, .. })) => {
-                    if value < *least {
-                        history.break_off(format!(
-                            "read-fresh: node {} read {value} commands, but {least} were known before",
-                            node + 1
-                        ));
-                    }
-                    self.known = self.known.max(value);
-                    counts.add(match now.leader == Some(node) {
-                        true => Event::ReadOnLeader,
-                        false => Event::ReadOnFollower,
-                    });
-                }
-                Ok(Err(_)) => counts.add(Event::ReadFailed),
-            },
-        }
+            true
+        });
+        let deadline = self.queue.now() + timeout;
+        self.hosts[at].waiting.push(Waiting {
+            what,
+            deadline,
+            poll,
+        });
+        self.hear(at);
         true
     }
 
-    /// Reports a violation if a request should have been answered by now.
-    pub(crate) fn look_for_late(&self, now: Duration, history: &mut History) {
-        let late = |waiting: &&Waiting| waiting.deadline + SLACK < now;
-        if let Some(waiting) = self.waiting.iter().find(late) {
-            let what = match &waiting.what {
-                What::Propose { command, .. } => format!("command {command}"),
-                What::Read { .. } => "a read".to_owned(),
-            };
-            history.break_off(format!(
-                "answered: node {} has not answered {what} in time",
-                waiting.node + 1
-            ));
+    /// Receives and checks the answers of this node to its callers.
+    pub(crate) fn hear(&mut self, at: usize) {
+        let mut waiting = std::mem::take(&mut self.hosts[at].waiting);
+        waiting.retain_mut(|waiting| !(waiting.poll)(self));
+        self.hosts[at].waiting = waiting;
+    }
+
+    /// Reports a violation if this node should have answered a request by now.
+    pub(crate) fn look_for_late(&mut self, at: usize) {
+        let (host, now) = (&self.hosts[at], self.queue.now());
+        let is_late = |waiting: &&Waiting| waiting.deadline.max(host.excused_until) + SLACK < now;
+        if let Some(Waiting { what, .. }) = host.waiting.iter().find(is_late) {
+            self.fail(format!("answered: n{at} has not answered {what} in time"));
         }
     }
 
-    /// Counts the applied commands whose outcome is unknown to their callers.
-    pub(crate) fn count_unknown(&self, history: &History, counts: &mut Counts) {
-        for command in &self.unknown {
-            if history.place_of(*command).is_some() {
-                counts.add(Event::UnknownApplied);
-            }
+    /// A program proposes some commands, or reads.
+    pub(crate) fn call(&mut self) {
+        let at = self.any();
+        if self.random.permille(350) {
+            return self.read(at);
         }
+        for _ in 0..self.random.pick(&[1, 1, 1, 1, 1, 4, 4, 15]) {
+            let is_named = self.random.permille(700);
+            let (command, mut message) = self.command(Duration::ZERO);
+            if !is_named {
+                message = message.without_session();
+            }
+            self.propose(at, command, (message, TIMEOUT), move |world, result| {
+                // A proposal with an id is sent again until it times out.
+                if let Err(ProposeError::Unknown { cause, .. }) = result
+                    && cause == UnknownCause::NodeEnded
+                    && is_named
+                    && world.is_up(at)
+                {
+                    world.fail(format!(
+                        "answered: the caller of command {command} was told that its node has ended, and it has not"
+                    ));
+                }
+            });
+        }
+    }
+
+    /// A new command, which takes this time on every node.
+    pub(crate) fn command(&mut self, takes: Duration) -> (Command, Propose) {
+        let command = self.history.get().propose(self.queue.now());
+        let data = [command, takes.as_millis() as u64].map(u64::to_be_bytes);
+        (command, Propose::new(Bytes::from(data.concat())))
+    }
+
+    /// Proposes a command once, checks its outcome, and passes that to `then`.
+    pub(crate) fn propose(
+        &mut self,
+        at: usize,
+        command: Command,
+        (message, timeout): (Propose, Duration),
+        then: impl FnOnce(&mut Self, Result<(), ProposeError>) + 'static,
+    ) {
+        let leader = self.leader;
+        let request = |node: &mut Node, now| node.propose(now, message);
+        self.ask(
+            at,
+            ("a proposal", timeout),
+            request,
+            move |world, result| {
+                match &result {
+                    Ok(committed) => {
+                        world.committed(command, committed);
+                        if leader.is_some_and(|leader| leader != at) {
+                            world.counts.add(Event::CommittedByFollower);
+                        }
+                        if leader.is_some() && world.leader.is_some() && leader != world.leader {
+                            world.counts.add(Event::CommittedAcrossLeaders);
+                        }
+                    }
+                    Err(error) if error.is_certainly_not_applied() => {
+                        world.history.get().never(command);
+                        world.counts.add(match error {
+                            ProposeError::Busy => Event::Busy,
+                            _ => Event::NotApplied,
+                        });
+                    }
+                    Err(_) => {
+                        world.unknown.push(command);
+                        world.counts.add(Event::Unknown);
+                    }
+                }
+                then(world, result.map(drop));
+            },
+        );
+    }
+
+    /// A caller was told that its command is committed.
+    pub(crate) fn committed(&mut self, command: Command, committed: &Committed) {
+        let place = self.history.get().place_of(command);
+        let response = committed.response.first_chunk().copied();
+        let told = response.map(|bytes| (u64::from_be_bytes(bytes), committed.index.0));
+        if place.is_none() || place != told {
+            self.fail(format!(
+                "outcome-true: the caller of command {command} was told {told:?}, but it is at {place:?}"
+            ));
+        }
+        self.known = self.known.max(place.map_or(0, |(place, _)| place));
+        self.counts.add(Event::Committed);
+    }
+
+    /// A program reads how many commands are applied.
+    pub(crate) fn read(&mut self, at: usize) {
+        let least = self.known;
+        let request = |node: &mut Node, now| node.read(now, Read::new(Machine::count));
+        self.ask(at, ("a read", TIMEOUT), request, move |world, result| {
+            let Ok(ReadValue { value, .. }) = result else {
+                return world.counts.add(Event::ReadFailed);
+            };
+            if value < least {
+                world.fail(format!(
+                    "read-fresh: n{at} read {value} commands, but {least} were known before"
+                ));
+            }
+            world.known = world.known.max(value);
+            world.counts.add(match world.leader == Some(at) {
+                true => Event::ReadOnLeader,
+                false => Event::ReadOnFollower,
+            });
+        });
     }
 }

@@ -1,123 +1,227 @@
-//! Connects the nodes of a run, and delivers their frames.
+//! Connects the nodes of a run with real handshakes, and delivers their frames and snapshots.
 
 use std::time::Duration;
 
-use raft_actor::simulation::Node;
+use raft_actor::simulation::{Node, Transfer};
+use raft_net::simulation::handshake;
 use raft_net::{DialError, DisconnectReason, Frame, PeerEvent};
 
 use crate::events::Event;
-use crate::links::Way;
-use crate::world::{Happening, World};
+use crate::links::{Connection, Way};
+use crate::world::{Happening, World, host_at};
 
 impl World {
+    /// Whether nothing passes between two hosts.
+    pub(crate) fn is_cut(&self, one: usize, other: usize) -> bool {
+        self.isolated.is_some_and(|at| at == one || at == other)
+    }
+
+    /// The connection in this direction, unless it is broken.
+    fn open(&mut self, way: Way) -> Option<&mut Connection> {
+        let connection = self.links.get_mut(&way)?.connection.as_mut();
+        connection.filter(|connection| !connection.is_broken)
+    }
+
+    /// The directions of the connections from and to a host.
+    pub(crate) fn ways_of(&self, at: usize) -> Vec<Way> {
+        let links = self.links.iter();
+        let all = links.filter_map(|(way, link)| Some((*way, link.connection.as_ref()?.to)));
+        let its = all.filter(|(way, to)| way.0 == at || *to == at);
+        its.map(|(way, _)| way).collect()
+    }
+
     pub(crate) fn send(&mut self, way: Way, frame: Frame) {
-        let now = self.queue.now();
-        let Some((number, starts, due)) = self.links.send(way, &frame, now, &mut self.random)
-        else {
+        let link = self.links.get_mut(&way);
+        let Some(connection) = link.and_then(|link| link.connection.as_mut()) else {
             return;
         };
-        let is_raft = matches!(frame, Frame::Raft(_));
-        if !self.ending && is_raft && self.random.permille(3) {
+        let due = connection.due(&frame, self.queue.now(), &mut self.random);
+        let number = connection.number;
+        let is_at_risk = !self.is_healed && matches!(frame, Frame::Raft(_));
+        if is_at_risk && self.random.permille(3) {
             // The frame is dropped, as if the queue had been full.
             return self.counts.add(Event::FrameLost);
         }
-        if !self.ending && is_raft && self.random.permille(5) {
+        if is_at_risk && self.random.permille(5) {
             self.counts.add(Event::FrameRepeated);
             let later = due + Duration::from_micros(self.random.below(50_000));
             let frame = frame.clone();
-            let again = Happening::Arrive {
-                way,
-                number,
-                starts,
-                frame,
-            };
-            self.queue.at(later, again);
+            self.queue
+                .at(later, Happening::Arrive { way, number, frame });
         }
-        let arrive = Happening::Arrive {
-            way,
-            number,
-            starts,
-            frame,
-        };
-        self.queue.at(due, arrive);
+        self.queue.at(due, Happening::Arrive { way, number, frame });
     }
 
-    pub(crate) fn dial_again(&mut self, way: Way, least: u64, most: u64) {
-        let run = self.places[way.0].run;
-        let delay = self.random.between(least, most);
-        self.queue.after(
-            Duration::from_micros(delay),
-            Happening::Connect { way, run },
-        );
-    }
-
-    pub(crate) fn connect(&mut self, way: Way, run: u64) {
-        let (from, to) = way;
-        if self.places[from].run != run || !self.links.is_wanted(way) || self.links.is_open(way) {
+    pub(crate) fn arrive(&mut self, way: Way, number: u64, frame: Frame) {
+        let Some(connection) = self.open(way).filter(|open| open.number == number) else {
             return;
+        };
+        let (from, to) = (connection.from, connection.to);
+        let starts = connection.accepted.hello.starts;
+        if connection.is_closed() {
+            self.break_now(way, true);
+        } else if self.is_paused(to) {
+            let due = self.hosts[to].paused_until;
+            self.queue.at(due, Happening::Arrive { way, number, frame });
+        } else if !self.is_cut(way.0, to) {
+            self.with(to, |node, now| node.receive(now, from, starts, vec![frame]));
         }
-        if self.is_paused(from) || self.is_paused(to) || self.links.is_breaking(way) {
-            return self.dial_again(way, 10_000, 100_000);
+    }
+
+    pub(crate) fn send_snapshot(&mut self, at: usize, transfer: Transfer) {
+        let (host, peer) = (&self.hosts[at], transfer.to);
+        let Some((from, starts)) = host.node.as_ref().map(|node| (node.id(), node.starts())) else {
+            return;
+        };
+        let (run, to) = (host.run, self.host_of(peer));
+        let throttled = to.map_or(Duration::ZERO, |to| self.hosts[to].throttled_until);
+        let due = self.queue.now() + Duration::from_micros(self.random.between(1_000, 200_000));
+        self.at(due.max(throttled), move |world| {
+            let to = world.host_of(peer);
+            let to = to.filter(|to| !world.is_cut(at, *to) && !world.is_paused(*to));
+            let receive =
+                |node: &mut Node, now| node.receive_snapshot(now, from, starts, &transfer);
+            let used = to.and_then(|to| world.with(to, receive)) == Some(true);
+            if used {
+                world.counts.add(Event::SnapshotInstalled);
+            }
+            world.tell(at, run, move |node, now| {
+                node.snapshot_sent(now, peer, used)
+            });
+        });
+    }
+
+    pub(crate) fn dial(&mut self, way: Way) {
+        self.numbers += 1;
+        self.links.entry(way).or_default().dialling = self.numbers;
+        self.dial_again(way, 200, 5_000);
+    }
+
+    pub(crate) fn hang_up(&mut self, way: Way, reset: bool) {
+        self.links.entry(way).or_default().dialling = 0;
+        self.break_now(way, reset);
+    }
+
+    fn dial_again(&mut self, way: Way, least: u64, most: u64) {
+        let dialling = self.links[&way].dialling;
+        let delay = Duration::from_micros(self.random.between(least, most));
+        self.at(self.queue.now() + delay, move |world| {
+            if dialling != 0 && world.links[&way].dialling == dialling && !world.connect(way) {
+                world.dial_again(way, 5_000, 100_000);
+            }
+        });
+    }
+
+    /// Tries the next address of the peer. Returns whether there is a connection now.
+    fn connect(&mut self, way: Way) -> bool {
+        let (at, peer) = way;
+        let link = self.links.entry(way).or_default();
+        link.attempts += 1;
+        let (Some(node), None) = (&self.hosts[at].node, &link.connection) else {
+            return false;
+        };
+        let (from, addresses) = (node.id(), node.local().addresses(peer));
+        let to = addresses.get(link.attempts % addresses.len().max(1));
+        let to = to.map(|address| host_at(address));
+        if self.is_paused(at) || to.is_some_and(|to| self.is_paused(to)) {
+            return false;
         }
-        let (dialling, peer) = (self.places[from].id, self.places[to].id);
-        let hello = self.places[from].node.as_ref().map(Node::hello);
-        let answer = self.places[to].node.as_ref().map(Node::hello);
-        match (hello, answer) {
-            (Some(hello), Some(answer)) if !self.links.is_cut(way) => {
-                self.links.open(way, hello.starts, self.queue.now());
-                let accepted = PeerEvent::Accepted {
-                    peer: dialling,
-                    hello,
-                };
-                self.with(to, |node, now| node.peer_event(now, accepted));
-                let connected = PeerEvent::Connected {
-                    peer,
-                    hello: answer,
-                };
-                self.with(from, |node, now| node.peer_event(now, connected));
+        let to = to.filter(|to| !self.is_cut(at, *to));
+        let Some((to, other)) = to.and_then(|to| Some((to, self.hosts[to].node.as_ref()?))) else {
+            let event = PeerEvent::Unreachable {
+                peer,
+                refused: to.is_some(),
+                reason: DialError::NoAddress,
+            };
+            self.peer_event(at, event);
+            return false;
+        };
+        let (accepted, dialled) = match handshake(node.local(), peer, other.local()) {
+            Ok(ends) => ends,
+            Err(reason) => {
+                self.counts.add(Event::Refused);
+                self.peer_event(at, PeerEvent::Refused { peer, reason });
+                return false;
             }
-            (Some(_), answer) => {
-                let event = PeerEvent::Unreachable {
-                    peer,
-                    refused: answer.is_none(),
-                    reason: DialError::NoAddress,
+        };
+        let hello = accepted.hello.clone();
+        let arrived = PeerEvent::Accepted { peer: from, hello };
+        let dialled = match dialled {
+            Ok(dialled) => dialled,
+            Err(reason) => {
+                self.peer_event(to, arrived);
+                drop(accepted);
+                let closed = PeerEvent::Closed {
+                    peer: from,
+                    reason: DisconnectReason::Refused(reason.clone()),
                 };
-                self.with(from, |node, now| node.peer_event(now, event));
-                self.dial_again(way, 5_000, 100_000);
+                self.peer_event(to, closed);
+                self.peer_event(at, PeerEvent::Refused { peer, reason });
+                return false;
             }
-            (None, _) => {}
+        };
+        let hello = dialled.hello.clone();
+        self.numbers += 1;
+        self.links.entry(way).or_default().connection = Some(Connection {
+            number: self.numbers,
+            from,
+            to,
+            runs: (self.hosts[at].run, self.hosts[to].run),
+            dialled,
+            accepted,
+            is_broken: false,
+            last: [self.queue.now(); 2],
+        });
+        self.peer_event(to, arrived);
+        self.peer_event(at, PeerEvent::Connected { peer, hello });
+        true
+    }
+
+    fn peer_event(&mut self, at: usize, event: PeerEvent) {
+        self.with(at, |node, now| node.peer_event(now, event));
+    }
+
+    /// Breaks the connections of this host that one of their nodes has closed.
+    pub(crate) fn break_closed(&mut self, at: usize) {
+        for way in self.ways_of(at) {
+            if self.open(way).is_some_and(|open| open.is_closed()) {
+                self.break_now(way, true);
+            }
         }
     }
 
     /// Breaks a connection. The processes at its ends notice a moment later.
     pub(crate) fn break_now(&mut self, way: Way, reset: bool) {
-        if self.links.begin_to_break(way) {
-            self.counts.add(Event::ConnectionBroken);
-            let runs = (self.places[way.0].run, self.places[way.1].run);
-            let delay = Duration::from_micros(self.random.between(50, 2_000));
-            let broken = Happening::Broken { way, reset, runs };
-            self.queue.after(delay, broken);
-        }
+        let Some(connection) = self.open(way) else {
+            return;
+        };
+        connection.is_broken = true;
+        self.counts.add(Event::ConnectionBroken);
+        let dialling = self.links[&way].dialling;
+        let delay = Duration::from_micros(self.random.between(50, 2_000));
+        self.at(self.queue.now() + delay, move |world| {
+            world.broken(way, dialling, reset);
+        });
     }
 
-    pub(crate) fn broken(&mut self, way: Way, reset: bool, runs: (u64, u64)) {
-        self.links.broken(way);
-        let (from, to) = way;
-        let (peer, dialled) = (self.places[to].id, self.places[from].id);
-        if self.places[to].run == runs.1 {
-            let reason = DisconnectReason::Closed;
-            let peer = dialled;
-            let closed = PeerEvent::Closed { peer, reason };
-            self.with(to, |node, now| node.peer_event(now, closed));
-        }
-        if self.places[from].run == runs.0 {
-            let reason = DisconnectReason::Reset;
+    fn broken(&mut self, way: Way, dialling: u64, reset: bool) {
+        let link = self.links.entry(way).or_default();
+        let Some(Connection { from, to, runs, .. }) = link.connection.take() else {
+            return;
+        };
+        let is_wanted = dialling != 0 && link.dialling == dialling;
+        let closed = PeerEvent::Closed {
+            peer: from,
+            reason: DisconnectReason::Closed,
+        };
+        self.tell(to, runs.1, |node, now| node.peer_event(now, closed));
+        if is_wanted {
             let lost = PeerEvent::Lost {
-                peer,
+                peer: way.1,
                 reset,
-                reason,
+                reason: DisconnectReason::Reset,
             };
-            self.with(from, |node, now| node.peer_event(now, lost));
+            self.tell(way.0, runs.0, |node, now| node.peer_event(now, lost));
             self.dial_again(way, 200, 50_000);
         }
     }

@@ -1,12 +1,11 @@
-//! The faults in a run, and the requests of operators.
+//! The random faults in the first part of a run.
 
 use std::time::Duration;
 
-use raft_actor::ChangeMembership;
 use raft_actor::simulation::Work;
 
 use crate::events::Event;
-use crate::world::{Happening, World, trace};
+use crate::world::{World, trace};
 
 impl World {
     /// Chooses a node for a fault: often the leader, otherwise any.
@@ -20,137 +19,144 @@ impl World {
 
     pub(crate) fn fault(&mut self) {
         let (at, now) = (self.victim(), self.queue.now());
-        let leads = self.leader == Some(at);
-        match self.random.below(13) {
-            0 | 1 => {
-                let Some(node) = &self.places[at].node else {
-                    return;
-                };
-                trace!(self, "n{} crashes", at + 1);
-                self.counts.add(Event::Crashed);
-                if leads {
-                    self.counts.add(Event::LeaderCrashed);
-                }
-                if node.has(Work::Sync) {
-                    self.counts.add(Event::WritesLost);
-                }
-                self.kill(at);
-            }
+        match self.random.below(20) {
+            0 | 1 => self.crash(at),
             2 => {
                 let stall = Duration::from_millis(self.random.between(20, 1_200));
-                trace!(self, "the disk of n{} hangs for {stall:?}", at + 1);
+                trace!(self, "the disk of n{at} hangs for {stall:?}");
                 if stall > Duration::from_millis(400) {
                     self.counts.add(Event::DiskStalled);
                 }
-                self.places[at].stalled_until = now + stall;
+                self.hosts[at].stalled_until = now + stall;
             }
             3 if self.random.permille(300) => {
-                trace!(self, "a write of n{} is going to fail", at + 1);
-                let place = &mut self.places[at];
-                place.may_fail = place.node.is_some();
-                if place.may_fail {
-                    place.disk.fail_write(self.random.between(1, 5));
+                trace!(self, "a write of n{at} is going to fail");
+                let host = &mut self.hosts[at];
+                host.may_fail = host.node.is_some();
+                if host.may_fail {
+                    host.disk.fail_write(self.random.between(1, 5));
                 }
             }
             3 | 4 => {
-                let to = self.any();
-                if at != to {
+                let ways = self.ways_of(at);
+                if !ways.is_empty() {
+                    let (way, reset) = (self.random.pick(&ways), self.random.permille(500));
                     trace!(
                         self,
-                        "the connection from n{} to n{} breaks",
-                        at + 1,
-                        to + 1
+                        "the connection from n{} to node {} breaks", way.0, way.1
                     );
-                    let reset = self.random.permille(500);
-                    self.break_now((at, to), reset);
+                    self.break_now(way, reset);
                 }
             }
-            5 | 6 => {
-                trace!(self, "n{} is cut off", at + 1);
-                self.counts.add(Event::Isolated);
-                if leads {
-                    self.counts.add(Event::LeaderIsolated);
-                }
-                self.links.isolate(Some(at), self.places.len());
-                for other in 0..self.places.len() {
-                    for way in [(at, other), (other, at)] {
-                        let delay = Duration::from_millis(self.random.between(1, 800));
-                        let reset = false;
-                        self.queue.after(delay, Happening::Break { way, reset });
-                    }
-                }
-                let delay = Duration::from_millis(self.random.between(50, 1_500));
-                self.queue.after(delay, Happening::Heal);
+            5 | 6 => self.isolate(at),
+            7 | 8 => {
+                let pause = self.random.between(20, 1_200);
+                self.pause(at, pause);
             }
-            7 => {
-                let pause = Duration::from_millis(self.random.between(20, 1_000));
-                trace!(self, "n{} is paused for {pause:?}", at + 1);
-                self.counts.add(Event::Paused);
-                self.places[at].paused_until = now + pause;
-            }
-            8 | 11 | 12 => self.operate(at),
             9 => {
-                let slow = !self.places[at].slow_machine;
-                trace!(self, "the state machine of n{} is slow: {slow}", at + 1);
-                self.places[at].slow_machine = slow;
+                let each = self.random.pick(&[0, 1, 5, 30]);
+                trace!(
+                    self,
+                    "the state machine of n{at} takes {each} ms for each command"
+                );
+                self.hosts[at].pace.slow(each);
             }
-            _ if self.random.permille(300) => {
-                trace!(self, "n{} is shut down", at + 1);
-                self.places[at].is_ending = true;
-                self.with(at, |node, now| drop(node.shutdown(now)));
+            10 if self.random.permille(500) => {
+                let time = self.random.between(100, 3_500);
+                trace!(
+                    self,
+                    "the state machine of n{at} is going to block for {time} ms"
+                );
+                self.hosts[at].pace.block(time);
             }
-            _ => {}
+            10 if self.random.permille(400) => {
+                self.counts.add(Event::AllCrashed);
+                for at in 0..self.hosts.len() {
+                    self.crash(at);
+                }
+            }
+            10 | 11 => self.shut_down(at),
+            12 | 13 if self.history.get().len() > 0 => self.change_program(at),
+            _ => self.operate(at),
         }
     }
 
-    /// Sends a random request of an operator. The response is not checked.
-    pub(crate) fn operate(&mut self, at: usize) {
-        let to = self.any();
-        let to = self.places[to].id;
-        match self.random.below(4) {
-            0 => {
-                trace!(self, "the leadership is to go to n{to}");
-                let answer = self.with(at, |node, now| node.transfer_leadership(now, Some(to)));
-                if answer.is_some() {
-                    self.counts.add(Event::Transferred);
-                }
+    pub(crate) fn crash(&mut self, at: usize) {
+        let Some(node) = &self.hosts[at].node else {
+            return;
+        };
+        trace!(self, "n{at} crashes");
+        self.counts.add(Event::Crashed);
+        if self.leader == Some(at) {
+            self.counts.add(Event::LeaderCrashed);
+        }
+        if node.has(Work::Sync) {
+            self.counts.add(Event::WritesLost);
+        }
+        self.kill(at);
+    }
+
+    pub(crate) fn shut_down(&mut self, at: usize) {
+        trace!(self, "n{at} is shut down");
+        self.hosts[at].is_ending = true;
+        let run = self.hosts[at].run;
+        self.tell(at, run, |node, now| drop(node.shutdown(now)));
+    }
+
+    pub(crate) fn pause(&mut self, at: usize, ms: u64) {
+        trace!(self, "n{at} is paused for {ms} ms");
+        self.counts.add(Event::Paused);
+        let until = self.queue.now() + Duration::from_millis(ms);
+        let host = &mut self.hosts[at];
+        host.paused_until = host.paused_until.max(until);
+        host.excused_until = host.excused_until.max(until);
+        // A read can be the first thing that the node handles, before it has noticed how much time has passed.
+        self.at(until, move |world| {
+            if !world.is_paused(at) {
+                world.read(at);
+                world.with(at, |node, now| node.run(Work::Event, now));
             }
-            1 => {
-                trace!(self, "n{} is to take a snapshot", at + 1);
-                let answer = self.with(at, |node, now| node.take_snapshot(now));
-                if answer.is_some() {
-                    self.counts.add(Event::SnapshotTaken);
-                }
+        });
+    }
+
+    fn isolate(&mut self, at: usize) {
+        trace!(self, "n{at} is cut off");
+        self.counts.add(Event::Isolated);
+        if self.leader == Some(at) {
+            self.counts.add(Event::LeaderIsolated);
+        }
+        self.isolated = Some(at);
+        for way in self.ways_of(at) {
+            let delay = self.random.between(1, 800);
+            self.after(delay, move |world| world.break_now(way, false));
+        }
+        let delay = self.random.between(50, 1_500);
+        self.after(delay, |world| world.isolated = None);
+    }
+
+    /// Upgrades a node, or all of them, or rolls one back even if the cluster has switched.
+    fn change_program(&mut self, at: usize) {
+        if self.hosts[at].version > self.old_version {
+            if self.history.get().version > self.old_version {
+                self.counts.add(Event::RolledBack);
             }
-            which => {
-                if self.places.len() < 3 {
-                    return;
+            return self.restart_with(at, self.old_version);
+        }
+        for at in self.used().collect::<Vec<_>>() {
+            let delay = self.random.between(1, 1_500);
+            self.after(delay, move |world| {
+                if !world.is_healed {
+                    world.restart_with(at, world.old_version + 1);
                 }
-                let (change, event) = match which {
-                    2 => (ChangeMembership::new().demote(to), Event::Demoted),
-                    _ => (ChangeMembership::new().promote(to), Event::Promoted),
-                };
-                trace!(self, "n{to}: {}", event.words());
-                if self
-                    .with(at, |node, now| node.change_membership(now, change))
-                    .is_some()
-                {
-                    self.counts.add(event);
-                }
-            }
+            });
         }
     }
 
-    /// Heals all faults.
-    pub(crate) fn end(&mut self) {
-        trace!(self, "=== everything is healed");
-        self.ending = true;
-        self.queue.after(Duration::from_secs(2), Happening::Check);
-        self.links.isolate(None, self.places.len());
-        for node in 0..self.places.len() {
-            let place = &mut self.places[node];
-            (place.paused_until, place.stalled_until) = (Duration::ZERO, Duration::ZERO);
-            place.slow_machine = false;
+    /// Restarts a node with a program that supports this version of the state machine, if it has another one.
+    pub(crate) fn restart_with(&mut self, at: usize, version: u32) {
+        if std::mem::replace(&mut self.hosts[at].version, version) != version {
+            trace!(self, "n{at} gets a program of version {version}");
+            self.shut_down(at);
         }
     }
 }

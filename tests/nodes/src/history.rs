@@ -1,7 +1,8 @@
 //! Checks what the nodes have applied and which answers their callers have received.
 //!
 //! Invariants that are checked:
-//! - `one-order`: every node applies the same commands in the same order, at the same indexes.
+//! - `one-order`: every node applies the same commands in the same order, with the same indexes, log times and
+//!   versions.
 //! - `applied-once`: no command is applied twice.
 //! - `outcome-true`: a committed command is at the index that its caller has received, with the same response. A
 //!   command is never applied if the error that its caller has received excludes this.
@@ -9,26 +10,43 @@
 //! - `state-whole`: a snapshot holds the state of the commands that it covers.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::io::{self, Read, Write};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
 
-use bytes::Bytes;
-use raft_actor::{ApplyError, BytesStateMachine, EntryContext, SnapshotWriter};
+use raft_actor::EntryContext;
+
+use crate::log_time::LogTime;
 
 /// The number of a command. Each is proposed once.
 pub(crate) type Command = u64;
 
+/// A command as a state machine has received it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Applied {
+    pub(crate) command: Command,
+    pub(crate) at: EntryContext,
+    pub(crate) version: u32,
+}
+
 /// What all nodes of a cluster have applied.
 #[derive(Default)]
 pub(crate) struct History {
-    /// The commands in their order, each with its index in the log.
-    log: Vec<(u64, Command)>,
+    pub(crate) now: Duration,
+    pub(crate) log_time: LogTime,
+    /// The highest version that a state machine has used.
+    pub(crate) version: u32,
+    /// When each command was first proposed.
+    proposed: Vec<Duration>,
+    /// The commands in their order.
+    log: Vec<Applied>,
     /// The position of each in that order.
     places: BTreeMap<Command, u64>,
     /// The digest of the commands up to each position.
     digests: Vec<u64>,
     /// The commands that must not be applied.
     never: BTreeSet<Command>,
+    /// The names of checks whose violations do not count.
+    pub(crate) skipped: Vec<String>,
     broken: Option<String>,
 }
 
@@ -45,7 +63,9 @@ impl Shared {
 impl History {
     /// Records a violation. Only the first one is kept.
     pub(crate) fn break_off(&mut self, what: String) {
-        self.broken.get_or_insert(what);
+        if !self.skipped.iter().any(|check| what.starts_with(check)) {
+            self.broken.get_or_insert(what);
+        }
     }
 
     pub(crate) fn broken(&self) -> Option<&str> {
@@ -57,6 +77,17 @@ impl History {
         self.log.len() as u64
     }
 
+    /// The first command that was applied.
+    pub(crate) fn first(&self) -> Option<Applied> {
+        self.log.first().copied()
+    }
+
+    /// Returns a new command, which is proposed now.
+    pub(crate) fn propose(&mut self, now: Duration) -> Command {
+        self.proposed.push(now);
+        self.proposed.len() as Command
+    }
+
     /// A digest of all commands.
     pub(crate) fn digest(&self) -> u64 {
         self.digests.last().copied().unwrap_or(0)
@@ -65,7 +96,7 @@ impl History {
     /// Where a command was applied: its position among all commands, from 1 on, and its index in the log.
     pub(crate) fn place_of(&self, command: Command) -> Option<(u64, u64)> {
         let place = *self.places.get(&command)?;
-        Some((place, self.log[place as usize - 1].0))
+        Some((place, self.log[place as usize - 1].at.index.0))
     }
 
     /// Records that a command must not be applied, because the error that its caller has received excludes this.
@@ -79,13 +110,11 @@ impl History {
     }
 
     /// A state machine that has applied `count` commands applies the next one.
-    fn apply(&mut self, count: u64, index: u64, command: Command) {
+    pub(crate) fn apply(&mut self, count: u64, applied: Applied) {
+        let (command, index) = (applied.command, applied.at.index);
         if let Some(before) = self.log.get(count as usize) {
-            if *before != (index, command) {
-                let (at, other) = *before;
-                self.break_off(format!(
-                    "one-order: command {command} at index {index} in the place of command {other} at index {at}"
-                ));
+            if *before != applied {
+                self.break_off(format!("one-order: {applied:?} in the place of {before:?}"));
             }
             return;
         }
@@ -94,7 +123,13 @@ impl History {
                 "outcome-true: command {command} was applied at index {index}, although its caller was told that it never is"
             ));
         }
-        self.log.push((index, command));
+        let times = [self.proposed[command as usize - 1], self.now];
+        let [proposed, now] = times.map(|time| time.as_millis() as i64);
+        let entry = (applied.at.term.0, applied.at.log_time_ms as i64);
+        if let Err(what) = self.log_time.check(entry, (proposed, now)) {
+            self.break_off(format!("{what} at index {index}"));
+        }
+        self.log.push(applied);
         let digest = chain(self.digest(), command);
         self.digests.push(digest);
         if self.places.insert(command, self.len()).is_some() {
@@ -105,7 +140,7 @@ impl History {
     }
 
     /// A snapshot replaces the state of a state machine.
-    fn restore(&mut self, count: u64, digest: u64) {
+    pub(crate) fn restore(&mut self, count: u64, digest: u64) {
         let expected = match count {
             0 => Some(0),
             _ => self.digests.get(count as usize - 1).copied(),
@@ -118,56 +153,6 @@ impl History {
     }
 }
 
-fn chain(digest: u64, command: Command) -> u64 {
+pub(crate) fn chain(digest: u64, command: Command) -> u64 {
     (digest.rotate_left(5) ^ command).wrapping_mul(0x517c_c1b7_2722_0a95)
-}
-
-/// The state machine of each node: it counts the commands, and responds to each with the count.
-pub(crate) struct Machine {
-    history: Shared,
-    count: u64,
-    digest: u64,
-}
-
-impl Machine {
-    pub(crate) fn new(history: Shared) -> Self {
-        Self {
-            history,
-            count: 0,
-            digest: 0,
-        }
-    }
-
-    /// How many commands it has applied.
-    pub(crate) fn count(&self) -> u64 {
-        self.count
-    }
-}
-
-impl BytesStateMachine for Machine {
-    fn apply(&mut self, at: EntryContext, command: &Bytes) -> Result<Bytes, ApplyError> {
-        let number = command.first_chunk().copied().map(u64::from_be_bytes);
-        let number = number.ok_or_else(|| ApplyError::new("it has no number"))?;
-        self.history.get().apply(self.count, at.index.0, number);
-        self.count += 1;
-        self.digest = chain(self.digest, number);
-        Ok(Bytes::copy_from_slice(&self.count.to_be_bytes()))
-    }
-
-    fn snapshot(&self) -> SnapshotWriter {
-        let state = [self.count, self.digest].map(u64::to_be_bytes);
-        Box::new(move |to: &mut dyn Write| to.write_all(&state.concat()))
-    }
-
-    fn restore(&mut self, from: &mut dyn Read) -> io::Result<()> {
-        let mut numbers = [0; 2];
-        for number in &mut numbers {
-            let mut bytes = [0; 8];
-            from.read_exact(&mut bytes)?;
-            *number = u64::from_be_bytes(bytes);
-        }
-        [self.count, self.digest] = numbers;
-        self.history.get().restore(self.count, self.digest);
-        Ok(())
-    }
 }

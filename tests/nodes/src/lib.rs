@@ -3,21 +3,29 @@
 //! `tests/sim` simulates the protocol. Here, the shell around it is tested: how proposals reach the leader and are sent
 //! again, how callers are answered, when reads are confirmed, and how a node starts, fails and ends.
 //!
-//! Read the modules in this order: `world` (what happens), `callers` and `history` (what is checked), `connections`,
-//! `links` and `queue` (the network and the time), `faults`, `events` (what must occur).
+//! Read the modules in this order: `world` and `hosts` (a run and its nodes); `faults`, `members`, `recovery` and
+//! `trials` (what happens); `callers`, `sessions`, `history` and `log_time` (what is checked); `connections`, `links`
+//! and `queue` (the network and the time); `events` (what must occur).
 
 mod callers;
 mod connections;
 mod events;
 mod faults;
 mod history;
+mod hosts;
 mod links;
+mod log_time;
+mod machine;
+mod members;
 mod queue;
+mod recovery;
+mod sessions;
+mod trials;
 mod world;
 
 pub use events::{Counts, Event};
 pub use raft_actor::simulation::Bug;
-pub use world::{Outcome, run};
+pub use world::{Options, Outcome, run};
 
 #[cfg(test)]
 mod tests;

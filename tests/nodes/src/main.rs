@@ -4,7 +4,7 @@ use std::process::ExitCode;
 use std::time::Instant;
 
 use clap::Parser;
-use nodes::{Counts, Event, run};
+use nodes::{Counts, Event, Options, run};
 
 /// Whole nodes in virtual time, each run from one seed.
 #[derive(Debug, Parser)]
@@ -21,12 +21,20 @@ struct Arguments {
     /// Run 1,000 seeds.
     #[arg(long)]
     quick: bool,
+    /// Ignore these checks, to see what else a known bug causes.
+    #[arg(long, value_delimiter = ',')]
+    skip: Vec<String>,
 }
 
 fn main() -> ExitCode {
     let arguments = Arguments::parse();
+    let options = Options {
+        bug: None,
+        trace: arguments.seed.is_some(),
+        skip: arguments.skip,
+    };
     if let Some(seed) = arguments.seed {
-        let outcome = run(seed, None, true);
+        let outcome = run(seed, &options);
         print_counts(&outcome.counts, 0);
         println!("{} steps, digest {:016x}", outcome.steps, outcome.digest);
         return verdict(
@@ -45,7 +53,7 @@ fn main() -> ExitCode {
     let (began, mut counts, mut steps) = (Instant::now(), Counts::default(), 0);
     let mut violations = Vec::new();
     for seed in arguments.from..arguments.from + seeds {
-        let outcome = run(seed, None, false);
+        let outcome = run(seed, &options);
         counts.absorb(&outcome.counts);
         steps += outcome.steps;
         violations.extend(outcome.broken.map(|broken| (seed, broken)));

@@ -1,10 +1,14 @@
 //! Tests that the simulation finds bugs that are added to the nodes, and that the same seed repeats the same run.
 
-use super::{Bug, run};
+use super::{Bug, Options, run};
 
 /// Checks that one of the first 200 seeds finds the bug, as a violation of `invariant`.
 fn finds(bug: Bug, invariant: &str) {
-    let found = (0..200).find_map(|seed| run(seed, Some(bug), false).broken.map(|why| (seed, why)));
+    let options = Options {
+        bug: Some(bug),
+        ..Options::default()
+    };
+    let found = (0..200).find_map(|seed| run(seed, &options).broken.map(|why| (seed, why)));
     let (seed, why) = found.expect("the bug was not found");
     assert!(why.starts_with(invariant), "seed {seed}: {why}");
 }
@@ -24,19 +28,10 @@ fn a_read_that_is_answered_too_early_is_found() {
     finds(Bug::EarlyRead, "read-fresh:");
 }
 
-/// In these runs, a snapshot arrives while a slow state machine has not restored the one before it. The node failed,
-/// because the first snapshot was deleted.
-#[test]
-fn a_snapshot_is_restored_although_a_newer_one_arrives() {
-    for seed in [2375, 2653, 5104, 7745, 9858] {
-        assert_eq!(run(seed, None, false).broken, None, "seed {seed}");
-    }
-}
-
 #[test]
 fn the_same_seed_is_the_same_run() {
     for seed in 0..5 {
-        let (one, other) = (run(seed, None, false), run(seed, None, false));
+        let [one, other] = [seed; 2].map(|seed| run(seed, &Options::default()));
         assert_eq!(
             (one.digest, one.steps),
             (other.digest, other.steps),

@@ -1,0 +1,72 @@
+//! The storage's real actor, on a simulated thread.
+
+use std::sync::mpsc::{Receiver, Sender, channel};
+
+use actix::Addr;
+use futures_util::FutureExt;
+use raft_core::Persist;
+use raft_storage::{
+    Close, LogStorage, LogStore, MetadataUpdate, StorageError, Write, WriteListener, WriteResult,
+};
+
+use super::thread::Thread;
+
+/// See the [module](self).
+pub(super) struct Disk {
+    storage: Addr<LogStorage>,
+    results: Receiver<WriteResult>,
+    thread: Thread,
+}
+
+struct Listener(Sender<WriteResult>);
+
+impl WriteListener for Listener {
+    fn hear(&mut self, written: WriteResult) {
+        // If this fails, the node has crashed.
+        let _ = self.0.send(written);
+    }
+
+    fn is_there(&self) -> bool {
+        true
+    }
+}
+
+impl Disk {
+    pub(super) fn new(store: Box<dyn LogStore>) -> Self {
+        let (thread, (sender, results)) = (Thread::default(), channel());
+        let storage = thread.start(|| LogStorage::start_on_current_thread(store, Listener(sender)));
+        Self {
+            storage: storage.addr,
+            results,
+            thread,
+        }
+    }
+
+    /// Syncs these writes.
+    pub(super) fn write(&mut self, writes: Vec<Persist>) {
+        self.storage.do_send(Write(writes));
+        self.thread.run();
+    }
+
+    /// The next result that the storage has reported.
+    pub(super) fn result(&self) -> Option<WriteResult> {
+        self.results.try_recv().ok()
+    }
+
+    pub(super) fn record(&mut self, record: MetadataUpdate) -> Result<(), StorageError> {
+        self.ask(self.storage.send(record))
+    }
+
+    pub(super) fn close(&mut self) -> Result<(), StorageError> {
+        self.ask(self.storage.send(Close))
+    }
+
+    fn ask<E>(
+        &mut self,
+        sent: impl Future<Output = Result<Result<(), StorageError>, E>>,
+    ) -> Result<(), StorageError> {
+        self.thread.run();
+        let answer = sent.now_or_never().and_then(Result::ok);
+        answer.unwrap_or(Err(StorageError::Closed))
+    }
+}

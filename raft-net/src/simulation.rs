@@ -1,0 +1,49 @@
+//! Handshakes without sockets, for the simulation in `tests/nodes`. Not for users.
+
+use futures_util::FutureExt;
+use raft_core::NodeId;
+use tokio_util::sync::CancellationToken;
+
+use crate::local::{Purpose, Registration, Side};
+use crate::transport::close::Closer;
+use crate::{LocalNode, PeerHello, Refusal};
+
+/// One end of a connection. It is registered until it is dropped.
+#[derive(Debug)]
+pub struct End {
+    /// What the other node has sent about itself.
+    pub hello: PeerHello,
+    closer: Closer,
+    _registration: Registration,
+}
+
+impl End {
+    /// Whether this node has closed the connection, because it would not accept it any more.
+    #[must_use]
+    pub fn is_closed(&self) -> bool {
+        self.closer.closed().now_or_never().is_some()
+    }
+}
+
+/// Connects `from` to `to`, which it expects to be `peer`. Returns the end of `to`, and then that of `from` or its
+/// refusal.
+///
+/// # Errors
+/// The refusal of `to`.
+pub fn handshake(
+    from: &LocalNode,
+    peer: NodeId,
+    to: &LocalNode,
+) -> Result<(End, Result<End, Refusal>), Refusal> {
+    let register = |local: &LocalNode, side, theirs| {
+        let closer = Closer::child_of(&CancellationToken::new());
+        Ok(End {
+            _registration: local.register(side, Purpose::Main, theirs, None, &closer)?,
+            hello: theirs.hello(),
+            closer,
+        })
+    };
+    let (hello, welcome) = (from.introduction(peer), to.introduction(from.node()));
+    let accepted = register(to, Side::Accepted, &hello)?;
+    Ok((accepted, register(from, Side::Dialled(peer), &welcome)))
+}

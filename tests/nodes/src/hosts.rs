@@ -1,0 +1,399 @@
+//! The hosts of a run: how their processes start, work and end.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use raft_actor::simulation::{Node, Output, Work};
+use raft_actor::{
+    Config, Incarnation, MemoryDisk, NodeFailure, NodeId, Role, SnapshotPolicy, StartError,
+};
+
+use crate::callers::Waiting;
+use crate::events::Event;
+use crate::machine::{Machine, Pace};
+use crate::world::{Happening, TIMEOUT, World, address_of, host_at, trace};
+
+const TICK: Duration = Duration::from_millis(10);
+
+/// An address with a disk, and the current process of its node, if that runs.
+#[derive(Default)]
+pub(crate) struct Host {
+    /// Whether it has a node, which may still be asking to join.
+    pub(crate) is_used: bool,
+    pub(crate) id: Option<NodeId>,
+    pub(crate) disk: MemoryDisk,
+    /// The number of the disk.
+    number: u64,
+    pub(crate) node: Option<Node>,
+    pub(crate) waiting: Vec<Waiting>,
+    /// The number of processes so far, which identifies the current one.
+    pub(crate) run: u64,
+    /// The kinds of work that are already planned.
+    planned: [bool; Work::ALL.len()],
+
+    /// Whether the node is in the list of peers with which the cluster was created.
+    pub(crate) is_listed: bool,
+    pub(crate) is_learner: bool,
+    pub(crate) replacing: Option<NodeId>,
+    /// The version of the state machine that its next process supports.
+    pub(crate) version: u32,
+    /// The highest version that a process has supported, if the node has run.
+    pub(crate) highest_version: Option<u32>,
+    pub(crate) has_formed: bool,
+
+    pub(crate) pace: Arc<Pace>,
+    pub(crate) paused_until: Duration,
+    /// The disk syncs nothing until then.
+    pub(crate) stalled_until: Duration,
+    /// No snapshot arrives until then.
+    pub(crate) throttled_until: Duration,
+    /// No process is started until then.
+    pub(crate) down_until: Duration,
+    /// Its timeouts cannot end until then, because it is paused or busy, or waits for a new cluster to form.
+    pub(crate) excused_until: Duration,
+    /// A write is going to fail, so the node may fail, too.
+    pub(crate) may_fail: bool,
+    pub(crate) has_lost_entries: bool,
+    /// The node was asked to shut down, or departs.
+    pub(crate) is_ending: bool,
+}
+
+impl Host {
+    pub(crate) fn folder(&self) -> Incarnation {
+        Incarnation(self.number.into())
+    }
+
+    /// Forgets the node, and takes an empty disk with this number.
+    pub(crate) fn wipe(&mut self, number: u64) {
+        *self = Self {
+            disk: MemoryDisk::with_incarnation(Incarnation(number.into())),
+            number,
+            run: self.run + 1,
+            ..Self::default()
+        };
+    }
+}
+
+impl World {
+    pub(crate) fn config(&self, at: usize) -> Config {
+        let host = &self.hosts[at];
+        let mut config = match host.id.filter(|_| host.is_listed) {
+            Some(id) => {
+                let peers = (0..self.listed).map(|at| (NodeId(at as u64 + 1), address_of(at)));
+                Config::new(id).peers(peers)
+            }
+            None => Config::at(address_of(at)).learner(host.is_learner),
+        };
+        if let Some(old) = host.replacing {
+            config = config.replacing(old);
+        }
+        let snapshots = SnapshotPolicy {
+            every_entries: 60,
+            margin_entries: 20,
+            ..SnapshotPolicy::default()
+        };
+        config
+            .insecure()
+            .heartbeat_interval(Duration::from_millis(50))
+            .election_timeout(Duration::from_millis(200), Duration::from_millis(400))
+            .propose_timeout(TIMEOUT)
+            .max_pending_proposals(12, 1 << 20)
+            .lease_reads(self.has_leases.then_some(Duration::from_millis(10)))
+            .automatic_upgrade(self.is_upgrade_automatic)
+            .snapshots(snapshots)
+    }
+
+    pub(crate) fn start(&mut self, at: usize) {
+        let config = self.config(at);
+        let host = &mut self.hosts[at];
+        host.run += 1;
+        host.planned = Default::default();
+        (host.may_fail, host.is_ending) = (false, false);
+        host.highest_version = host.highest_version.max(Some(host.version));
+        let machine = Machine::new(self.history.clone(), Arc::clone(&host.pace), host.version);
+        let times = (self.base, self.queue.now());
+        let cluster = u128::from(self.random.next());
+        let mut node = match Node::start(config, &host.disk, machine, times, cluster) {
+            Ok(node) => node,
+            Err(StartError::Departed { .. }) => {
+                self.departs(at);
+                return self.wipe(at);
+            }
+            Err(error) => return self.fail(format!("starts: n{at} does not start: {error}")),
+        };
+        if let Some(bug) = self.bug {
+            node.break_with(bug);
+        }
+        let (run, id) = (host.run, node.id());
+        host.node = Some(node);
+        trace!(self, "n{at} starts as node {id}");
+        let count = self.random.below(5);
+        let first = Duration::from_micros(self.random.below(10_000));
+        self.queue.after(first, Happening::Tick { at, run, count });
+        self.settle(at);
+    }
+
+    /// Ends a process and breaks its connections. The node is started again later.
+    pub(crate) fn kill(&mut self, at: usize) {
+        let host = &mut self.hosts[at];
+        let Some(node) = host.node.take() else {
+            return;
+        };
+        host.disk.crash();
+        host.paused_until = Duration::ZERO;
+        drop(node);
+        if self.leader == Some(at) {
+            self.leader = None;
+        }
+        self.hear(at);
+        let dialled = self.links.keys().filter(|way| way.0 == at);
+        for way in dialled.copied().collect::<Vec<_>>() {
+            self.hang_up(way, true);
+        }
+        for way in self.ways_of(at) {
+            self.break_now(way, true);
+        }
+        let due = self.queue.now() + Duration::from_millis(self.random.between(5, 1_500));
+        let run = self.hosts[at].run;
+        self.at(due.max(self.hosts[at].down_until), move |world| {
+            if world.hosts[at].run == run {
+                world.start(at);
+            }
+        });
+    }
+
+    pub(crate) fn is_paused(&self, at: usize) -> bool {
+        self.queue.now() < self.hosts[at].paused_until
+    }
+
+    /// Whether the node runs, and is not about to end.
+    pub(crate) fn is_up(&self, at: usize) -> bool {
+        let host = &self.hosts[at];
+        host.node.is_some() && !host.is_ending
+    }
+
+    /// Calls a node, if it runs, and carries out what it requests.
+    pub(crate) fn with<R>(
+        &mut self,
+        at: usize,
+        call: impl FnOnce(&mut Node, Duration) -> R,
+    ) -> Option<R> {
+        let now = self.queue.now();
+        let node = self.hosts[at].node.as_mut()?;
+        self.history.get().now = now;
+        let result = call(node, now);
+        self.steps += 1;
+        self.digest = self.digest.rotate_left(7) ^ now.as_nanos() as u64 ^ at as u64;
+        self.settle(at);
+        Some(result)
+    }
+
+    /// Calls the process with this number as soon as it is not paused, unless it has ended.
+    pub(crate) fn tell(
+        &mut self,
+        at: usize,
+        run: u64,
+        call: impl FnOnce(&mut Node, Duration) + 'static,
+    ) {
+        if self.hosts[at].run != run {
+        } else if self.is_paused(at) {
+            let due = self.hosts[at].paused_until;
+            self.at(due, move |world| world.tell(at, run, call));
+        } else {
+            self.with(at, call);
+        }
+    }
+
+    pub(crate) fn tick(&mut self, at: usize, run: u64, count: u64) {
+        let host = &self.hosts[at];
+        if host.run != run || host.node.is_none() {
+            return;
+        }
+        if self.is_paused(at) {
+            return self
+                .queue
+                .at(host.paused_until, Happening::Tick { at, run, count });
+        }
+        let count = count + 1;
+        self.queue.after(TICK, Happening::Tick { at, run, count });
+        let sweeps = count.is_multiple_of(5);
+        self.with(at, |node, now| node.tick(now, sweeps));
+        if sweeps {
+            self.break_closed(at);
+            self.look_for_late(at);
+        }
+    }
+
+    pub(crate) fn work(&mut self, at: usize, run: u64, work: Work) {
+        let host = &mut self.hosts[at];
+        if host.run != run || host.node.is_none() {
+            return;
+        }
+        let due = match work {
+            Work::Sync => host.paused_until.max(host.stalled_until),
+            _ => host.paused_until,
+        };
+        if self.queue.now() < due {
+            return self.queue.at(due, Happening::Work { at, run, work });
+        }
+        host.planned[work as usize] = false;
+        self.with(at, |node, now| node.run(work, now));
+    }
+
+    /// Looks at a node after it was called.
+    fn settle(&mut self, at: usize) {
+        let (host, now) = (&mut self.hosts[at], self.queue.now());
+        let Some(node) = host.node.as_mut() else {
+            return;
+        };
+        let (id, outputs) = (node.id(), node.outputs());
+        let (role, failure) = (node.role(), node.failure());
+        if let Some((commit, members)) = node.committed().filter(|(at, _)| *at > self.commit) {
+            self.commit = commit;
+            if self.members != *members {
+                self.members = members.clone();
+            }
+        }
+        host.has_formed |= role.is_some();
+        let forming = (!host.has_formed).then_some(now + TIMEOUT);
+        let excused = node.busy_until().max(forming).unwrap_or_default();
+        host.excused_until = host.excused_until.max(excused);
+        self.check_versions(at);
+        match role {
+            Some((Role::Leader, term)) if term.0 > self.term => {
+                trace!(self, "n{at} leads term {term}");
+                self.counts.add(Event::Elected);
+                if self.hosts.iter().any(|host| !host.waiting.is_empty()) {
+                    self.counts.add(Event::LeaderChanged);
+                }
+                self.history.get().log_time.elected();
+                self.have_led.push(id);
+                (self.leader, self.term) = (Some(at), term.0);
+            }
+            Some((Role::Leader, _)) => {}
+            _ if self.leader == Some(at) => self.leader = None,
+            _ => {}
+        }
+        for output in outputs {
+            self.output(at, output);
+        }
+        if let Some(failure) = failure {
+            return self.failed(at, &failure);
+        }
+        self.plan_work(at);
+        self.hear(at);
+    }
+
+    fn failed(&mut self, at: usize, failure: &NodeFailure) {
+        trace!(self, "n{at} has failed: {failure}");
+        self.hosts[at].is_ending = true;
+        self.hear(at);
+        let host = &self.hosts[at];
+        match failure {
+            NodeFailure::Storage(_) if host.may_fail => {
+                self.counts.add(Event::DiskFailed);
+                self.kill(at);
+            }
+            NodeFailure::LostAcknowledged { .. } if host.has_lost_entries => {
+                self.counts.add(Event::LossNoticed);
+                self.lose_disk(at);
+            }
+            // A removed node that restarts before it has a log is refused instead.
+            NodeFailure::Removed { .. } | NodeFailure::Refused { .. } => {
+                self.departs(at);
+                self.wipe(at);
+            }
+            _ => self.fail(format!("sound: n{at} has failed: {failure}")),
+        }
+    }
+
+    fn plan_work(&mut self, at: usize) {
+        let now = self.queue.now();
+        let host = &mut self.hosts[at];
+        let Some(node) = &host.node else { return };
+        for work in Work::ALL {
+            if host.planned[work as usize] || !node.has(work) {
+                continue;
+            }
+            let random = &mut self.random;
+            let micros = |time: Option<Duration>| time.map_or(0, |time| time.as_micros() as u64);
+            let delay = match work {
+                Work::Event => random.between(1, 60),
+                Work::Apply => random.between(1, 200),
+                Work::ApplyMore => random.between(10, 500),
+                Work::Applied => micros(node.busy_until().map(|at| at.saturating_sub(now))),
+                Work::Sync if random.permille(20) => random.between(5_000, 60_000),
+                Work::Sync => random.between(100, 2_000),
+                Work::Task | Work::ApplyRead => random.between(50, 5_000),
+                Work::Gathered => micros(node.gathers_for()),
+            };
+            host.planned[work as usize] = true;
+            let (delay, run) = (Duration::from_micros(delay), host.run);
+            self.queue.after(delay, Happening::Work { at, run, work });
+        }
+    }
+
+    fn output(&mut self, at: usize, output: Output) {
+        match output {
+            Output::Dial(peer) => self.dial((at, peer)),
+            Output::HangUp(peer) => self.hang_up((at, peer), false),
+            Output::Frame { to, frame } => self.send((at, to), frame),
+            Output::Snapshot(transfer) => self.send_snapshot(at, transfer),
+            Output::Reach(reach) => self.reach(at, reach),
+            Output::FindNodes { address, question } => {
+                let run = self.hosts[at].run;
+                self.after(1, move |world| {
+                    world.inquire(at, host_at(&address), question, move |world, answer| {
+                        let answer = answer.unwrap_or_default();
+                        world.tell(at, run, move |node, now| node.nodes_found(now, &answer));
+                    });
+                });
+            }
+            Output::Departs => {
+                self.hosts[at].is_ending = true;
+                self.departs(at);
+            }
+            Output::Ended => {
+                trace!(self, "n{at} has ended");
+                self.counts.add(Event::ShutDown);
+                self.hear(at);
+                self.kill(at);
+            }
+        }
+    }
+
+    /// Checks the versions when this node is the first to apply a command, or a switch.
+    fn check_versions(&mut self, at: usize) {
+        let (first, version) = {
+            let history = self.history.get();
+            (history.first(), history.version)
+        };
+        if let Some(first) = first
+            && let Some(node) = self.hosts[at].node.as_ref()
+            && !self.is_first_checked
+            && node.status().applied >= first.at.index
+        {
+            self.is_first_checked = true;
+            let versions = node.versions();
+            let used = (first.version, versions.library);
+            let supported = (self.old_version, versions.supported_library);
+            if self.is_upgrade_automatic && (used.0 < supported.0 || used.1 < supported.1) {
+                self.fail(format!(
+                    "first-version: the first command has the versions {used:?}, but all nodes support {supported:?}"
+                ));
+            }
+        }
+        if version > std::mem::replace(&mut self.version, version) {
+            self.counts.add(Event::Switched);
+            let is_older = |host: &Host| {
+                let is_member = host.id.is_some_and(|id| self.members.contains(id));
+                host.is_listed && is_member && host.highest_version < Some(version)
+            };
+            if self.hosts.iter().any(is_older) || !self.is_upgrade_allowed {
+                self.fail(format!(
+                    "switch-safe: the switch to version {version} is too early"
+                ));
+            }
+        }
+    }
+}

@@ -1,0 +1,113 @@
+//! The state machine of each node: it counts the commands, and responds to each with the count.
+
+use std::io::{self, Read, Write};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::time::Duration;
+
+use bytes::Bytes;
+use raft_actor::simulation::spend;
+use raft_actor::{ApplyError, BytesStateMachine, EntryContext, SnapshotWriter};
+
+use crate::history::{Applied, Shared, chain};
+
+/// How long the state machine of one host takes, in milliseconds.
+#[derive(Default)]
+pub(crate) struct Pace {
+    each: AtomicU64,
+    next: AtomicU64,
+}
+
+impl Pace {
+    /// Each command takes this time.
+    pub(crate) fn slow(&self, ms: u64) {
+        self.each.store(ms, Relaxed);
+    }
+
+    /// The next command blocks for this time.
+    pub(crate) fn block(&self, ms: u64) {
+        self.next.store(ms, Relaxed);
+    }
+
+    fn spend(&self, more: u64) {
+        let ms = self.each.load(Relaxed) + self.next.swap(0, Relaxed) + more;
+        spend(Duration::from_millis(ms));
+    }
+}
+
+/// See the [module](self).
+pub(crate) struct Machine {
+    history: Shared,
+    pace: Arc<Pace>,
+    supported: u32,
+    version: u32,
+    count: u64,
+    digest: u64,
+}
+
+impl Machine {
+    pub(crate) fn new(history: Shared, pace: Arc<Pace>, supported: u32) -> Self {
+        Self {
+            history,
+            pace,
+            supported,
+            version: 0,
+            count: 0,
+            digest: 0,
+        }
+    }
+
+    /// How many commands it has applied.
+    pub(crate) fn count(&self) -> u64 {
+        self.count
+    }
+}
+
+/// Reads the two numbers of a command or a snapshot.
+pub(crate) fn numbers(from: &mut dyn Read) -> io::Result<[u64; 2]> {
+    let mut bytes = [[0; 8]; 2];
+    from.read_exact(bytes.as_flattened_mut())?;
+    Ok(bytes.map(u64::from_be_bytes))
+}
+
+impl BytesStateMachine for Machine {
+    fn apply(&mut self, at: EntryContext, command: &Bytes) -> Result<Bytes, ApplyError> {
+        let numbers = numbers(&mut &command[..]);
+        let [command, takes] = numbers.map_err(|_| ApplyError::unknown_command())?;
+        self.pace.spend(takes);
+        let applied = Applied {
+            command,
+            at,
+            version: self.version,
+        };
+        self.history.get().apply(self.count, applied);
+        self.count += 1;
+        self.digest = chain(self.digest, command);
+        Ok(Bytes::copy_from_slice(&self.count.to_be_bytes()))
+    }
+
+    fn snapshot(&self) -> SnapshotWriter {
+        let state = [self.count, self.digest].map(u64::to_be_bytes);
+        Box::new(move |to: &mut dyn Write| to.write_all(&state.concat()))
+    }
+
+    fn restore(&mut self, from: &mut dyn Read) -> io::Result<()> {
+        [self.count, self.digest] = numbers(from)?;
+        self.history.get().restore(self.count, self.digest);
+        Ok(())
+    }
+
+    fn supported_version(&self) -> u32 {
+        self.supported
+    }
+
+    fn version_changed(&mut self, _: u32, to: u32) {
+        self.version = to;
+        let mut history = self.history.get();
+        history.version = history.version.max(to);
+        if to > self.supported {
+            let text = format!("version-supported: version {to} in a program that is older");
+            history.break_off(text);
+        }
+    }
+}

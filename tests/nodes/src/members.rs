@@ -1,0 +1,276 @@
+//! Nodes that join and depart, and the requests of operators.
+
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use bytes::Bytes;
+use raft_actor::simulation::Node;
+use raft_actor::simulation::joining::{Admission, Reach, join_answered, join_request};
+use raft_actor::{ChangeMembership, Configuration, Leave, MembershipChanged, NodeId};
+
+use crate::events::Event;
+use crate::world::{TIMEOUT, World, host_at, trace};
+
+/// The timeout of requests that cannot set one.
+const DEFAULT_TIMEOUT: Duration = Duration::from_secs(10);
+
+impl World {
+    /// Starts a node with an empty disk on a host that has none, if there is such a host.
+    pub(crate) fn add_node(&mut self, replacing: Option<NodeId>) {
+        if let Some(at) = self.hosts.iter().position(|host| !host.is_used) {
+            self.join(at, replacing);
+        }
+    }
+
+    fn join(&mut self, at: usize, replacing: Option<NodeId>) {
+        trace!(self, "n{at} asks to join, replacing {replacing:?}");
+        let host = &mut self.hosts[at];
+        (host.is_used, host.replacing) = (true, replacing);
+        host.is_learner = self.random.permille(150);
+        host.version = self.old_version + u32::from(self.random.permille(800));
+        self.ask_again(at);
+    }
+
+    fn ask_again(&mut self, at: usize) {
+        let (pause, to) = (self.random.between(10, 200), self.any());
+        self.after(pause, move |world| world.ask_to_join(at, to));
+    }
+
+    fn ask_to_join(&mut self, at: usize, to: usize) {
+        let request = join_request(&self.config(at), self.hosts[at].folder());
+        self.inquire(at, to, request, move |world, answer| {
+            // The answer may be lost, so that the node asks again when it is a member already.
+            let is_lost = world.is_cut(at, to) || !world.is_healed && world.random.permille(100);
+            let answer = answer.filter(|_| !is_lost).unwrap_or_default();
+            match join_answered(&world.hosts[at].disk, &answer) {
+                Ok(Admission::Joined(id)) => world.joined(at, id),
+                Ok(Admission::Redirect(to)) => {
+                    world.after(5, move |world| world.ask_to_join(at, host_at(&to)));
+                }
+                Ok(Admission::Wait) => world.ask_again(at),
+                Err(error) => world.fail(format!("starts: n{at} cannot join: {error}")),
+            }
+        });
+    }
+
+    fn joined(&mut self, at: usize, id: NodeId) {
+        trace!(self, "n{at} has joined as node {id}");
+        self.counts.add(Event::Joined);
+        let folder = self.members.folders().get(&id).copied();
+        if folder != Some(self.hosts[at].folder()) && !self.members.has_departed(id) {
+            self.fail(format!(
+                "joins-committed: n{at} got the id {id}: {}",
+                self.members
+            ));
+        }
+        if self.lost.is_some_and(|id| self.members.has_departed(id)) {
+            self.counts.add(Event::Replaced);
+        }
+        self.hosts[at].id = Some(id);
+        self.start(at);
+    }
+
+    /// Sends a request without a handshake. `then` receives the answer, unless it is a refusal or comes too late.
+    pub(crate) fn inquire(
+        &mut self,
+        at: usize,
+        to: usize,
+        request: Bytes,
+        then: impl FnOnce(&mut Self, Option<Bytes>) + 'static,
+    ) {
+        let remote = SocketAddr::from(([127, 0, 0, at as u8 + 1], 7001));
+        let is_reached = !self.is_cut(at, to) && !self.is_paused(to);
+        let inquire = |node: &mut Node, now| node.inquire(now, remote, request);
+        let mut answer = is_reached.then(|| self.with(to, inquire)).flatten();
+        let (mut then, until) = (Some(then), self.queue.now() + Duration::from_secs(4));
+        self.every(10, move |world| {
+            let answer = match answer.as_mut().map(|answer| answer.try_recv()) {
+                Some(Err(tokio::sync::oneshot::error::TryRecvError::Empty))
+                    if world.queue.now() < until =>
+                {
+                    return true;
+                }
+                Some(Ok(Ok(answer))) => Some(answer),
+                _ => None,
+            };
+            if let Some(then) = then.take() {
+                then(world, answer);
+            }
+            false
+        });
+    }
+
+    /// A leader checks whether a node that wants to join can be reached.
+    pub(crate) fn reach(&mut self, at: usize, reach: Reach) {
+        let (run, to) = (self.hosts[at].run, host_at(reach.address()));
+        let delay = self.random.between(1, 50);
+        self.after(delay, move |world| {
+            let folder = (!world.is_cut(at, to)).then_some(world.hosts[to].folder());
+            world.tell(at, run, move |node, now| node.reached(now, reach, folder));
+        });
+    }
+
+    /// A node acts as if it were no longer a member.
+    pub(crate) fn departs(&mut self, at: usize) {
+        if let Some(id) = self.hosts[at].id
+            && !self.members.has_departed(id)
+        {
+            self.fail(format!(
+                "departs-committed: node {id} departs, but its removal is not committed: {}",
+                self.members
+            ));
+        }
+    }
+
+    /// Ends the node of a host for good, and gives the host an empty disk.
+    pub(crate) fn wipe(&mut self, at: usize) {
+        self.kill(at);
+        self.numbers += 1;
+        self.hosts[at].wipe(self.numbers);
+    }
+
+    /// The disk of a member is lost, and a new node replaces it: at the same address, or at another one.
+    pub(crate) fn lose_disk(&mut self, at: usize) {
+        trace!(self, "n{at} loses its disk");
+        self.counts.add(Event::DiskLost);
+        self.lost = self.hosts[at].id;
+        let other = self.hosts.iter().position(|host| !host.is_used);
+        self.wipe(at);
+        match other.filter(|_| self.random.permille(500)) {
+            Some(other) => self.join(other, self.lost),
+            None => self.join(at, None),
+        }
+    }
+
+    /// Whether the cluster survives the loss of this disk for certain.
+    fn may_lose_disk(&self, at: usize) -> bool {
+        let has_formed = self.used().all(|at| self.hosts[at].has_formed);
+        let has_majority = self.members.voters.len() >= 3 && !self.members.is_joint();
+        let is_member = self.hosts[at]
+            .id
+            .is_some_and(|id| self.members.contains(id));
+        self.lost.is_none() && has_formed && has_majority && is_member
+    }
+
+    /// Sends a random request of an operator to a node.
+    pub(crate) fn operate(&mut self, at: usize) {
+        let other = self.victim();
+        let Some(id) = self.hosts[other].id else {
+            return;
+        };
+        let change = ChangeMembership::new();
+        match self.random.below(9) {
+            0 => self.transfer(at, id),
+            1 => {
+                let request = |node: &mut Node, now| node.take_snapshot(now);
+                let what = ("a request for a snapshot", DEFAULT_TIMEOUT);
+                self.ask(at, what, request, |world, result| {
+                    if result.is_ok() {
+                        world.counts.add(Event::SnapshotTaken);
+                    }
+                });
+            }
+            2 => self.add_node(None),
+            3 => self.change(at, change.promote(id), Event::Promoted, move |members| {
+                members.votes(id) || members.joining.contains(&id)
+            }),
+            4 => {
+                let priority = self.random.below(3) as u32;
+                let is_done = move |members: &Configuration| members.priority(id) == priority;
+                self.change(
+                    at,
+                    change.priority(id, priority),
+                    Event::Prioritised,
+                    is_done,
+                );
+            }
+            // With fewer voters, the loss of a disk could be the end of the cluster. So a run has only one of the two.
+            _ if !self.shrinks => {
+                if self.may_lose_disk(other) {
+                    self.lose_disk(other);
+                }
+            }
+            5 => self.change(at, change.demote(id), Event::Demoted, move |members| {
+                !members.votes(id)
+            }),
+            6 | 7 => self.change(at, change.remove(id), Event::Removed, move |members| {
+                members.has_departed(id)
+            }),
+            _ => self.leave(other, id),
+        }
+    }
+
+    /// Changes the members. If that succeeds, it must be committed, and `is_done` must hold.
+    pub(crate) fn change(
+        &mut self,
+        at: usize,
+        change: ChangeMembership,
+        event: Event,
+        is_done: impl FnOnce(&Configuration) -> bool + 'static,
+    ) {
+        trace!(self, "n{at} is asked: {change:?}");
+        let request = |node: &mut Node, now| node.change_membership(now, change.timeout(TIMEOUT));
+        self.ask(at, ("a change", TIMEOUT), request, move |world, result| {
+            let Ok(MembershipChanged {
+                index,
+                configuration,
+                ..
+            }) = result
+            else {
+                return;
+            };
+            world.counts.add(event);
+            let is_committed = index.is_none_or(|index| index <= world.commit);
+            if !is_committed || configuration.is_joint() || !is_done(&configuration) {
+                let what = event.words();
+                world.fail(format!(
+                    "change-true: told that {what}, at {index:?}: {configuration}"
+                ));
+            }
+        });
+    }
+
+    pub(crate) fn transfer(&mut self, at: usize, to: NodeId) {
+        trace!(
+            self,
+            "n{at} is asked to transfer the leadership to node {to}"
+        );
+        let request = |node: &mut Node, now| node.transfer_leadership(now, Some(to));
+        self.ask(
+            at,
+            ("a transfer", DEFAULT_TIMEOUT),
+            request,
+            move |world, result| match result {
+                Ok(leader) if leader != to || !world.have_led.contains(&to) => {
+                    world.fail(format!(
+                        "change-true: node {leader} leads instead of node {to}"
+                    ));
+                }
+                Ok(_) => world.counts.add(Event::Transferred),
+                Err(_) => {}
+            },
+        );
+    }
+
+    fn leave(&mut self, at: usize, id: NodeId) {
+        trace!(self, "n{at} is asked to leave");
+        let timeout = Some(TIMEOUT);
+        let request = |node: &mut Node, now| node.leave(now, Leave { timeout });
+        self.ask(
+            at,
+            ("a request to leave", TIMEOUT),
+            request,
+            move |world, result| {
+                if result.is_ok() {
+                    world.counts.add(Event::Left);
+                    if !world.members.has_departed(id) {
+                        world.fail(format!(
+                            "departs-committed: node {id} has left: {}",
+                            world.members
+                        ));
+                    }
+                }
+            },
+        );
+    }
+}

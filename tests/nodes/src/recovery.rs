@@ -1,0 +1,133 @@
+//! Heals all faults. Then the cluster must recover: with at least three voters, which all run the newer program, are
+//! ready, have applied everything, and commit a proposal.
+
+use std::time::Duration;
+
+use raft_actor::ChangeMembership;
+
+use crate::events::Event;
+use crate::world::{TIMEOUT, World, trace};
+
+/// The time that the cluster has to recover.
+const RECOVERY: Duration = Duration::from_secs(20);
+/// After this time, the operator ends a removed node. It cannot notice its removal if all peers that it knows are gone.
+const NOTICES_REMOVAL: Duration = Duration::from_secs(3);
+
+impl World {
+    /// Heals all faults, and calls `then` when the cluster has recovered.
+    pub(crate) fn heal(&mut self, then: fn(&mut Self)) {
+        trace!(self, "=== everything is healed");
+        (self.is_healed, self.isolated) = (true, None);
+        for host in &mut self.hosts {
+            host.pace.slow(0);
+            host.pace.block(0);
+            host.disk.fail_write(u64::MAX);
+        }
+        let began = self.queue.now();
+        self.every(100, move |world| {
+            let waited = world.queue.now() - began;
+            match world.repair(waited) {
+                Ok(()) => world.probe(then),
+                Err(missing) if waited > RECOVERY => world.fail(format!("recovers: {missing}")),
+                Err(_) => return true,
+            }
+            false
+        });
+    }
+
+    /// Does what an operator would do next. Returns what is still missing.
+    fn repair(&mut self, waited: Duration) -> Result<(), String> {
+        let new_version = self.old_version + 1;
+        for at in self.used().collect::<Vec<_>>() {
+            let is_removed = self.hosts[at]
+                .id
+                .is_some_and(|id| self.members.has_departed(id));
+            if is_removed && waited > NOTICES_REMOVAL {
+                self.wipe(at);
+            } else if self.history.get().len() > 0 {
+                self.restart_with(at, new_version);
+            }
+        }
+        if self.used().count() < 3 {
+            self.add_node(None);
+        }
+        let leader = self.leader.ok_or("there is no leader")?;
+        if self.history.get().len() == 0 && self.hosts[leader].waiting.is_empty() {
+            let (command, message) = self.command(Duration::ZERO);
+            self.propose(leader, command, (message, TIMEOUT), |_, _| {});
+        }
+        if !self.is_upgrade_automatic {
+            self.is_upgrade_allowed = true;
+            self.tell(leader, self.hosts[leader].run, |node, now| {
+                node.allow_upgrade(now)
+            });
+        }
+        let mut change = ChangeMembership::new();
+        for id in self.members.members() {
+            if self.host_of(id).is_none() {
+                return Err(format!("node {id} does not exist: {}", self.members));
+            }
+            if !self.members.voters.contains(&id) || self.members.priority(id) > 0 {
+                change = change.promote(id).priority(id, 0);
+            }
+        }
+        if change != ChangeMembership::new() {
+            if self.hosts[leader].waiting.is_empty() {
+                self.change(leader, change, Event::Promoted, |_| true);
+            }
+            return Err(format!("not all members vote: {}", self.members));
+        }
+        if self.clients > 0 || self.queue.now() < self.calls_until {
+            return Err("a client does not know the outcome of its command".to_owned());
+        }
+        self.used().try_for_each(|at| self.has_recovered(at))
+    }
+
+    fn has_recovered(&self, at: usize) -> Result<(), String> {
+        let host = &self.hosts[at];
+        let node = host.node.as_ref().filter(|_| self.is_up(at));
+        let node = node.ok_or(format!("n{at} does not run"))?;
+        let (status, versions, now) = (node.status(), node.versions(), self.queue.now());
+        let missing = if let Some(why) = node.health().why {
+            format!("is not ready: {why}")
+        } else if !self.members.voters.contains(&status.id) || status.configuration != self.members
+        {
+            format!("has the members {}", status.configuration)
+        } else if status.applied < self.commit || status.last.index > self.commit {
+            format!("has applied {} of {}", status.applied, self.commit)
+        } else if (versions.machine, versions.library)
+            != (self.old_version + 1, versions.supported_library)
+        {
+            format!("has not switched: {versions:?}")
+        } else if let Some(member) = status.members.iter().find(|member| {
+            member.role.is_some() && (member.healthy == Some(false) || !member.connected)
+        }) {
+            format!("does not call node {} healthy", member.id)
+        } else if !host.waiting.is_empty() || now < host.paused_until.max(host.stalled_until) {
+            "has callers that wait".to_owned()
+        } else {
+            return Ok(());
+        };
+        Err(format!("n{at} {missing}"))
+    }
+
+    /// Every node must commit a proposal.
+    fn probe(&mut self, then: fn(&mut Self)) {
+        trace!(self, "=== the cluster has recovered: {}", self.members);
+        for at in self.used().collect::<Vec<_>>() {
+            let (command, message) = self.command(Duration::ZERO);
+            self.propose(at, command, (message, TIMEOUT), move |world, result| {
+                if let Err(error) = result {
+                    world.fail(format!("recovers: a proposal on n{at} has failed: {error}"));
+                }
+            });
+        }
+        self.every(100, move |world| {
+            let waits = world.hosts.iter().any(|host| !host.waiting.is_empty());
+            if !waits {
+                then(world);
+            }
+            waits
+        });
+    }
+}

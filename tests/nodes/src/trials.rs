@@ -1,0 +1,248 @@
+//! The second part of a run: one node of a healthy cluster has a lasting fault, which must not stop the others.
+//!
+//! - `progress`: every proposal on another node succeeds within [`BOUND`].
+//! - `not-ready`, `not-healthy`, `not-elected`: a node that has not applied what was committed [`STALE`] ago does not
+//!   call itself ready, the leader does not call it healthy, and it is not elected.
+//! - `stable`: a command that is slow on all nodes causes no election, and a node that is paused repeatedly does not
+//!   take the leadership back every time.
+//! - `loss-noticed`: a node whose disk has lost entries that it had acknowledged ends.
+
+use std::collections::VecDeque;
+use std::time::Duration;
+
+use raft_actor::{ChangeMembership, NodeId, ProposeError};
+
+use crate::events::Event;
+use crate::world::{World, trace};
+
+/// The time within which a proposal must succeed.
+const BOUND: Duration = Duration::from_secs(5);
+/// The product's limit, and the time that the other nodes need to notice it.
+const STALE: Duration = Duration::from_secs(3);
+/// How long the fault lasts, in milliseconds.
+const LASTS: u64 = 8_000;
+
+const TRIALS: [Event; 9] = [
+    Event::TrialBlocked,
+    Event::TrialSlow,
+    Event::TrialReplay,
+    Event::TrialOutdated,
+    Event::TrialSnapshot,
+    Event::TrialPauses,
+    Event::TrialLostEntries,
+    Event::TrialSlowCommand,
+    Event::TrialIdle,
+];
+
+impl World {
+    /// Runs one trial. Then the cluster must recover again.
+    pub(crate) fn trial(&mut self) {
+        let (trial, bad) = (self.random.pick(&TRIALS), self.victim());
+        trace!(self, "=== n{bad}: {}", trial.words());
+        self.counts.add(trial);
+        self.history.get().log_time.calm();
+        let (id, mut lasts) = (self.hosts[bad].id.unwrap_or_default(), LASTS);
+        match trial {
+            Event::TrialBlocked => self.hosts[bad].pace.block(LASTS),
+            Event::TrialSlow => self.hosts[bad].pace.slow(500),
+            Event::TrialReplay => {
+                self.hosts[bad].pace.slow(1_000);
+                self.shut_down(bad);
+            }
+            Event::TrialOutdated => self.restart_with(bad, self.old_version),
+            Event::TrialSnapshot => self.miss_log(bad),
+            Event::TrialPauses => lasts = self.pause_repeatedly(bad, id),
+            Event::TrialLostEntries => self.lose_entries(bad),
+            Event::TrialSlowCommand => return self.slow_command(bad),
+            _ => return self.idle(bad),
+        }
+        if trial != Event::TrialPauses && trial != Event::TrialLostEntries {
+            let (delay, how) = (self.random.between(3_500, 5_000), self.random.below(4));
+            self.after(delay, move |world| world.change_leader(bad, id, how));
+        }
+        let until = self.queue.now() + Duration::from_millis(lasts);
+        self.every(150, move |world| {
+            let at = world.any();
+            if at != bad && world.hosts[at].waiting.len() < 8 {
+                world.must_succeed(at, world.queue.now() + BOUND);
+            }
+            world.queue.now() < until
+        });
+        self.watch(bad, id, until);
+        self.at(until, Self::end_trial);
+    }
+
+    fn end_trial(&mut self) {
+        self.heal(|world| world.is_over = true);
+    }
+
+    /// Gives the node with the fault a chance to lead. It still votes, so the others keep their majority.
+    fn change_leader(&mut self, bad: usize, id: NodeId, how: u64) {
+        match (self.leader.filter(|leader| *leader != bad), how) {
+            // A node that waits for a snapshot acknowledges nothing.
+            (Some(_), _) if self.hosts[bad].throttled_until > self.queue.now() => {}
+            (Some(leader), 0) => self.crash(leader),
+            (Some(leader), 1) => self.shut_down(leader),
+            (Some(leader), 2) => {
+                let change = ChangeMembership::new().priority(id, 1);
+                self.change(leader, change, Event::Prioritised, |_| true);
+            }
+            _ => {}
+        }
+    }
+
+    /// Proposes a command, and another one for as long as the cluster is busy.
+    fn must_succeed(&mut self, at: usize, deadline: Duration) {
+        let (command, message) = self.command(Duration::ZERO);
+        let left = deadline.saturating_sub(self.queue.now());
+        let message = (message.timeout(left), left);
+        self.propose(at, command, message, move |world, result| match result {
+            Err(ProposeError::Busy) if !left.is_zero() => {
+                world.after(50, move |world| world.must_succeed(at, deadline));
+            }
+            Err(error) if world.is_up(at) => {
+                world.fail(format!("progress: a proposal on n{at} has failed: {error}"));
+            }
+            _ => {}
+        });
+    }
+
+    /// Checks what the node with the fault and the leader say about it.
+    fn watch(&mut self, bad: usize, id: NodeId, until: Duration) {
+        let (mut commits, mut term) = (VecDeque::new(), self.term);
+        let mut was_stale = false;
+        self.every(50, move |world| {
+            let now = world.queue.now();
+            commits.push_back((now, world.commit));
+            while commits.get(1).is_some_and(|(at, _)| *at + STALE <= now) {
+                commits.pop_front();
+            }
+            let is_elected = std::mem::replace(&mut term, world.term) != term;
+            let (Some(node), (at, commit)) = (&world.hosts[bad].node, commits[0]) else {
+                return now < until;
+            };
+            let applied = node.status().applied;
+            let is_stale = at + STALE <= now && applied < commit;
+            let leader = world.leader.and_then(|at| world.hosts[at].node.as_ref());
+            let is_healthy = || {
+                let mut members = leader.into_iter().flat_map(|node| node.status().members);
+                members.any(|member| member.id == id && member.healthy == Some(true))
+            };
+            let wrong = match is_stale {
+                true if node.health().ready => Some("not-ready: it calls itself ready"),
+                true if was_stale && is_elected && world.leader == Some(bad) => {
+                    Some("not-elected: it was elected")
+                }
+                true if is_healthy() => Some("not-healthy: the leader calls it healthy"),
+                _ => None,
+            };
+            if let Some(wrong) = wrong {
+                world.fail(format!(
+                    "{wrong}, but n{bad} has applied {applied}, and {commit} was committed {STALE:?} ago"
+                ));
+            }
+            if is_stale && !was_stale {
+                world.counts.add(Event::CannotServe);
+            }
+            was_stale = is_stale;
+            now < until
+        });
+    }
+
+    /// The node is offline until the log is compacted, and then waits for a throttled snapshot.
+    fn miss_log(&mut self, bad: usize) {
+        let now = self.queue.now();
+        self.hosts[bad].throttled_until = now + Duration::from_millis(LASTS);
+        self.hosts[bad].down_until = now + Duration::from_secs(2);
+        self.crash(bad);
+        self.every(10, move |world| {
+            let at = world.any();
+            if at != bad && world.hosts[at].waiting.len() < 8 {
+                world.must_succeed(at, world.queue.now() + BOUND);
+            }
+            world.queue.now() < world.hosts[bad].down_until
+        });
+    }
+
+    /// The node has a priority, and is paused for 2 s of every 5 s. Returns how long that lasts.
+    fn pause_repeatedly(&mut self, bad: usize, id: NodeId) -> u64 {
+        const ROUNDS: u64 = 4;
+        let change = ChangeMembership::new().priority(id, 5);
+        self.change(bad, change, Event::Prioritised, |_| true);
+        for round in 0..ROUNDS {
+            self.after(1_500 + round * 5_000, move |world| world.pause(bad, 2_000));
+        }
+        self.after(1_500, move |world| {
+            let before = world.have_led.len();
+            world.after(ROUNDS * 5_000 - 100, move |world| {
+                let elected = world.have_led[before..].iter().filter(|led| **led == id);
+                let count = elected.count();
+                if count > 1 {
+                    world.fail(format!(
+                        "stable: n{bad} was elected {count} times between {ROUNDS} pauses"
+                    ));
+                }
+            });
+        });
+        1_500 + ROUNDS * 5_000
+    }
+
+    /// A follower restarts without the last entry that it has acknowledged.
+    fn lose_entries(&mut self, bad: usize) {
+        let status = self.hosts[bad].node.as_ref().map(|node| node.status());
+        let status = status.filter(|status| status.snapshot < status.durable);
+        let Some(status) = status.filter(|_| self.leader != Some(bad)) else {
+            return;
+        };
+        self.crash(bad);
+        self.hosts[bad].disk.lose_from(status.durable);
+        self.hosts[bad].has_lost_entries = true;
+        self.after(3_000, move |world| {
+            if world.hosts[bad].has_lost_entries {
+                world.fail(format!(
+                    "loss-noticed: n{bad} takes part without entry {}",
+                    status.durable
+                ));
+            }
+        });
+    }
+
+    /// One command takes long on every node, while others wait behind it.
+    fn slow_command(&mut self, at: usize) {
+        let (term, takes) = (self.term, self.random.between(2_500, 6_000));
+        let timeout = Duration::from_millis(takes) + BOUND;
+        let (command, message) = self.command(Duration::from_millis(takes));
+        self.propose(at, command, (message.timeout(timeout), timeout), |_, _| {});
+        for delay in [0, 1, 1_000, takes - 100] {
+            self.after(delay, move |world| {
+                let at = world.any();
+                world.must_succeed(at, world.queue.now() + timeout);
+            });
+        }
+        self.after(takes + 1_500, move |world| {
+            if world.term != term {
+                world.fail(
+                    "stable: a command that is slow on all nodes caused an election".to_owned(),
+                );
+            }
+            world.end_trial();
+        });
+    }
+
+    /// Nothing is written for a while, in which a node may restart. Then the leader ends, and the next command shows
+    /// how much log time was lost.
+    fn idle(&mut self, at: usize) {
+        self.must_succeed(at, self.queue.now() + BOUND);
+        if self.random.permille(500) {
+            self.after(2_000, move |world| world.crash(at));
+        }
+        self.after(5_000, |world| {
+            match (world.leader, world.random.permille(500)) {
+                (Some(leader), true) => world.crash(leader),
+                (Some(leader), false) => world.shut_down(leader),
+                (None, _) => {}
+            }
+            world.after(100, Self::end_trial);
+        });
+    }
+}
