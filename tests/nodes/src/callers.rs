@@ -13,7 +13,7 @@ use crate::history::Command;
 use crate::machine::Machine;
 use crate::world::{TIMEOUT, World};
 
-/// How much later than its deadline an answer may come from a node that is neither paused nor busy.
+/// How much later than its deadline an answer may come from a node that is not paused.
 const SLACK: Duration = Duration::from_millis(500);
 
 /// A request that has no answer yet.

@@ -49,7 +49,7 @@ pub(crate) struct Host {
     pub(crate) throttled_until: Duration,
     /// No process is started until then.
     pub(crate) down_until: Duration,
-    /// Its timeouts cannot end until then, because it is paused or busy, or waits for a new cluster to form.
+    /// Its timeouts cannot end until then, because it is paused, or waits for a new cluster to form.
     pub(crate) excused_until: Duration,
     /// A write is going to fail, so the node may fail, too.
     pub(crate) may_fail: bool,
@@ -255,9 +255,9 @@ impl World {
             }
         }
         host.has_formed |= role.is_some();
-        let forming = (!host.has_formed).then_some(now + TIMEOUT);
-        let excused = node.busy_until().max(forming).unwrap_or_default();
-        host.excused_until = host.excused_until.max(excused);
+        if !host.has_formed {
+            host.excused_until = host.excused_until.max(now + TIMEOUT);
+        }
         self.check_versions(at);
         match role {
             Some((Role::Leader, term)) if term.0 > self.term => {
