@@ -13,7 +13,8 @@ use crate::NodeFailure;
 use crate::ledger::ApplyProgress;
 use crate::ledger::{ApplyStep, LIBRARY_VERSION, Ledger, OutOfTurn, Settlement, Versions};
 use crate::machine::guarded;
-use crate::machine::{BytesStateMachine, EntryContext, Machine, codec, snapshot_check_of};
+use crate::machine::stack::Deep;
+use crate::machine::{BytesStateMachine, EntryContext, Machine, codec, snapshot_check_of, stack};
 use crate::snapshots::file::{self, Captured, CapturedMachine};
 
 /// See the [module](self).
@@ -114,6 +115,16 @@ impl Replica {
     /// # Errors
     /// The reason why the snapshot cannot be restored. The state may be incomplete then.
     pub(crate) fn restore(&mut self, snapshots: &dyn Snapshots, last: LogId) -> Result<(), String> {
+        let kept_snapshots = codec::keeps_snapshots();
+        stack::large(|| match self.try_restore(snapshots, last) {
+            Err(_) if codec::keeps_snapshots() != kept_snapshots => {
+                self.try_restore(snapshots, last)
+            }
+            restored => restored,
+        })
+    }
+
+    fn try_restore(&mut self, snapshots: &dyn Snapshots, last: LogId) -> Result<(), String> {
         let opened = file::open(snapshots, last)?;
         match (&self.machine, &opened.machine) {
             (None, None) | (Some(_), Some(_)) => {}
@@ -279,7 +290,8 @@ impl Replica {
         let index = self.applied().index;
         let version = self.ledger.versions().machine;
         let machine = self.call(|machine| CapturedMachine {
-            state: machine.snapshot(),
+            // Many small commands can build a deeper state than any that was decoded.
+            state: Deep(Some(stack::large(|| machine.snapshot()))),
             check: snapshot_check_of(machine, version),
         });
         Ok(Captured {
@@ -292,6 +304,13 @@ impl Replica {
     /// The log now begins at `first`, so the ledger forgets which earlier commands were suppressed.
     pub(crate) fn log_begins_at(&mut self, first: LogIndex) {
         self.ledger.forget_before(first);
+    }
+}
+
+impl Drop for Replica {
+    /// Dropping a deeply nested state is recursive.
+    fn drop(&mut self) {
+        drop(Deep(self.machine.take()));
     }
 }
 

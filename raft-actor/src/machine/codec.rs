@@ -6,6 +6,9 @@
 //! that counts the `Some`s (`d4 6e 01` is `Some(None)`, `d4 6e 02` is `Some(Some(None))`). All other values have the
 //! same bytes in both versions.
 //!
+//! A field with `deserialize_with` can add the outer `Some` itself, and then expects one `Some` less. The encoder cannot
+//! see that, so the decoder omits the `Some`s that a type does not accept.
+//!
 //! Invariants:
 //! - Each log entry is decoded by the rules of the version that the cluster used at that entry, and each snapshot by
 //!   those of the version that it contains. So old data keeps its meaning.
@@ -14,43 +17,54 @@
 
 use std::cell::Cell;
 use std::io::{self, Read, Write};
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use bytes::Bytes;
-use rmp_serde::Serializer;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use crate::CodecError;
+use self::decode::Somes;
+use self::encode::Nils;
+use self::source::Source;
+use super::stack::{self, Depth, MAX_NESTING, MAX_OLD_NESTING};
+use crate::{CodecError, Propose};
 
 mod decode;
 mod encode;
+mod retry;
 mod source;
 
 /// The first version of the library that distinguishes `Some(None)` from `None`.
 const NESTED: u32 = 1;
+/// The first version of the library that limits the nesting of commands and responses, and accepts commands with fields
+/// that add a `Some` themselves.
+const LIMITED: u32 = 2;
 /// The first byte of a MessagePack extension with one byte of data. The type of the extension follows, and then the
 /// data.
 const FIX_EXT_1: u8 = 0xd4;
 /// The type of the extension.
 const NESTED_NIL: i8 = 0x6e;
-/// The encoding of `None` and `()`.
-const NIL: u8 = 0xc0;
+/// How many bytes of a snapshot stay in memory, in case it must be [decoded again](retry).
+const MAX_KEPT_BYTES: usize = 16 << 20;
+
+/// Set when that was not enough for a snapshot. From then on, all bytes stay in memory until they are decoded.
+static KEEP_SNAPSHOTS: AtomicBool = AtomicBool::new(false);
 
 thread_local! {
-    /// The version of the library whose rules this thread currently uses.
-    static LIBRARY: Cell<u32> = const { Cell::new(NESTED) };
+    /// The version of the library whose rules this thread currently uses, or `None` in code that no node calls.
+    static LIBRARY: Cell<Option<u32>> = const { Cell::new(None) };
 }
 
 /// Runs `call`, in which values are encoded and decoded by the rules of this version of the library. Outside of such
 /// calls, for example in a program's own tests, the newest version applies.
 pub(crate) fn as_of<R>(library: u32, call: impl FnOnce() -> R) -> R {
-    struct Before(u32);
+    struct Before(Option<u32>);
     impl Drop for Before {
         fn drop(&mut self) {
             LIBRARY.set(self.0);
         }
     }
-    let _before = Before(LIBRARY.replace(library));
+    let _before = Before(LIBRARY.replace(Some(library)));
     call()
 }
 
@@ -64,15 +78,25 @@ pub(crate) struct Encoded {
 
 impl Encoded {
     /// # Errors
-    /// The value cannot be encoded.
+    /// The value cannot be encoded, or is nested too deeply.
     pub(crate) fn of<T: Serialize>(value: &T) -> Result<Self, CodecError> {
-        let first = CodecError::encode(value)?;
-        // Most commands contain no nil, so their encodings do not differ.
-        let nested = match first.contains(&NIL) {
-            true => nested(value)?,
-            false => None,
-        };
-        Ok(Self { first, nested })
+        Self::with_nils(value, MAX_NESTING).map(|(encoded, _)| encoded)
+    }
+
+    fn with_nils<T: Serialize>(value: &T, limit: usize) -> Result<(Self, Nils), CodecError> {
+        Depth::limited(limit, |depth| {
+            let mut bytes = Vec::with_capacity(128);
+            let nils = encode::serialize(value, &mut bytes, true, depth)
+                .map_err(|error| CodecError::Encode(error.to_string()))?;
+            let (first, nested) = match nils.somes {
+                0 => (bytes.into(), None),
+                _ => (
+                    stack::for_machine(|| CodecError::encode(value))?,
+                    Some(bytes.into()),
+                ),
+            };
+            Ok((Self { first, nested }, nils))
+        })
     }
 
     /// Returns the encoding of this version of the library.
@@ -84,64 +108,111 @@ impl Encoded {
     }
 }
 
-/// The bytes from version [`NESTED`] on, if they differ from those before.
-fn nested<T: Serialize>(value: &T) -> Result<Option<Bytes>, CodecError> {
-    let mut bytes = Vec::new();
-    let mut serializer = Serializer::new(&mut bytes).with_struct_map();
-    let differs = encode::serialize(value, &mut serializer)
-        .map_err(|error| CodecError::Encode(error.to_string()))?;
-    Ok(differs.then(|| bytes.into()))
+/// Creates a proposal like [`Propose::of`], and checks that the options in the command arrive as they are sent.
+///
+/// # Errors
+/// The command cannot be encoded, or would be decoded as another one.
+pub(crate) fn proposal<C: Serialize + DeserializeOwned>(
+    command: &C,
+) -> Result<Propose, CodecError> {
+    let (Encoded { first, nested }, nils) = Encoded::with_nils(command, MAX_NESTING)?;
+    if nils == Nils::default() {
+        return Ok(Propose::new(first));
+    }
+    let arriving = |bytes| Encoded::with_nils(&decode::<C>(bytes).ok()?, MAX_NESTING).ok();
+    let arrived = arriving(&first);
+    // If all fields add their outer `Some` themselves, the first encoding is right in every version.
+    if arrived.is_some_and(|(encoded, found)| found == nils && encoded.nested == nested) {
+        return Ok(Propose::new(first));
+    }
+    // This compares only numbers, because the order of a `HashMap` can differ.
+    if arriving(nested.as_ref().unwrap_or(&first)).is_some_and(|(_, found)| found != nils) {
+        return Err(CodecError::Encode(
+            "an `Option` in it would be decoded as another value. Use a plain `Option<Option<T>>`, or add \
+             `skip_serializing_if = \"Option::is_none\"` to fields that have `deserialize_with` or `with`"
+                .to_owned(),
+        ));
+    }
+    Propose::of(command)
+}
+
+/// The limit of nesting by the rules that this thread [currently uses](as_of).
+fn max_nesting() -> usize {
+    match LIBRARY.get() {
+        Some(..LIMITED) => MAX_OLD_NESTING,
+        Some(_) => MAX_NESTING,
+        None => stack::caller_limit(),
+    }
+}
+
+fn library() -> u32 {
+    LIBRARY.get().unwrap_or(LIMITED)
 }
 
 /// Encodes a value by the rules that this thread [currently uses](as_of).
 ///
 /// # Errors
-/// The value cannot be encoded.
+/// The value cannot be encoded, or is nested too deeply.
 pub(crate) fn encode<T: Serialize>(value: &T) -> Result<Bytes, CodecError> {
-    Ok(Encoded::of(value)?.into_version(LIBRARY.get()))
+    let (encoded, _) = Encoded::with_nils(value, max_nesting())?;
+    Ok(encoded.into_version(library()))
 }
 
 /// Decodes all of `bytes` by the rules that this thread [currently uses](as_of).
 ///
 /// # Errors
-/// The bytes contain another type, or do not end after the value.
+/// The bytes contain another type, are nested too deeply, or do not end after the value.
 pub(crate) fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, CodecError> {
-    if LIBRARY.get() < NESTED || !bytes.contains(&FIX_EXT_1) {
-        return CodecError::decode(bytes);
-    }
-    let slice = source::Slice::new(bytes);
-    let value = decode::deserialize(&slice, &slice)
-        .map_err(|error| CodecError::Decode(error.to_string()))?;
-    match slice.len() {
-        0 => Ok(value),
-        more => Err(CodecError::Decode(format!("{more} bytes follow it"))),
-    }
+    let somes = match library() {
+        _ if !bytes.contains(&FIX_EXT_1) => Somes::Unknown,
+        ..NESTED => Somes::Unknown,
+        NESTED => Somes::Exact,
+        _ => Somes::Fitted,
+    };
+    Depth::limited(max_nesting(), |depth| {
+        let source = Source::slice(bytes);
+        let value = decode::deserialize(&source, somes, depth)
+            .map_err(|error| CodecError::Decode(error.to_string()))?;
+        match bytes.len() - source.0.into_inner().read {
+            0 => Ok(value),
+            more => Err(CodecError::Decode(format!("{more} bytes follow it"))),
+        }
+    })
 }
 
-/// Writes a value, piece by piece.
+/// Writes a state, piece by piece. The limit of nesting applies in all versions, because it changes no outcome.
 ///
 /// # Errors
-/// The value cannot be encoded or written.
+/// The value cannot be encoded or written, or is nested too deeply.
 pub(crate) fn write<T: Serialize>(value: &T, to: &mut dyn Write) -> io::Result<()> {
-    if LIBRARY.get() < NESTED {
-        return rmp_serde::encode::write_named(to, value).map_err(io::Error::other);
-    }
-    let mut serializer = Serializer::new(to).with_struct_map();
-    encode::serialize(value, &mut serializer)
-        .map(drop)
-        .map_err(io::Error::other)
+    let write = |depth: &Depth| encode::serialize(value, to, library() >= NESTED, depth);
+    let written = Depth::limited_once(MAX_NESTING, write);
+    written.map(drop).map_err(io::Error::other)
 }
 
-/// Reads a value, piece by piece. It may also read bytes after the value.
+/// Reads a state, piece by piece. It may also read bytes after the value.
 ///
 /// # Errors
 /// The value cannot be read, or has another type.
 pub(crate) fn read<T: DeserializeOwned>(from: &mut dyn Read) -> io::Result<T> {
-    if LIBRARY.get() < NESTED {
-        return rmp_serde::from_read(io::BufReader::new(from)).map_err(io::Error::other);
+    let (somes, max_kept) = match library() {
+        ..NESTED => (Somes::Unknown, 0),
+        _ if keeps_snapshots() => (Somes::Fitted, usize::MAX),
+        _ => (Somes::Fitted, MAX_KEPT_BYTES),
+    };
+    let limit = LIBRARY.get().map_or(max_nesting(), |_| MAX_OLD_NESTING);
+    let source = Source::stream(from, max_kept);
+    let read = Depth::limited_once(limit, |depth| decode::deserialize(&source, somes, depth));
+    let input = source.0.into_inner();
+    if read.is_err() && input.has_buffered && input.truncated {
+        KEEP_SNAPSHOTS.store(true, Ordering::Relaxed);
     }
-    let stream = source::Stream::new(from);
-    decode::deserialize(&stream, &stream).map_err(io::Error::other)
+    read.map_err(io::Error::other)
+}
+
+/// Whether [`read`] keeps all bytes in memory. If a failed call has turned this on, another call can succeed.
+pub(crate) fn keeps_snapshots() -> bool {
+    KEEP_SNAPSHOTS.load(Ordering::Relaxed)
 }
 
 #[cfg(test)]

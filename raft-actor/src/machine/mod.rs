@@ -24,6 +24,7 @@ use crate::CodecError;
 mod check;
 pub(crate) mod codec;
 mod guarded;
+pub(crate) mod stack;
 mod undecodable;
 
 pub use check::SnapshotCheck;
@@ -34,7 +35,9 @@ pub(crate) use guarded::guarded;
 /// commands in the same order, each to its own copy of the state.
 ///
 /// Commands and responses are encoded as MessagePack, with structs as maps keyed by field name. [`write_snapshot`]
-/// encodes a state in the same way.
+/// encodes a state in the same way. A value can be nested at most 1,000 levels deep, where each struct, list, map,
+/// `Some`, newtype and enum variant around a value is one level. A deeper command is refused, and a deeper state makes
+/// the snapshot fail.
 ///
 /// [`apply`](Self::apply) must be deterministic: the new state and the response may depend only on the current state
 /// and the arguments. Do not use the time of day, random numbers or the iteration order of a `HashMap`. Nodes compare
@@ -335,8 +338,10 @@ impl<S: StateMachine> BytesStateMachine for S {
             undecodable::log(at, type_name::<S::Command>(), &error);
             ApplyError::unknown_command()
         })?;
-        let response = StateMachine::apply(self, at, command)?;
-        codec::encode(&response).map_err(|error| {
+        // The command may be the deepest value so far.
+        let apply =
+            || StateMachine::apply(self, at, command).map(|response| codec::encode(&response));
+        stack::for_machine(apply)?.map_err(|error| {
             let (CodecError::Encode(why) | CodecError::Decode(why)) = error;
             ApplyError::new(format!("{RESPONSE_NOT_ENCODED}{why}"))
         })
@@ -491,7 +496,7 @@ impl<E: std::error::Error> From<E> for ApplyError {
 pub type SnapshotWriter = Box<dyn FnOnce(&mut dyn io::Write) -> io::Result<()> + Send>;
 
 /// Returns a function that writes `value` as MessagePack, for [`StateMachine::snapshot`]. To read the value, use
-/// [`read_snapshot`].
+/// [`read_snapshot`]. The function fails if the value is nested more than 1,000 levels deep.
 #[must_use]
 pub fn write_snapshot<T: Serialize + Send + 'static>(value: T) -> SnapshotWriter {
     Box::new(move |to| check::write(&value, to))

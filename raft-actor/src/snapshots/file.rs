@@ -24,7 +24,8 @@ use raft_storage::{
 
 use crate::ledger::Ledger;
 use crate::machine::guarded;
-use crate::machine::{SnapshotCheck, SnapshotWriter, codec, write_and_check};
+use crate::machine::stack::Deep;
+use crate::machine::{SnapshotCheck, SnapshotWriter, codec, stack, write_and_check};
 
 /// The version of this layout.
 const VERSION: u8 = 1;
@@ -44,7 +45,7 @@ pub(crate) struct Captured {
 
 /// The captured state of the state machine.
 pub(crate) struct CapturedMachine {
-    pub(crate) state: SnapshotWriter,
+    pub(crate) state: Deep<SnapshotWriter>,
     /// Checks whether the file can be read.
     pub(crate) check: SnapshotCheck,
 }
@@ -75,13 +76,15 @@ impl Captured {
         sink.write(&header).map_err(text)?;
         sink.write(&ledger).map_err(text)?;
         let mut read_back = None;
-        if let Some(CapturedMachine { state, check }) = self.machine {
+        if let Some(CapturedMachine { mut state, check }) = self.machine
+            && let Some(state) = state.0.take()
+        {
             let mut writing = Writing {
                 to: sink.as_mut(),
                 bytes: 0,
             };
             let write = || state(&mut writing).map(|()| writing.bytes);
-            let written = codec::as_of(library, || write_and_check(check, write));
+            let written = stack::large(|| codec::as_of(library, || write_and_check(check, write)));
             read_back =
                 written.map_err(|error| format!("the state machine reported an error: {error}"))?;
         }

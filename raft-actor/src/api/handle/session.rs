@@ -13,6 +13,7 @@ use std::time::{Duration, Instant};
 
 use super::{CommandError, RETRY, Raft};
 use crate::ledger::WINDOW;
+use crate::machine::codec;
 use crate::message::Naming;
 use crate::{
     Cancellation, Committed, ProposalId, Propose, ProposeError, SessionId, StateMachine,
@@ -250,7 +251,7 @@ impl Session {
         command: &M::Command,
     ) -> Result<M::Response, CommandError> {
         self.0.raft.machine.takes::<M>()?;
-        let committed = self.propose(Propose::of(command)?).await?;
+        let committed = self.propose(codec::proposal(command)?).await?;
         Ok(committed.response_as()?)
     }
 
@@ -300,7 +301,7 @@ impl Session {
         command: &M::Command,
     ) -> Result<M::Response, CommandError> {
         self.0.raft.machine.takes::<M>()?;
-        let committed = self.propose_as(sequence, Propose::of(command)?).await?;
+        let committed = self.propose_as(sequence, codec::proposal(command)?).await?;
         Ok(committed.response_as()?)
     }
 

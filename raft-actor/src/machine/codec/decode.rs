@@ -1,4 +1,5 @@
-//! A deserializer that wraps that of `rmp-serde`, and distinguishes a `Some` around nil from `None`.
+//! A deserializer that wraps that of `rmp-serde`. It limits the nesting, and distinguishes a `Some` around nil from
+//! `None`.
 //!
 //! Where an option may begin, it checks the next bytes before the wrapped deserializer reads them. So both read from a
 //! shared [`Source`].
@@ -7,39 +8,67 @@
 //! - The wrapped deserializer reads everything else, with the same result as without this one.
 //! - The bytes are checked only at the beginning of a value, before the wrapped deserializer has read any of it.
 
-use std::io::Read;
 use std::marker::PhantomData;
 
 use rmp_serde::MSGPACK_EXT_STRUCT_NAME;
 use rmp_serde::decode::Error;
 use serde::de::{
-    self, DeserializeOwned, DeserializeSeed, Deserializer, EnumAccess, MapAccess, SeqAccess,
-    VariantAccess, Visitor,
+    self, Deserialize, DeserializeOwned, DeserializeSeed, Deserializer, EnumAccess, MapAccess,
+    SeqAccess, VariantAccess, Visitor,
 };
 use serde::forward_to_deserialize_any;
 
-use crate::machine::codec::source::Source;
+use super::retry;
+use super::source::Source;
+use crate::machine::stack::Depth;
 
-/// Reads a value from `reader`, which reads from `source`.
-pub(super) fn deserialize<T, R, S>(reader: R, source: &S) -> Result<T, Error>
-where
-    T: DeserializeOwned,
-    R: Read,
-    S: Source,
-{
-    let mut within = rmp_serde::Deserializer::new(reader);
-    T::deserialize(Looking {
-        within: &mut within,
+/// What happens to the extension for a `Some` around nil.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Somes {
+    /// It is not recognised.
+    Unknown,
+    /// The type must accept all its `Some`s.
+    Exact,
+    /// A type that does not accept them all gets fewer.
+    Fitted,
+}
+
+/// Reads a value from `source`.
+pub(super) fn deserialize<T: DeserializeOwned>(
+    source: &Source,
+    somes: Somes,
+    depth: &Depth,
+) -> Result<T, Error> {
+    let context = &Context {
         source,
-        at: At::Start,
+        somes,
+        depth,
+    };
+    let attempt = || {
+        let root = Nested {
+            inner: (),
+            context,
+            level: 0,
+            at: At::Start,
+            newtype_at: At::Extension,
+        };
+        Typed(root.wrap(PhantomData)).deserialize(&mut rmp_serde::Deserializer::new(source))
+    };
+    attempt().or_else(|error| {
+        let input = source.0.borrow();
+        if somes != Somes::Fitted || !input.has_buffered || input.truncated {
+            return Err(error);
+        }
+        drop(input);
+        retry::with_fewer_somes(source, || attempt().ok()).ok_or(error)
     })
 }
 
-/// The length of the extension for a `Some` around nil, in bytes.
-pub(crate) const EXTENSION_LEN: usize = 3;
-
-/// How many bytes of a stream are read at once.
-pub(crate) const STREAM_BYTES: usize = 64 << 10;
+struct Context<'c, 's> {
+    source: &'c Source<'s>,
+    somes: Somes,
+    depth: &'c Depth,
+}
 
 /// The position of the source relative to a value.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -52,90 +81,84 @@ enum At {
     Extension,
 }
 
-impl At {
-    /// The position relative to the parts of the value.
-    fn parts(self) -> Self {
-        match self {
-            Self::Start | Self::Behind => Self::Start,
-            Self::Extension => Self::Extension,
-        }
-    }
-}
-
-struct Looking<'s, D, S> {
-    within: D,
-    source: &'s S,
+/// Wraps a deserializer, visitor, seed or access, so that all parts of a value are read in the same way.
+struct Nested<'c, 's, T> {
+    inner: T,
+    context: &'c Context<'c, 's>,
+    /// The number of levels around the value.
+    level: usize,
     at: At,
+    /// The position of a newtype's value. If `rmp-serde` reports a newtype that was not requested, it is an extension.
+    newtype_at: At,
 }
 
-impl<'s, D, S: Source> Looking<'s, D, S> {
-    fn nested_nil(&self) -> Option<u8> {
-        match self.at {
-            At::Start => self.source.nested_nil(),
-            At::Behind | At::Extension => None,
-        }
-    }
-
-    /// Wraps the visitor of a value that is not a newtype. If `rmp-serde` reports a newtype, it is an extension.
-    fn shown<V>(&self, visitor: V) -> Shown<'s, V, S> {
-        Shown {
-            visitor,
-            source: self.source,
+impl<'c, 's, T> Nested<'c, 's, T> {
+    fn wrap<U>(&self, inner: U) -> Nested<'c, 's, U> {
+        Nested {
+            inner,
+            context: self.context,
+            level: self.level,
             at: self.at,
             newtype_at: At::Extension,
         }
     }
+
+    /// Wraps something on the next level, which is at `at` unless it is part of an extension.
+    fn part<U>(&self, inner: U, at: At) -> Nested<'c, 's, U> {
+        let mut part = self.wrap(inner);
+        part.level += 1;
+        if part.at != At::Extension {
+            part.at = at;
+        }
+        part
+    }
+
+    fn enter<R, E: de::Error>(self, call: impl FnOnce(Self) -> Result<R, E>) -> Result<R, E> {
+        let depth = self.context.depth;
+        depth.enter(self.level, E::custom, || call(self))
+    }
+
+    fn nested_nil(&self) -> Option<u8> {
+        let known = self.at == At::Start && self.context.somes != Somes::Unknown;
+        known.then(|| self.context.source.nested_nil())?
+    }
 }
 
-macro_rules! as_within {
-    ($($method:ident)*) => {
-        $(fn $method<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, D::Error> {
-            let visitor = self.shown(visitor);
-            self.within.$method(visitor)
+macro_rules! forward_deserialize {
+    ($($method:ident $(($($name:ident: $type:ty),*))?)*) => {
+        $(fn $method<V: Visitor<'de>>(self, $($($name: $type,)*)? visitor: V) -> Result<V::Value, D::Error> {
+            let visitor = self.wrap(visitor);
+            self.inner.$method($($($name,)*)? visitor)
         })*
     };
 }
 
-impl<'de, D: Deserializer<'de>, S: Source> Deserializer<'de> for Looking<'_, D, S> {
+impl<'de, D: Deserializer<'de>> Deserializer<'de> for Nested<'_, '_, D> {
     type Error = D::Error;
 
     fn is_human_readable(&self) -> bool {
-        self.within.is_human_readable()
+        self.inner.is_human_readable()
     }
 
     /// Serde buffers the values of untagged enums and flattened structs until it has found their type. The buffered
     /// values keep their `Some`s.
     fn deserialize_any<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, D::Error> {
         if let Some(somes) = self.nested_nil() {
-            return visitor.visit_some(Nil::within(somes - 1));
+            let omitted = self.context.source.buffer_nil(self.level);
+            self.context.source.skip_nil();
+            return Nil::within(somes - u8::from(omitted)).deserialize_any(visitor);
         }
-        let visitor = self.shown(visitor);
-        self.within.deserialize_any(visitor)
+        let visitor = self.wrap(visitor);
+        self.inner.deserialize_any(visitor)
     }
 
     fn deserialize_option<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, D::Error> {
         if let Some(somes) = self.nested_nil() {
-            return visitor.visit_some(Nil::within(somes - 1));
+            self.context.source.skip_nil();
+            return Nil::within(somes).deserialize_option(visitor);
         }
-        let visitor = self.shown(visitor);
-        self.within.deserialize_option(visitor)
-    }
-
-    as_within! {
-        deserialize_bool deserialize_i8 deserialize_i16 deserialize_i32 deserialize_i64 deserialize_i128
-        deserialize_u8 deserialize_u16 deserialize_u32 deserialize_u64 deserialize_u128 deserialize_f32
-        deserialize_f64 deserialize_char deserialize_str deserialize_string deserialize_bytes
-        deserialize_byte_buf deserialize_unit deserialize_seq deserialize_map deserialize_identifier
-        deserialize_ignored_any
-    }
-
-    fn deserialize_unit_struct<V: Visitor<'de>>(
-        self,
-        name: &'static str,
-        visitor: V,
-    ) -> Result<V::Value, D::Error> {
-        let visitor = self.shown(visitor);
-        self.within.deserialize_unit_struct(name, visitor)
+        let visitor = self.wrap(visitor);
+        self.inner.deserialize_option(visitor)
     }
 
     fn deserialize_newtype_struct<V: Visitor<'de>>(
@@ -143,88 +166,44 @@ impl<'de, D: Deserializer<'de>, S: Source> Deserializer<'de> for Looking<'_, D, 
         name: &'static str,
         visitor: V,
     ) -> Result<V::Value, D::Error> {
-        let mut visitor = self.shown(visitor);
+        let mut visitor = self.wrap(visitor);
         if name != MSGPACK_EXT_STRUCT_NAME {
             // A newtype has the same bytes as its value.
             visitor.newtype_at = self.at;
         }
-        self.within.deserialize_newtype_struct(name, visitor)
+        self.inner.deserialize_newtype_struct(name, visitor)
     }
 
-    fn deserialize_tuple<V: Visitor<'de>>(
-        self,
-        len: usize,
-        visitor: V,
-    ) -> Result<V::Value, D::Error> {
-        let visitor = self.shown(visitor);
-        self.within.deserialize_tuple(len, visitor)
-    }
-
-    fn deserialize_tuple_struct<V: Visitor<'de>>(
-        self,
-        name: &'static str,
-        len: usize,
-        visitor: V,
-    ) -> Result<V::Value, D::Error> {
-        let visitor = self.shown(visitor);
-        self.within.deserialize_tuple_struct(name, len, visitor)
-    }
-
-    fn deserialize_struct<V: Visitor<'de>>(
-        self,
-        name: &'static str,
-        fields: &'static [&'static str],
-        visitor: V,
-    ) -> Result<V::Value, D::Error> {
-        let visitor = self.shown(visitor);
-        self.within.deserialize_struct(name, fields, visitor)
-    }
-
-    fn deserialize_enum<V: Visitor<'de>>(
-        self,
-        name: &'static str,
-        variants: &'static [&'static str],
-        visitor: V,
-    ) -> Result<V::Value, D::Error> {
-        let visitor = self.shown(visitor);
-        self.within.deserialize_enum(name, variants, visitor)
+    forward_deserialize! {
+        deserialize_bool deserialize_i8 deserialize_i16 deserialize_i32 deserialize_i64 deserialize_i128
+        deserialize_u8 deserialize_u16 deserialize_u32 deserialize_u64 deserialize_u128 deserialize_f32
+        deserialize_f64 deserialize_char deserialize_str deserialize_string deserialize_bytes
+        deserialize_byte_buf deserialize_unit deserialize_seq deserialize_map deserialize_identifier
+        deserialize_ignored_any
+        deserialize_unit_struct(name: &'static str)
+        deserialize_tuple(len: usize)
+        deserialize_tuple_struct(name: &'static str, len: usize)
+        deserialize_struct(name: &'static str, fields: &'static [&'static str])
+        deserialize_enum(name: &'static str, variants: &'static [&'static str])
     }
 }
 
-/// Wraps the visitor of a value, so that the parts of the value are read in the same way.
-struct Shown<'s, V, S> {
-    visitor: V,
-    source: &'s S,
-    at: At,
-    newtype_at: At,
-}
-
-impl<'s, V, S> Shown<'s, V, S> {
-    fn parts<A>(&self, within: A) -> Parts<'s, A, S> {
-        Parts {
-            within,
-            source: self.source,
-            at: self.at.parts(),
-        }
-    }
-}
-
-macro_rules! shown {
+macro_rules! forward_visit {
     ($($method:ident: $type:ty,)*) => {
         $(fn $method<E: de::Error>(self, value: $type) -> Result<V::Value, E> {
-            self.visitor.$method(value)
+            self.inner.$method(value)
         })*
     };
 }
 
-impl<'de, V: Visitor<'de>, S: Source> Visitor<'de> for Shown<'_, V, S> {
+impl<'de, V: Visitor<'de>> Visitor<'de> for Nested<'_, '_, V> {
     type Value = V::Value;
 
     fn expecting(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        self.visitor.expecting(f)
+        self.inner.expecting(f)
     }
 
-    shown! {
+    forward_visit! {
         visit_bool: bool,
         visit_i8: i8,
         visit_i16: i16,
@@ -248,151 +227,154 @@ impl<'de, V: Visitor<'de>, S: Source> Visitor<'de> for Shown<'_, V, S> {
     }
 
     fn visit_none<E: de::Error>(self) -> Result<V::Value, E> {
-        self.visitor.visit_none()
+        self.inner.visit_none()
     }
 
     fn visit_unit<E: de::Error>(self) -> Result<V::Value, E> {
-        self.visitor.visit_unit()
+        self.inner.visit_unit()
     }
 
     /// The wrapped deserializer has already read the first byte, to check that it is not nil.
-    fn visit_some<D: Deserializer<'de>>(self, within: D) -> Result<V::Value, D::Error> {
-        let at = match self.at {
-            At::Start | At::Behind => At::Behind,
-            At::Extension => At::Extension,
-        };
-        let source = self.source;
-        self.visitor.visit_some(Looking { within, source, at })
+    fn visit_some<D: Deserializer<'de>>(self, value: D) -> Result<V::Value, D::Error> {
+        let value = self.part(value, At::Behind);
+        value.enter(|value| self.inner.visit_some(value))
     }
 
-    fn visit_newtype_struct<D: Deserializer<'de>>(self, within: D) -> Result<V::Value, D::Error> {
-        let (source, at) = (self.source, self.newtype_at);
-        self.visitor
-            .visit_newtype_struct(Looking { within, source, at })
+    fn visit_newtype_struct<D: Deserializer<'de>>(self, value: D) -> Result<V::Value, D::Error> {
+        let value = self.part(value, self.newtype_at);
+        value.enter(|value| self.inner.visit_newtype_struct(value))
     }
 
-    fn visit_seq<A: SeqAccess<'de>>(self, within: A) -> Result<V::Value, A::Error> {
-        let parts = self.parts(within);
-        self.visitor.visit_seq(parts)
+    fn visit_seq<A: SeqAccess<'de>>(self, parts: A) -> Result<V::Value, A::Error> {
+        let parts = self.part(parts, At::Start);
+        self.inner.visit_seq(parts)
     }
 
-    fn visit_map<A: MapAccess<'de>>(self, within: A) -> Result<V::Value, A::Error> {
-        let parts = self.parts(within);
-        self.visitor.visit_map(parts)
+    fn visit_map<A: MapAccess<'de>>(self, parts: A) -> Result<V::Value, A::Error> {
+        let parts = self.part(parts, At::Start);
+        self.inner.visit_map(parts)
     }
 
-    fn visit_enum<A: EnumAccess<'de>>(self, within: A) -> Result<V::Value, A::Error> {
-        let parts = self.parts(within);
-        self.visitor.visit_enum(parts)
+    fn visit_enum<A: EnumAccess<'de>>(self, parts: A) -> Result<V::Value, A::Error> {
+        let parts = self.part(parts, At::Start);
+        self.inner.visit_enum(parts)
     }
 }
 
-/// The parts of a value, each of which begins where the one before it ends.
-struct Parts<'s, A, S> {
-    within: A,
-    source: &'s S,
-    at: At,
-}
-
-/// One part of a value.
-struct Part<'s, T, S> {
-    seed: T,
-    source: &'s S,
-    at: At,
-}
-
-impl<'s, A, S> Parts<'s, A, S> {
-    fn part<T>(&self, seed: T) -> Part<'s, T, S> {
-        let (source, at) = (self.source, self.at);
-        Part { seed, source, at }
-    }
-
-    fn shown<V>(&self, visitor: V) -> Shown<'s, V, S> {
-        Shown {
-            visitor,
-            source: self.source,
-            at: self.at,
-            newtype_at: At::Extension,
-        }
-    }
-}
-
-impl<'de, T: DeserializeSeed<'de>, S: Source> DeserializeSeed<'de> for Part<'_, T, S> {
+impl<'de, T: DeserializeSeed<'de>> DeserializeSeed<'de> for Nested<'_, '_, T> {
     type Value = T::Value;
 
-    fn deserialize<D: Deserializer<'de>>(self, within: D) -> Result<T::Value, D::Error> {
-        let Self { seed, source, at } = self;
-        seed.deserialize(Looking { within, source, at })
+    fn deserialize<D: Deserializer<'de>>(self, value: D) -> Result<T::Value, D::Error> {
+        let value = self.wrap(value);
+        value.enter(|value| self.inner.deserialize(value))
     }
 }
 
-impl<'de, A: SeqAccess<'de>, S: Source> SeqAccess<'de> for Parts<'_, A, S> {
+/// A part whose type is known. Unlike a seed, a type can be tried with several numbers of `Some`s.
+struct Typed<'c, 's, T>(Nested<'c, 's, PhantomData<T>>);
+
+impl<'de, T: Deserialize<'de>> DeserializeSeed<'de> for Typed<'_, '_, T> {
+    type Value = T;
+
+    fn deserialize<D: Deserializer<'de>>(self, value: D) -> Result<T, D::Error> {
+        let with_somes = |somes| T::deserialize(Nil::<D::Error>::within(somes)).ok();
+        if self.0.context.somes == Somes::Fitted
+            && let Some(somes) = self.0.nested_nil()
+            && with_somes(somes).is_none()
+            && let Some(value) = (0..somes).rev().find_map(with_somes)
+        {
+            self.0.context.source.skip_nil();
+            return Ok(value);
+        }
+        self.0.deserialize(value)
+    }
+}
+
+impl<'de, A: SeqAccess<'de>> SeqAccess<'de> for Nested<'_, '_, A> {
     type Error = A::Error;
 
     fn next_element_seed<T: DeserializeSeed<'de>>(
         &mut self,
         seed: T,
     ) -> Result<Option<T::Value>, A::Error> {
-        let part = self.part(seed);
-        self.within.next_element_seed(part)
+        self.inner.next_element_seed(self.wrap(seed))
+    }
+
+    fn next_element<T: Deserialize<'de>>(&mut self) -> Result<Option<T>, A::Error> {
+        self.inner.next_element_seed(Typed(self.wrap(PhantomData)))
     }
 
     fn size_hint(&self) -> Option<usize> {
-        self.within.size_hint()
+        self.inner.size_hint()
     }
 }
 
-impl<'de, A: MapAccess<'de>, S: Source> MapAccess<'de> for Parts<'_, A, S> {
+impl<'de, A: MapAccess<'de>> MapAccess<'de> for Nested<'_, '_, A> {
     type Error = A::Error;
 
     fn next_key_seed<T: DeserializeSeed<'de>>(
         &mut self,
         seed: T,
     ) -> Result<Option<T::Value>, A::Error> {
-        let part = self.part(seed);
-        self.within.next_key_seed(part)
+        self.context.source.begin_key();
+        self.inner.next_key_seed(self.wrap(seed))
     }
 
     fn next_value_seed<T: DeserializeSeed<'de>>(&mut self, seed: T) -> Result<T::Value, A::Error> {
-        let part = self.part(seed);
-        self.within.next_value_seed(part)
+        self.inner.next_value_seed(self.wrap(seed))
+    }
+
+    fn next_value<T: Deserialize<'de>>(&mut self) -> Result<T, A::Error> {
+        self.inner.next_value_seed(Typed(self.wrap(PhantomData)))
+    }
+
+    fn next_entry<K: Deserialize<'de>, V: Deserialize<'de>>(
+        &mut self,
+    ) -> Result<Option<(K, V)>, A::Error> {
+        let key = self.next_key()?;
+        key.map(|key| Ok((key, self.next_value()?))).transpose()
     }
 
     fn size_hint(&self) -> Option<usize> {
-        self.within.size_hint()
+        self.inner.size_hint()
     }
 }
 
-impl<'de, 's, A: EnumAccess<'de>, S: Source> EnumAccess<'de> for Parts<'s, A, S> {
+impl<'de, 'c, 's, A: EnumAccess<'de>> EnumAccess<'de> for Nested<'c, 's, A> {
     type Error = A::Error;
-    type Variant = Parts<'s, A::Variant, S>;
+    type Variant = Nested<'c, 's, A::Variant>;
 
     /// The name of a variant contains no options, so its seed is not wrapped.
     fn variant_seed<T: DeserializeSeed<'de>>(
         self,
         seed: T,
     ) -> Result<(T::Value, Self::Variant), A::Error> {
-        let Self { within, source, at } = self;
-        let (name, within) = within.variant_seed(seed)?;
-        Ok((name, Parts { within, source, at }))
+        let position = self.wrap(());
+        let (name, variant) = self.inner.variant_seed(seed)?;
+        Ok((name, position.wrap(variant)))
     }
 }
 
-impl<'de, A: VariantAccess<'de>, S: Source> VariantAccess<'de> for Parts<'_, A, S> {
+impl<'de, A: VariantAccess<'de>> VariantAccess<'de> for Nested<'_, '_, A> {
     type Error = A::Error;
 
     fn unit_variant(self) -> Result<(), A::Error> {
-        self.within.unit_variant()
+        self.inner.unit_variant()
     }
 
     fn newtype_variant_seed<T: DeserializeSeed<'de>>(self, seed: T) -> Result<T::Value, A::Error> {
-        let part = self.part(seed);
-        self.within.newtype_variant_seed(part)
+        let seed = self.wrap(seed);
+        self.inner.newtype_variant_seed(seed)
+    }
+
+    fn newtype_variant<T: Deserialize<'de>>(self) -> Result<T, A::Error> {
+        let seed = Typed(self.wrap(PhantomData));
+        self.inner.newtype_variant_seed(seed)
     }
 
     fn tuple_variant<V: Visitor<'de>>(self, len: usize, visitor: V) -> Result<V::Value, A::Error> {
-        let visitor = self.shown(visitor);
-        self.within.tuple_variant(len, visitor)
+        let visitor = self.wrap(visitor);
+        self.inner.tuple_variant(len, visitor)
     }
 
     fn struct_variant<V: Visitor<'de>>(
@@ -400,8 +382,8 @@ impl<'de, A: VariantAccess<'de>, S: Source> VariantAccess<'de> for Parts<'_, A, 
         fields: &'static [&'static str],
         visitor: V,
     ) -> Result<V::Value, A::Error> {
-        let visitor = self.shown(visitor);
-        self.within.struct_variant(fields, visitor)
+        let visitor = self.wrap(visitor);
+        self.inner.struct_variant(fields, visitor)
     }
 }
 

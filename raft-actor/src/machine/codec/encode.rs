@@ -1,8 +1,10 @@
-//! A serializer that wraps that of `rmp-serde`, and writes a `Some` around nil differently from `None`.
+//! A serializer that wraps that of `rmp-serde`. It limits the nesting, and writes a `Some` around nil differently from
+//! `None`.
 //!
 //! Invariant: the wrapped serializer writes everything else, with the same result as without this one.
 
 use std::cell::Cell;
+use std::io::Write;
 
 use rmp_serde::MSGPACK_EXT_STRUCT_NAME;
 use serde::Serialize;
@@ -12,153 +14,167 @@ use serde::ser::{
 };
 
 use super::NESTED_NIL;
+use crate::machine::stack::Depth;
 
-/// Writes `value`, and returns whether it contains a `Some` around nil.
-pub(super) fn serialize<T, S>(value: &T, serializer: S) -> Result<bool, S::Error>
-where
-    T: Serialize + ?Sized,
-    S: Serializer,
-{
-    let found = Cell::new(false);
-    let marking = Marking {
-        within: serializer,
-        somes: 0,
-        found: &found,
+/// Counts what plain MessagePack cannot distinguish in a value.
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
+pub(super) struct Nils {
+    pub(super) nones: usize,
+    pub(super) units: usize,
+    /// The `Some`s directly around them.
+    pub(super) somes: usize,
+}
+
+/// Writes `value`. A `Some` around nil is written as the extension if `extension` is set, and otherwise as nil.
+pub(super) fn serialize<T: Serialize>(
+    value: &T,
+    to: impl Write,
+    extension: bool,
+    depth: &Depth,
+) -> Result<Nils, rmp_serde::encode::Error> {
+    let context = &Context {
+        extension,
+        depth,
+        nils: Cell::default(),
     };
-    value.serialize(marking)?;
-    Ok(found.get())
+    value.serialize(Nested {
+        inner: &mut rmp_serde::Serializer::new(to).with_struct_map(),
+        context,
+        level: 0,
+        somes: 0,
+    })?;
+    Ok(context.nils.get())
 }
 
-struct Marking<'f, S> {
-    within: S,
-    /// The number of `Some`s directly around this value.
+struct Context<'c> {
+    extension: bool,
+    depth: &'c Depth,
+    nils: Cell<Nils>,
+}
+
+/// Wraps a serializer or a value, so that all parts of the value are written in the same way.
+struct Nested<'c, T> {
+    inner: T,
+    context: &'c Context<'c>,
+    /// The number of levels around the value.
+    level: usize,
+    /// The number of `Some`s directly around the value.
     somes: u8,
-    found: &'f Cell<bool>,
 }
 
-/// A part of a value, which is written in the same way.
-struct Part<'f, 'v, T: ?Sized> {
-    value: &'v T,
-    somes: u8,
-    found: &'f Cell<bool>,
-}
-
-impl<T: Serialize + ?Sized> Serialize for Part<'_, '_, T> {
-    fn serialize<S: Serializer>(&self, within: S) -> Result<S::Ok, S::Error> {
-        self.value.serialize(Marking {
-            within,
-            somes: self.somes,
-            found: self.found,
-        })
-    }
-}
-
-impl<'f, S: Serializer> Marking<'f, S> {
-    fn part<'v, T: ?Sized>(&self, value: &'v T, somes: u8) -> Part<'f, 'v, T> {
-        let found = self.found;
-        Part {
-            value,
+impl<'c, T> Nested<'c, T> {
+    fn wrap<U>(&self, inner: U, levels: usize, somes: u8) -> Nested<'c, U> {
+        Nested {
+            inner,
+            context: self.context,
+            level: self.level + levels,
             somes,
-            found,
         }
     }
 
-    fn nil(self, plain: impl FnOnce(S) -> Result<S::Ok, S::Error>) -> Result<S::Ok, S::Error> {
-        if self.somes == 0 {
-            return plain(self.within);
+    fn part<U>(&self, value: U, somes: u8) -> Nested<'c, U> {
+        self.wrap(value, 1, somes)
+    }
+}
+
+impl<T: Serialize + ?Sized> Serialize for Nested<'_, &T> {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        let serializer = self.wrap(serializer, 0, self.somes);
+        let serialize = || self.inner.serialize(serializer);
+        self.context
+            .depth
+            .enter(self.level, S::Error::custom, serialize)
+    }
+}
+
+impl<S: Serializer> Nested<'_, S> {
+    fn nil(self, count: fn(&mut Nils)) -> Result<S::Ok, S::Error> {
+        let mut nils = self.context.nils.get();
+        count(&mut nils);
+        nils.somes += usize::from(self.somes);
+        self.context.nils.set(nils);
+        if self.somes == 0 || !self.context.extension {
+            return self.inner.serialize_unit();
         }
-        self.found.set(true);
         let count = [self.somes];
         let extension = (NESTED_NIL, serde_bytes::Bytes::new(&count));
-        self.within
+        self.inner
             .serialize_newtype_struct(MSGPACK_EXT_STRUCT_NAME, &extension)
     }
 }
 
-macro_rules! as_within {
-    ($($method:ident: $type:ty,)*) => {
-        $(fn $method(self, value: $type) -> Result<S::Ok, S::Error> {
-            self.within.$method(value)
+macro_rules! forward {
+    ($($method:ident($($name:ident: $type:ty),*),)*) => {
+        $(fn $method(self, $($name: $type),*) -> Result<S::Ok, S::Error> {
+            self.inner.$method($($name),*)
         })*
     };
 }
 
+/// `$levels` is 1 for a variant, which is a level around its tuple or struct.
 macro_rules! compound {
-    ($($method:ident($($name:ident: $type:ty),*) -> $compound:ident,)*) => {
-        $(fn $method(self, $($name: $type),*) -> Result<Self::$compound, S::Error> {
-            let within = self.within.$method($($name),*)?;
-            Ok(Compound { within, found: self.found })
+    ($($method:ident($($name:ident: $type:ty),*) -> $compound:ident + $levels:literal,)*) => {
+        $(type $compound = Nested<'c, S::$compound>;
+
+        fn $method(self, $($name: $type),*) -> Result<Self::$compound, S::Error> {
+            let position = self.wrap((), $levels, 0);
+            Ok(position.wrap(self.inner.$method($($name),*)?, 0, 0))
         })*
     };
 }
 
-impl<'f, S: Serializer> Serializer for Marking<'f, S> {
+impl<'c, S: Serializer> Serializer for Nested<'c, S> {
     type Ok = S::Ok;
     type Error = S::Error;
-    type SerializeSeq = Compound<'f, S::SerializeSeq>;
-    type SerializeTuple = Compound<'f, S::SerializeTuple>;
-    type SerializeTupleStruct = Compound<'f, S::SerializeTupleStruct>;
-    type SerializeTupleVariant = Compound<'f, S::SerializeTupleVariant>;
-    type SerializeMap = Compound<'f, S::SerializeMap>;
-    type SerializeStruct = Compound<'f, S::SerializeStruct>;
-    type SerializeStructVariant = Compound<'f, S::SerializeStructVariant>;
 
     fn is_human_readable(&self) -> bool {
-        self.within.is_human_readable()
+        self.inner.is_human_readable()
     }
 
-    as_within! {
-        serialize_bool: bool,
-        serialize_i8: i8,
-        serialize_i16: i16,
-        serialize_i32: i32,
-        serialize_i64: i64,
-        serialize_i128: i128,
-        serialize_u8: u8,
-        serialize_u16: u16,
-        serialize_u32: u32,
-        serialize_u64: u64,
-        serialize_u128: u128,
-        serialize_f32: f32,
-        serialize_f64: f64,
-        serialize_char: char,
-        serialize_str: &str,
-        serialize_bytes: &[u8],
-        serialize_unit_struct: &'static str,
+    forward! {
+        serialize_bool(value: bool),
+        serialize_i8(value: i8),
+        serialize_i16(value: i16),
+        serialize_i32(value: i32),
+        serialize_i64(value: i64),
+        serialize_i128(value: i128),
+        serialize_u8(value: u8),
+        serialize_u16(value: u16),
+        serialize_u32(value: u32),
+        serialize_u64(value: u64),
+        serialize_u128(value: u128),
+        serialize_f32(value: f32),
+        serialize_f64(value: f64),
+        serialize_char(value: char),
+        serialize_str(value: &str),
+        serialize_bytes(value: &[u8]),
+        serialize_unit_struct(name: &'static str),
+        serialize_unit_variant(name: &'static str, index: u32, variant: &'static str),
     }
 
     compound! {
-        serialize_seq(len: Option<usize>) -> SerializeSeq,
-        serialize_tuple(len: usize) -> SerializeTuple,
-        serialize_tuple_struct(name: &'static str, len: usize) -> SerializeTupleStruct,
-        serialize_tuple_variant(name: &'static str, index: u32, variant: &'static str, len: usize) -> SerializeTupleVariant,
-        serialize_map(len: Option<usize>) -> SerializeMap,
-        serialize_struct(name: &'static str, len: usize) -> SerializeStruct,
-        serialize_struct_variant(name: &'static str, index: u32, variant: &'static str, len: usize) -> SerializeStructVariant,
+        serialize_seq(len: Option<usize>) -> SerializeSeq + 0,
+        serialize_tuple(len: usize) -> SerializeTuple + 0,
+        serialize_tuple_struct(name: &'static str, len: usize) -> SerializeTupleStruct + 0,
+        serialize_tuple_variant(name: &'static str, index: u32, variant: &'static str, len: usize) -> SerializeTupleVariant + 1,
+        serialize_map(len: Option<usize>) -> SerializeMap + 0,
+        serialize_struct(name: &'static str, len: usize) -> SerializeStruct + 0,
+        serialize_struct_variant(name: &'static str, index: u32, variant: &'static str, len: usize) -> SerializeStructVariant + 1,
     }
 
     fn serialize_none(self) -> Result<S::Ok, S::Error> {
-        self.nil(S::serialize_none)
+        self.nil(|nils| nils.nones += 1)
     }
 
     fn serialize_unit(self) -> Result<S::Ok, S::Error> {
-        self.nil(S::serialize_unit)
+        self.nil(|nils| nils.units += 1)
     }
 
     fn serialize_some<T: Serialize + ?Sized>(self, value: &T) -> Result<S::Ok, S::Error> {
         let somes = self.somes.checked_add(1);
         let somes = somes.ok_or_else(|| S::Error::custom("more than 255 nested options"))?;
         let part = self.part(value, somes);
-        self.within.serialize_some(&part)
-    }
-
-    fn serialize_unit_variant(
-        self,
-        name: &'static str,
-        index: u32,
-        variant: &'static str,
-    ) -> Result<S::Ok, S::Error> {
-        self.within.serialize_unit_variant(name, index, variant)
+        self.inner.serialize_some(&part)
     }
 
     /// A newtype has the same bytes as its value, so the `Some`s are directly around the value.
@@ -168,10 +184,10 @@ impl<'f, S: Serializer> Serializer for Marking<'f, S> {
         value: &T,
     ) -> Result<S::Ok, S::Error> {
         if name == MSGPACK_EXT_STRUCT_NAME {
-            return self.within.serialize_newtype_struct(name, value);
+            return self.inner.serialize_newtype_struct(name, value);
         }
         let part = self.part(value, self.somes);
-        self.within.serialize_newtype_struct(name, &part)
+        self.inner.serialize_newtype_struct(name, &part)
     }
 
     fn serialize_newtype_variant<T: Serialize + ?Sized>(
@@ -182,41 +198,23 @@ impl<'f, S: Serializer> Serializer for Marking<'f, S> {
         value: &T,
     ) -> Result<S::Ok, S::Error> {
         let part = self.part(value, 0);
-        self.within
+        self.inner
             .serialize_newtype_variant(name, index, variant, &part)
-    }
-}
-
-/// A value that consists of parts.
-struct Compound<'f, C> {
-    within: C,
-    found: &'f Cell<bool>,
-}
-
-impl<'f, C> Compound<'f, C> {
-    fn part<'v, T: ?Sized>(&self, value: &'v T) -> Part<'f, 'v, T> {
-        let (somes, found) = (0, self.found);
-        Part {
-            value,
-            somes,
-            found,
-        }
     }
 }
 
 macro_rules! of_values {
     ($($compound:ident: $method:ident,)*) => {
-        $(impl<C: $compound> $compound for Compound<'_, C> {
+        $(impl<C: $compound> $compound for Nested<'_, C> {
             type Ok = C::Ok;
             type Error = C::Error;
 
             fn $method<T: Serialize + ?Sized>(&mut self, value: &T) -> Result<(), C::Error> {
-                let part = self.part(value);
-                self.within.$method(&part)
+                self.inner.$method(&self.part(value, 0))
             }
 
             fn end(self) -> Result<C::Ok, C::Error> {
-                self.within.end()
+                self.inner.end()
             }
         })*
     };
@@ -231,7 +229,7 @@ of_values! {
 
 macro_rules! of_fields {
     ($($compound:ident,)*) => {
-        $(impl<C: $compound> $compound for Compound<'_, C> {
+        $(impl<C: $compound> $compound for Nested<'_, C> {
             type Ok = C::Ok;
             type Error = C::Error;
 
@@ -240,16 +238,15 @@ macro_rules! of_fields {
                 key: &'static str,
                 value: &T,
             ) -> Result<(), C::Error> {
-                let part = self.part(value);
-                self.within.serialize_field(key, &part)
+                self.inner.serialize_field(key, &self.part(value, 0))
             }
 
             fn skip_field(&mut self, key: &'static str) -> Result<(), C::Error> {
-                self.within.skip_field(key)
+                self.inner.skip_field(key)
             }
 
             fn end(self) -> Result<C::Ok, C::Error> {
-                self.within.end()
+                self.inner.end()
             }
         })*
     };
@@ -260,21 +257,19 @@ of_fields! {
     SerializeStructVariant,
 }
 
-impl<C: SerializeMap> SerializeMap for Compound<'_, C> {
+impl<C: SerializeMap> SerializeMap for Nested<'_, C> {
     type Ok = C::Ok;
     type Error = C::Error;
 
     fn serialize_key<T: Serialize + ?Sized>(&mut self, key: &T) -> Result<(), C::Error> {
-        let part = self.part(key);
-        self.within.serialize_key(&part)
+        self.inner.serialize_key(&self.part(key, 0))
     }
 
     fn serialize_value<T: Serialize + ?Sized>(&mut self, value: &T) -> Result<(), C::Error> {
-        let part = self.part(value);
-        self.within.serialize_value(&part)
+        self.inner.serialize_value(&self.part(value, 0))
     }
 
     fn end(self) -> Result<C::Ok, C::Error> {
-        self.within.end()
+        self.inner.end()
     }
 }

@@ -1,114 +1,141 @@
-//! The bytes from which values are decoded: a slice or a reader.
+//! The bytes from which a value is decoded: a slice or a reader. They can be checked before they are read, and be read
+//! again from the start.
 
-use std::cell::{Cell, RefCell};
-use std::io::{ErrorKind, Read};
+use std::borrow::Cow;
+use std::cell::RefCell;
+use std::collections::HashSet;
+use std::io::{self, BufRead, BufReader, ErrorKind, Read};
 
-use crate::machine::codec::decode::{EXTENSION_LEN, STREAM_BYTES};
-use crate::machine::codec::{FIX_EXT_1, NESTED_NIL};
-use crate::machine::io;
+use super::{FIX_EXT_1, NESTED_NIL};
 
-/// Bytes that can be checked before they are read.
-pub(super) trait Source {
-    /// If a nil with `Some`s around it comes next, reads it and returns the number of `Some`s.
-    fn nested_nil(&self) -> Option<u8>;
-}
+/// The length of the extension for a `Some` around nil, in bytes.
+const EXTENSION_LEN: usize = 3;
+/// How many bytes of a stream are read at once.
+const STREAM_BYTES: usize = 64 << 10;
+/// How many bytes of a key identify its field.
+const MAX_KEY_BYTES: usize = 64;
 
-/// The number of `Some`s, if `bytes` begin with a nil that has `Some`s around it.
-fn nested_nil(bytes: &[u8]) -> Option<u8> {
-    match *bytes {
-        [FIX_EXT_1, kind, somes, ..] if kind == NESTED_NIL as u8 && somes > 0 => Some(somes),
-        _ => None,
-    }
-}
+/// Shared by the deserializer of `rmp-serde` and the one that wraps it.
+pub(super) struct Source<'a>(pub(super) RefCell<Input<'a>>);
 
-/// Bytes in memory.
-pub(super) struct Slice<'b>(Cell<&'b [u8]>);
-
-impl<'b> Slice<'b> {
-    pub(super) fn new(bytes: &'b [u8]) -> Self {
-        Self(Cell::new(bytes))
-    }
-
-    /// The number of bytes that are not read yet.
-    pub(super) fn len(&self) -> usize {
-        self.0.get().len()
-    }
-}
-
-impl Source for Slice<'_> {
-    fn nested_nil(&self) -> Option<u8> {
-        let bytes = self.0.get();
-        let somes = nested_nil(bytes)?;
-        self.0.set(&bytes[EXTENSION_LEN..]);
-        Some(somes)
-    }
-}
-
-impl Read for &Slice<'_> {
-    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        let mut bytes = self.0.get();
-        let read = bytes.read(buffer);
-        self.0.set(bytes);
-        read
-    }
-}
-
-/// Bytes from a reader.
-pub(super) struct Stream<'r>(RefCell<Buffered<'r>>);
-
-struct Buffered<'r> {
-    from: &'r mut dyn Read,
-    bytes: Vec<u8>,
+#[derive(Default)]
+pub(super) struct Input<'a> {
+    from: Option<BufReader<&'a mut dyn Read>>,
+    pub(super) bytes: Cow<'a, [u8]>,
     /// The number of `bytes` that were already read.
-    read: usize,
+    pub(super) read: usize,
+    /// How many bytes of a stream are kept after they were read.
+    max_kept: usize,
+    /// Whether `bytes` no longer begin with the value.
+    pub(super) truncated: bool,
+    /// Where the last key of a map begins.
+    key: usize,
+    /// Whether serde has buffered a `Some` around nil.
+    pub(super) has_buffered: bool,
+    /// In further attempts, the positions of the buffered nils that keep all their `Some`s.
+    pub(super) unchanged: Option<HashSet<usize>>,
+    /// The buffered nils of such an attempt.
+    pub(super) buffered: Vec<BufferedNil>,
 }
 
-impl<'r> Stream<'r> {
-    pub(super) fn new(from: &'r mut dyn Read) -> Self {
-        Self(RefCell::new(Buffered {
-            from,
-            bytes: Vec::new(),
-            read: 0,
+/// A nil with `Some`s around it, which serde buffers before it knows the type.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct BufferedNil {
+    /// Its level and its key. Nils with the same ones usually have the same type.
+    pub(super) field: (usize, Vec<u8>),
+    pub(super) position: usize,
+}
+
+impl<'a> Source<'a> {
+    pub(super) fn slice(bytes: &'a [u8]) -> Self {
+        Self(RefCell::new(Input {
+            bytes: bytes.into(),
+            ..Input::default()
         }))
     }
+
+    pub(super) fn stream(from: &'a mut dyn Read, max_kept: usize) -> Self {
+        Self(RefCell::new(Input {
+            from: Some(BufReader::with_capacity(STREAM_BYTES, from)),
+            max_kept,
+            ..Input::default()
+        }))
+    }
+
+    /// Returns the number of `Some`s, if a nil with `Some`s around it comes next.
+    #[inline]
+    pub(super) fn nested_nil(&self) -> Option<u8> {
+        // An error can be ignored here, because the next read encounters it again.
+        match *self.0.borrow_mut().next(EXTENSION_LEN).ok()? {
+            [FIX_EXT_1, kind, somes, ..] if kind == NESTED_NIL as u8 && somes > 0 => Some(somes),
+            _ => None,
+        }
+    }
+
+    /// Reads the [`nested_nil`](Self::nested_nil).
+    pub(super) fn skip_nil(&self) {
+        self.0.borrow_mut().read += EXTENSION_LEN;
+    }
+
+    /// Notes that a key of a map comes next.
+    #[inline]
+    pub(super) fn begin_key(&self) {
+        let mut input = self.0.borrow_mut();
+        input.key = input.read;
+    }
+
+    /// Notes that serde buffers the next nil. Returns whether this attempt omits one of its `Some`s.
+    pub(super) fn buffer_nil(&self, level: usize) -> bool {
+        let input = &mut *self.0.borrow_mut();
+        input.has_buffered = true;
+        let Some(unchanged) = &input.unchanged else {
+            return false;
+        };
+        let position = input.read;
+        let key = &input.bytes[input.key..position.min(input.key + MAX_KEY_BYTES)];
+        let field = (level, key.to_vec());
+        input.buffered.push(BufferedNil { field, position });
+        !unchanged.contains(&position)
+    }
+
+    /// Begins another attempt.
+    pub(super) fn rewind(&self) {
+        let input = &mut *self.0.borrow_mut();
+        (input.read, input.key, input.max_kept) = (0, 0, usize::MAX);
+        input.buffered.clear();
+    }
 }
 
-impl Buffered<'_> {
+impl Input<'_> {
     /// Returns at least the next `count` bytes, or fewer at the end.
+    #[inline]
     fn next(&mut self, count: usize) -> io::Result<&[u8]> {
-        while self.bytes.len() - self.read < count {
-            self.bytes.drain(..self.read);
-            self.read = 0;
-            let had = self.bytes.len();
-            self.bytes.resize(STREAM_BYTES, 0);
-            let read = self.from.read(&mut self.bytes[had..]);
-            self.bytes.truncate(had + *read.as_ref().unwrap_or(&0));
-            match read {
-                Ok(0) => break,
-                Ok(_) => {}
-                Err(error) if error.kind() == ErrorKind::Interrupted => {}
-                Err(error) => return Err(error),
+        while self.bytes.len() - self.read < count
+            && let Some(from) = &mut self.from
+        {
+            let bytes = self.bytes.to_mut();
+            if self.read > self.max_kept {
+                *bytes = bytes.split_off(self.read);
+                (self.read, self.max_kept, self.truncated) = (0, 0, true);
             }
+            let read = match from.fill_buf() {
+                Ok([]) => break,
+                Err(error) if error.kind() == ErrorKind::Interrupted => continue,
+                read => read?,
+            };
+            bytes.extend_from_slice(read);
+            from.consume(from.buffer().len());
         }
         Ok(&self.bytes[self.read..])
     }
 }
 
-impl Source for Stream<'_> {
-    fn nested_nil(&self) -> Option<u8> {
-        let mut stream = self.0.borrow_mut();
-        // An error can be ignored here, because the next read encounters it again.
-        let somes = nested_nil(stream.next(EXTENSION_LEN).ok()?)?;
-        stream.read += EXTENSION_LEN;
-        Some(somes)
-    }
-}
-
-impl Read for &Stream<'_> {
+impl Read for &Source<'_> {
+    #[inline]
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        let mut stream = self.0.borrow_mut();
-        let read = stream.next(1)?.read(buffer)?;
-        stream.read += read;
+        let mut input = self.0.borrow_mut();
+        let read = input.next(1)?.read(buffer)?;
+        input.read += read;
         Ok(read)
     }
 }

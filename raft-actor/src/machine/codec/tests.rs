@@ -1,10 +1,10 @@
 //! Tests that decoding returns the encoded value, and that each version can read what earlier ones wrote.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashMap};
 use std::fmt::Debug;
 
 use proptest::prelude::*;
-use serde::Deserialize;
+use serde::{Deserialize, Deserializer, Serializer};
 
 use super::*;
 
@@ -224,4 +224,188 @@ proptest! {
             prop_assert_eq!(read::<Value>(&mut Slowly(&bytes)).unwrap(), whole);
         }
     }
+}
+
+fn present<'de, T: Deserialize<'de>, D: Deserializer<'de>>(d: D) -> Result<Option<T>, D::Error> {
+    T::deserialize(d).map(Some)
+}
+
+/// Writes `Some(None)` as `None`, like `double_option` of the crate `serde_with`.
+fn inner<S: Serializer>(value: &Option<Option<u8>>, s: S) -> Result<S::Ok, S::Error> {
+    match value {
+        Some(inner) => inner.serialize(s),
+        None => s.serialize_unit(),
+    }
+}
+
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+struct Mixed {
+    #[serde(default, deserialize_with = "present")]
+    #[serde(skip_serializing_if = "Option::is_none")]
+    name: Option<Option<u8>>,
+    plain: Option<Option<u8>>,
+    #[serde(default, deserialize_with = "present", serialize_with = "inner")]
+    #[serde(skip_serializing_if = "Option::is_none")]
+    double: Option<Option<u8>>,
+}
+
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+struct Present<T>(
+    #[serde(
+        deserialize_with = "present",
+        bound(deserialize = "T: Deserialize<'de>")
+    )]
+    Option<T>,
+);
+
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+struct Flattened<T> {
+    #[serde(flatten)]
+    value: T,
+}
+
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[serde(tag = "kind")]
+enum WithTag {
+    Mixed(Mixed),
+    /// Has a plain field with the same name.
+    Plain(Patch),
+}
+
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[serde(untagged)]
+enum Buffered<T> {
+    Value(T),
+}
+
+fn mixed(options: [Option<Option<u8>>; 3]) -> Mixed {
+    let [name, plain, double] = options;
+    Mixed {
+        name,
+        plain,
+        double,
+    }
+}
+
+#[test]
+fn fields_that_add_a_some_are_preserved() {
+    let options = [None, Some(None), Some(Some(5))];
+    let all = (0..27).map(|n| mixed([n % 3, n / 3 % 3, n / 9].map(|at| options[at])));
+    let plain = WithTag::Plain(Patch {
+        name: Some(None),
+        age: None,
+    });
+    for value in all.clone() {
+        comes_back(value.clone());
+        comes_back(Buffered::Value(value.clone()));
+        comes_back([WithTag::Mixed(value.clone()), plain.clone()]);
+        comes_back(Flattened { value });
+    }
+    comes_back(Buffered::Value(all.collect::<Vec<_>>()));
+    let cleared = Present(Some(None::<u8>));
+    comes_back(Some(cleared.clone()));
+    comes_back(Present(Some(Some(None::<u8>))));
+    comes_back(BTreeMap::from([(1, cleared.clone())]));
+    comes_back((Ok::<_, u8>(cleared.clone()), cleared));
+}
+
+#[test]
+fn version_1_refuses_such_commands_but_opens_such_snapshots() {
+    fn check<T: Serialize + DeserializeOwned + PartialEq + Debug>(value: T) {
+        let bytes = as_of(1, || encode(&value)).unwrap();
+        assert!(as_of(1, || decode::<T>(&bytes)).is_err());
+        assert_eq!(as_of(2, || decode::<T>(&bytes)).unwrap(), value);
+        assert_eq!(as_of(1, || read::<T>(&mut &bytes[..])).unwrap(), value);
+    }
+    let value = mixed([Some(None); 3]);
+    check(value.clone());
+    check(vec![Flattened { value }; 1000]);
+}
+
+#[test]
+fn a_long_snapshot_is_kept_in_memory_only_if_necessary() {
+    let value = (
+        "x".repeat(2 * MAX_KEPT_BYTES),
+        Buffered::Value(mixed([Some(None); 3])),
+    );
+    let bytes = encode(&value).unwrap();
+    let read = || read::<(String, Buffered<Mixed>)>(&mut &bytes[..]);
+    assert!(read().is_err() && keeps_snapshots());
+    assert!(read().unwrap() == value);
+}
+
+#[test]
+fn a_command_that_would_change_is_refused() {
+    // This type accepts nil, so the decoder cannot tell that the field adds a `Some`.
+    type Json = Present<Option<serde_json::Value>>;
+    let cleared: Json = Present(Some(None));
+    let sent = proposal(&cleared).unwrap().command;
+    assert_eq!(decode::<Json>(&sent).unwrap(), cleared);
+    assert!(proposal(&(cleared, Some(None::<u8>))).is_err());
+    assert!(proposal(&Present(None::<Option<u8>>)).is_err());
+    let map: HashMap<_, _> = (0..50_u8).map(|key| (key, Some(None::<u8>))).collect();
+    assert!(proposal(&map).is_ok());
+}
+
+#[derive(Default, Serialize, Deserialize)]
+enum Deep {
+    #[default]
+    End,
+    Variant(Box<Deep>),
+    Pair(u8, Box<Deep>),
+    Named {
+        next: Option<Box<Deep>>,
+    },
+    Map(BTreeMap<u8, Deep>),
+    Flat(Box<Flattened<BTreeMap<String, Deep>>>),
+}
+
+/// Has no bytes for its levels, so every byte except nil is an endless value.
+#[derive(Serialize, Deserialize)]
+struct Chain(Option<Box<Chain>>);
+
+#[test]
+fn every_kind_of_nesting_is_limited_on_a_small_stack() {
+    type Wrap = fn(Deep) -> Deep;
+    let kinds: [(usize, Wrap); 5] = [
+        (1, |deep| Deep::Variant(deep.into())),
+        (2, |deep| Deep::Pair(0, deep.into())),
+        (3, |deep| Deep::Named {
+            next: Some(deep.into()),
+        }),
+        (2, |deep| Deep::Map([(0, deep)].into())),
+        (2, |deep| {
+            let value = [(String::new(), deep)].into();
+            Deep::Flat(Flattened { value }.into())
+        }),
+    ];
+    let check = move || {
+        for (levels, wrap) in kinds {
+            let deep = (0..MAX_NESTING / levels).fold(Deep::End, |deep, _| wrap(deep));
+            let bytes = encode(&deep).unwrap();
+            let decoded = as_of(2, || decode::<Buffered<Deep>>(&bytes));
+            stack::large(|| drop(decoded.unwrap()));
+            let deeper = wrap(as_of(2, || decode(&bytes)).unwrap());
+            assert!(Encoded::of(&deeper).is_err() && write(&deeper, &mut io::sink()).is_err());
+            let bytes = as_of(1, || encode(&deeper)).unwrap();
+            assert!(as_of(2, || decode::<Deep>(&bytes)).is_err());
+            let old = as_of(1, || {
+                (decode::<Deep>(&bytes), read::<Deep>(&mut &bytes[..]))
+            });
+            stack::large(|| drop((deep, deeper, old.0.unwrap(), old.1.unwrap())));
+        }
+        for level in [&b"\x81\x01"[..], b"\x91", b"\x81\x02\x92\x00"] {
+            let bytes = level.repeat((1 << 20) / level.len());
+            let refused = || {
+                assert!(decode::<Deep>(&bytes).is_err());
+                assert!(decode::<Buffered<Deep>>(&bytes).is_err());
+                assert!(decode::<serde::de::IgnoredAny>(&bytes).is_err());
+                assert!(read::<Chain>(&mut &bytes[..]).is_err());
+            };
+            refused();
+            (0..=2).for_each(|library| as_of(library, refused));
+        }
+    };
+    let thread = std::thread::Builder::new().stack_size(128 << 10);
+    thread.spawn(check).unwrap().join().unwrap();
 }

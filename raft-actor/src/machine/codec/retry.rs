@@ -1,0 +1,54 @@
+//! Decodes a value again if a field in a buffered part of it adds a `Some` itself.
+//!
+//! Serde buffers flattened structs and untagged or internally tagged enums, and decodes their fields from its buffer.
+//! So only another attempt shows which fields expect one `Some` less.
+//!
+//! Invariant: the attempts depend only on the bytes and the type. Replicas compute the outcomes of commands from them,
+//! so they can change only with the version of the library.
+
+use super::source::{BufferedNil, Source};
+
+/// How often the value is decoded to find the fields.
+const MAX_ATTEMPTS: usize = 256;
+/// How many bytes are decoded to distinguish fields that have the same name.
+const MAX_SINGLE_BYTES: usize = 4 << 20;
+
+/// Returns the value with as many `Some`s as its type accepts. The first call of `decode` has failed.
+pub(super) fn with_fewer_somes<T>(source: &Source, decode: impl Fn() -> Option<T>) -> Option<T> {
+    let attempt = || {
+        source.rewind();
+        decode()
+    };
+    // Keeps all `Some`s of these nils from now on, if the value can be decoded with them.
+    let try_unchanged = |nils: &[&[BufferedNil]]| {
+        let before = source.0.borrow().unchanged.clone();
+        let positions = nils.iter().copied().flatten().map(|nil| nil.position);
+        let mut input = source.0.borrow_mut();
+        input.unchanged.get_or_insert_default().extend(positions);
+        drop(input);
+        let accepted = attempt().is_some();
+        if !accepted {
+            source.0.borrow_mut().unchanged = before;
+        }
+        accepted
+    };
+    try_unchanged(&[]).then_some(())?;
+    let mut nils = std::mem::take(&mut source.0.borrow_mut().buffered);
+    nils.sort();
+    let fields: Vec<_> = nils.chunk_by(|a, b| a.field == b.field).collect();
+    let (mut untried, mut refused) = (vec![&fields[..]], Vec::new());
+    for _ in 0..MAX_ATTEMPTS {
+        match untried.pop() {
+            None => break,
+            Some(fields) if try_unchanged(fields) => {}
+            Some([field]) => refused.extend(field.chunks(1).filter(|_| field.len() > 1)),
+            Some(fields) => untried.extend(fields.chunks(fields.len().div_ceil(2))),
+        }
+    }
+    if refused.len() <= MAX_SINGLE_BYTES / source.0.borrow().read.max(1) {
+        for nil in refused {
+            try_unchanged(&[nil]);
+        }
+    }
+    untried.is_empty().then(attempt)?
+}

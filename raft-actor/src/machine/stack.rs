@@ -1,0 +1,117 @@
+//! Room on the stack for deeply nested values. Encoding, decoding, cloning and dropping them is recursive, and a stack
+//! overflow aborts the process.
+//!
+//! Invariant: the size of a thread's stack affects only the speed, never the outcome of a command.
+
+use std::cell::Cell;
+use std::sync::atomic::{AtomicUsize, Ordering};
+
+/// How many levels a value may have. Each struct, list, map, `Some`, newtype and enum variant around a value is one
+/// level. Replicas apply this limit, so it can change only with the version of the library.
+pub(super) const MAX_NESTING: usize = 1000;
+/// The limit for data from before [`MAX_NESTING`] applied. It was decoded on a stack of 2 MiB, which is 32 bytes for
+/// each of these levels.
+pub(super) const MAX_OLD_NESTING: usize = 65_536;
+/// The stack that one level may need for encoding or decoding, in bytes. Unoptimised code of large types needs most.
+const CODEC_LEVEL_BYTES: usize = 32 << 10;
+/// The stack that one level may need in the state machine, in bytes.
+const MACHINE_LEVEL_BYTES: usize = 4 << 10;
+/// The stack that one level may need to be cloned or dropped, in bytes.
+const DROP_LEVEL_BYTES: usize = 256;
+
+/// The levels of the deepest value that this process has encoded or decoded. A state machine may still contain it.
+static DEEPEST: AtomicUsize = AtomicUsize::new(0);
+
+/// Runs `call` on a new stack if fewer than `bytes` are left on this one. Only the used part of it occupies memory.
+fn reserve<R>(bytes: usize, call: impl FnOnce() -> R) -> R {
+    stacker::maybe_grow(bytes, bytes + bytes / 2, call)
+}
+
+/// The bytes that are left on this stack.
+fn remaining() -> usize {
+    stacker::remaining_stack().unwrap_or(0)
+}
+
+/// Runs code of the program with enough stack for the deepest value so far.
+pub(super) fn for_machine<R>(call: impl FnOnce() -> R) -> R {
+    reserve(DEEPEST.load(Ordering::Relaxed) * MACHINE_LEVEL_BYTES, call)
+}
+
+/// Runs `call` with enough stack to encode or decode [`MAX_NESTING`] levels. This takes a few system calls.
+pub(crate) fn large<R>(call: impl FnOnce() -> R) -> R {
+    reserve(MAX_NESTING * CODEC_LEVEL_BYTES, call)
+}
+
+/// Holds a state, and drops it on a large stack.
+pub(crate) struct Deep<T>(pub(crate) Option<T>);
+
+impl<T> Drop for Deep<T> {
+    fn drop(&mut self) {
+        if let Some(state) = self.0.take() {
+            for_machine(|| large(|| drop(state)));
+        }
+    }
+}
+
+/// The limit for a value that is returned to a thread of the program, which must be able to drop it.
+pub(super) fn caller_limit() -> usize {
+    (remaining() / DROP_LEVEL_BYTES).clamp(MAX_NESTING, MAX_OLD_NESTING)
+}
+
+/// Limits the levels of one value.
+pub(super) struct Depth {
+    limit: usize,
+    deepest: Cell<usize>,
+}
+
+impl Depth {
+    /// Calls `attempt` with as many levels as fit on this stack. If the value has more, calls it again on a large one.
+    pub(super) fn limited<T, E>(
+        limit: usize,
+        mut attempt: impl FnMut(&Self) -> Result<T, E>,
+    ) -> Result<T, E> {
+        let shallow = Self::new(limit.min(remaining() / CODEC_LEVEL_BYTES));
+        if shallow.limit > 0 {
+            let result = attempt(&shallow);
+            if shallow.deepest.get() <= shallow.limit {
+                return result;
+            }
+        }
+        Self::limited_once(limit, attempt)
+    }
+
+    /// Calls `attempt` on a large stack.
+    pub(super) fn limited_once<T, E>(
+        limit: usize,
+        attempt: impl FnOnce(&Self) -> Result<T, E>,
+    ) -> Result<T, E> {
+        let depth = Self::new(limit);
+        let value = large(|| attempt(&depth))?;
+        DEEPEST.fetch_max(depth.deepest.get(), Ordering::Relaxed);
+        Ok(value)
+    }
+
+    fn new(limit: usize) -> Self {
+        let deepest = Cell::new(0);
+        Self { limit, deepest }
+    }
+
+    /// Runs `call` for a part of the value that has `level` levels around it.
+    #[inline]
+    pub(super) fn enter<T, E>(
+        &self,
+        level: usize,
+        error: fn(String) -> E,
+        call: impl FnOnce() -> Result<T, E>,
+    ) -> Result<T, E> {
+        self.deepest.set(self.deepest.get().max(level));
+        match level {
+            _ if level > self.limit => Err(error(format!(
+                "it is nested more than {} levels deep. Use a flatter type, such as a list",
+                self.limit
+            ))),
+            ..=MAX_NESTING => call(),
+            _ => large(call),
+        }
+    }
+}
