@@ -414,6 +414,9 @@ async fn a_node_follows_an_unknown_leader() {
     let more = [Host::new(), Host::new()];
     let fourth = more[0].join(&[&hosts[0]]).await;
     let fifth = more[1].join(&[&hosts[0]]).await;
+    // While a voter is offline, new nodes become voters only on request.
+    let promote = ChangeMembership::new().promote(fourth.id).promote(fifth.id);
+    first.actor.send(promote).await.unwrap().unwrap();
     first
         .wait_for_voters(&[&first, &second, &third, &fourth, &fifth])
         .await;

@@ -71,18 +71,10 @@ impl Raft {
     /// Becomes the leader, and appends an entry of the new term, which is necessary to commit earlier entries (paper
     /// §5.4.2, §8).
     pub(super) fn become_leader(&mut self) {
-        let next = self.log.last().index.next();
-        let mut members = self.configurations.latest().members();
-        members.remove(&self.config.id);
-        let peers = members
-            .into_iter()
-            .map(|id| (id, PeerProgress::new(next)))
-            .collect();
         let uncommitted_bytes = self
             .log
             .tail_bytes_between(self.commit, self.log.last().index);
         self.role = RoleState::Leader(LeaderState {
-            peers,
             uncommitted_bytes,
             ..LeaderState::default()
         });
@@ -94,6 +86,7 @@ impl Raft {
             }
             _ => self.append(EntryKind::Noop, vec![Bytes::new()]),
         }
+        self.update_peers();
         self.replicate();
     }
 

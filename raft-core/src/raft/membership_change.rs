@@ -98,7 +98,7 @@ impl Raft {
     }
 
     /// Starts to replicate to new members. Nodes that are no longer members receive the log until they know this.
-    fn update_peers(&mut self) {
+    pub(super) fn update_peers(&mut self) {
         let (own, last) = (self.config.id, self.log.last().index);
         let members = self.configurations.latest().members();
         let joining = self.configurations.latest().joining.clone();

@@ -6,13 +6,16 @@
 //! | voters | learners that are up to date | action |
 //! |---|---|---|
 //! | an odd number | 1 | none: the learner is a spare |
-//! | an odd number | 2 | both become voters, in one joint change |
+//! | an odd number, all up to date | 2 | both become voters, in one joint change |
+//! | an odd number, one of which is behind | any | none, until it has caught up or has failed |
 //! | an even number, after a manual change or because a voter has left | 1 | it becomes a voter |
 //! | an odd number, one of which has failed | 1 | it replaces the failed voter, which becomes a learner |
 //! | an odd number, one of which is being removed or demoted | 1 | it replaces this voter, in the same change |
 //!
 //! Invariants:
 //! - Only learners that have joined are promoted ([`Configuration::joining`]), not permanent learners.
+//! - The majority grows only while all voters are up to date. Otherwise, the nodes that have never failed could lose
+//!   their majority to voters that have failed already.
 //! - No node is removed. If a replaced voter returns, it is a spare, and becomes a voter again when it is needed.
 //! - A voter is replaced only if it has been behind for [`FAILED_AFTER`] minimum election timeouts, all of them under
 //!   this leader. So neither a restart nor a change of the leader replaces a voter.
@@ -152,9 +155,9 @@ impl Raft {
             ]);
         }
         let second = ready.next()?;
-        Some(vec![
-            MemberChange::AddVoter(first),
-            MemberChange::AddVoter(second),
-        ])
+        let mut voters = configuration.voters.iter();
+        voters
+            .all(|id| *id == self.config.id || is_ready(&id))
+            .then(|| [first, second].map(MemberChange::AddVoter).into())
     }
 }

@@ -175,6 +175,58 @@ fn a_spare_replaces_a_removed_voter_in_the_same_change() {
     }
 }
 
+/// Returns the leader of five voters, whose `running` followers have answered for an election timeout. Nodes 6 and 7
+/// have just joined.
+fn five_voters_and_two_new_nodes(running: &[u64]) -> Node {
+    let mut node = Node::leader(config(5), 1, &[1]);
+    commit(&mut node, &[2, 3, 4, 5]);
+    lead(&mut node, 10, running);
+    change(&mut node, auto(&[join(6), join(7)]), running);
+    node
+}
+
+/// Passes `count` ticks to a leader whose `followers` acknowledge everything, and returns its voters.
+fn voters_after(node: &mut Node, count: u32, followers: &[u64]) -> Vec<u64> {
+    for _ in 0..count {
+        lead(node, 1, followers);
+        let last = node.raft.last().index.0;
+        for follower in followers {
+            node.acknowledge(*follower, last);
+        }
+        node.persisted();
+    }
+    let voters = node.raft.configuration().voters.iter();
+    voters.map(|id| id.0).collect()
+}
+
+/// With seven voters, nodes 1 to 3 would no longer be a majority.
+#[test]
+fn new_nodes_replace_overdue_voters_instead_of_raising_the_majority() {
+    let mut node = five_voters_and_two_new_nodes(&[2, 3]);
+    assert_eq!(voters_after(&mut node, 500, &[2, 3, 6, 7]), [1, 2, 3, 4, 5]);
+    assert_eq!(voters_after(&mut node, 100, &[2, 3, 6, 7]), [1, 2, 3, 6, 7]);
+}
+
+#[test]
+fn new_nodes_are_promoted_when_an_overdue_voter_returns() {
+    let mut node = five_voters_and_two_new_nodes(&[2, 3, 4]);
+    let voters = voters_after(&mut node, 50, &[2, 3, 4, 6, 7]);
+    assert_eq!(voters, [1, 2, 3, 4, 5]);
+    let voters = voters_after(&mut node, 5, &[2, 3, 4, 5, 6, 7]);
+    assert_eq!(voters, [1, 2, 3, 4, 5, 6, 7]);
+}
+
+#[test]
+fn a_new_leader_promotes_a_spare_on_request() {
+    let mut config = config(3);
+    config.initial = apply(&config.initial, &auto(&[join(4)])).unwrap();
+    let mut node = Node::leader(config, 1, &[1]);
+    commit(&mut node, &[2, 3, 4]);
+    node.step(Input::ChangeMembership(auto(&[join(4)])));
+    assert!(node.raft.is_promotion_pending(NodeId(4)));
+    assert_eq!(voters_after(&mut node, 5, &[2, 3, 4]), [1, 2, 3, 4]);
+}
+
 /// A joining node does not know the members before it receives a configuration, so it cannot take a snapshot yet.
 #[test]
 fn a_snapshot_needs_a_configuration() {

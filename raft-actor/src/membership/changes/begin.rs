@@ -41,7 +41,14 @@ pub(crate) fn begin_change<L: Link>(
         let target = apply(now, &change)?;
         Ok((change, target))
     });
+    // A spare takes over a vote that is given up, but a new leader does not know yet which spares are up to date.
+    let spares_unknown =
+        !view.knows_its_peers() && now.joining.iter().any(|id| !raft.has_caught_up(*id));
     let (change, target) = match planned {
+        Ok((_, target)) if spares_unknown && target.voters.len() < now.voters.len() => {
+            return Begin::Wait;
+        }
+        Err(MembershipError::LastVoter) if spares_unknown => return Begin::Wait,
         Ok(planned) => planned,
         Err(MembershipError::LastVoter) if now.voters.len() == 1 => return replace_voter(raft),
         Err(error) => return Begin::fail(error),
