@@ -76,6 +76,8 @@ pub struct Config {
     pub(crate) learner: bool,
     pub(crate) replacing: Option<NodeId>,
     pub(crate) accept_joins: bool,
+    /// The addresses that were passed to `join`.
+    pub(crate) join_addresses: Vec<String>,
     pub(crate) join_timeout: Duration,
     pub(crate) pending_member_timeout: Duration,
     pub(crate) automatic_upgrade: bool,
@@ -225,6 +227,7 @@ impl Config {
             learner: false,
             replacing: None,
             accept_joins: true,
+            join_addresses: Vec::new(),
             join_timeout: Duration::from_secs(60),
             pending_member_timeout: Duration::from_secs(10 * 60),
             automatic_upgrade: true,
@@ -516,8 +519,9 @@ impl Config {
     /// or every user of the host can access the key, the node does not start
     /// ([`StartError::Tls`](crate::StartError::Tls)).
     ///
-    /// While the node runs, changed files are loaded within seconds and apply to new connections. If a changed file is
-    /// invalid, the node logs an error and continues with the previous one.
+    /// While the node runs, changed files are loaded within seconds and apply to new connections. Existing ones end
+    /// only if the CA of the other node was removed from the CA file. If a changed file is invalid, the node logs an
+    /// error and continues with the previous one.
     #[must_use]
     pub fn tls(
         mut self,

@@ -15,7 +15,7 @@ use crate::membership::changes::{Origin, Plan, Wanted};
 use crate::membership::joining::message::{
     self, ADDRESSES_MAX, JoinRequest, VisitAnswer, VisitRequest, not_understood,
 };
-use crate::membership::joining::{COMMIT, Invitation, Reachability, SearchAction, VisitReply};
+use crate::membership::joining::{COMMIT, Invitation, Reachability, VisitReply};
 use crate::message::Invite;
 use crate::message::reply::Reply;
 use crate::view::Lifecycle;
@@ -189,7 +189,7 @@ impl<P: Ports> Group<P> {
         });
     }
 
-    /// Checks the members, and looks for a leader if there is none. Once a second.
+    /// Checks the members, and looks for those that cannot be reached. Once a second.
     pub(super) fn check_members(&mut self) {
         if !self.admissions.is_check_due(self.view.now.instant) {
             return;
@@ -204,21 +204,13 @@ impl<P: Ports> Group<P> {
         let (Lifecycle::Running(_), Some(cluster)) = (&self.view.life, self.view.cluster) else {
             return;
         };
-        match self.search.next(&self.view) {
-            None => {}
-            Some(SearchAction::Over { useless }) => {
-                for id in useless {
-                    self.disconnect_from(id);
-                }
-            }
-            Some(SearchAction::Ask(peers)) => {
-                for id in peers {
-                    let found = self.view.where_is(id, self.ports.addresses(id));
-                    if let Some(address) = found.into_iter().next() {
-                        self.ports.start(Task::FindNodes { address, cluster });
-                    }
-                }
-            }
+        for id in self.search.take_useless(&self.view) {
+            self.disconnect_from(id);
+        }
+        let where_is = |id| self.view.where_is(id, self.ports.addresses(id));
+        let address_of = |id| where_is(id).into_iter().next();
+        for address in self.search.due(&self.view, address_of) {
+            self.ports.start(Task::FindNodes { address, cluster });
         }
     }
 

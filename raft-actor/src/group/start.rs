@@ -250,7 +250,7 @@ impl GroupStart {
             backlog: Backlog::new(shared.lag),
             admissions: Admissions::new(&config, uses_tls, now.instant),
             invitations: Invitations::default(),
-            search: Search::default(),
+            search: Search::new(&config),
             snapshots: SnapshotSchedule::new(
                 &config.snapshots,
                 retention.map(Retention::new),

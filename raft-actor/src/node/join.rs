@@ -8,11 +8,12 @@ mod request;
 use std::time::Duration;
 
 use actix::prelude::*;
-use raft_core::NodeId;
+use futures_util::future::join_all;
 use raft_core::membership::{Configuration, Member};
-use raft_net::{AddressProblem, ConnectionAttempt, Limits, inquire, is_within_process};
+use raft_core::{ClusterId, NodeId};
+use raft_net::{AddressProblem, ConnectionAttempt, Limits, Tls, inquire, is_within_process};
 use raft_storage::MetadataUpdate;
-use tokio::time::{Instant, timeout, timeout_at};
+use tokio::time::timeout;
 
 use self::request::{JoinListener, Joined, Joining, answer};
 use crate::config::step::Step;
@@ -68,6 +69,9 @@ impl RaftActor {
     ///
     /// Without addresses, the node waits until a member adds it with [`Invite`](crate::Invite). If the call is
     /// interrupted, repeat it with the same configuration.
+    ///
+    /// Whenever the running node cannot reach a member, it asks at `addresses` every few seconds whether that member
+    /// has moved.
     ///
     /// # Errors
     /// Those of [`spawn`](Self::spawn), and [`JoinError`].
@@ -196,6 +200,7 @@ async fn join(
     // A list can end with a separator.
     addresses.retain(|address| !address.is_empty());
     let (mut prepared, node) = prepared(config, machine)?;
+    prepared.config.join_addresses.clone_from(&addresses);
     if let Some(id) = node {
         find(&mut prepared, &addresses).await?;
         return prepared.go(id);
@@ -280,36 +285,41 @@ async fn find(prepared: &mut Prepared, addresses: &[String]) -> Result<(), Start
     let Some(ours) = prepared.opened.identity.cluster else {
         return Ok(());
     };
-    let addresses = resolved(addresses).await;
-    let until = Instant::now() + WHO;
-    let asked = addresses.iter().map(|address| {
-        let (address, tls) = (address.clone(), prepared.tls.clone());
-        let question = VisitRequest::who(ours).encode();
-        actix_rt::spawn(async move {
-            let limits = Limits::default();
-            let asked = inquire(&address, question, tls.as_ref(), &limits);
-            (address.clone(), timeout_at(until, asked).await)
-        })
-    });
     let (mut found, mut other) = (false, None);
-    for asked in asked.collect::<Vec<_>>() {
-        match asked.await {
-            Ok((address, Ok(Ok(bytes)))) => match VisitAnswer::decode(&bytes) {
-                Some(VisitAnswer::Nodes(nodes)) => {
-                    found = true;
-                    let nodes = nodes.into_iter().map(|(id, at)| (NodeId(id), at));
-                    prepared.found.extend(nodes.take(ADDRESSES_MAX));
-                }
-                Some(VisitAnswer::Other) => other = Some(JoinError::OtherCluster { address, ours }),
-                _ => {}
-            },
-            Ok((address, Ok(Err(error)))) => tracing::debug!(address, "{error}"),
-            Ok((address, Err(_))) => tracing::debug!(address, "no answer"),
-            Err(_) => {}
+    for (address, answer) in ask_for_nodes(addresses, ours, prepared.tls.as_ref(), WHO).await {
+        match answer {
+            VisitAnswer::Nodes(nodes) => {
+                found = true;
+                let nodes = nodes.into_iter().map(|(id, at)| (NodeId(id), at));
+                prepared.found.extend(nodes.take(ADDRESSES_MAX));
+            }
+            VisitAnswer::Other => other = Some(JoinError::OtherCluster { address, ours }),
+            _ => {}
         }
     }
     match other {
         Some(error) if !found => Err(error.into()),
         _ => Ok(()),
     }
+}
+
+/// Asks all nodes to which `addresses` resolve for the addresses of the nodes of `cluster`. Returns the answers that
+/// arrive within `limit`, each with the address of its sender.
+pub(super) async fn ask_for_nodes(
+    addresses: &[String],
+    cluster: ClusterId,
+    tls: Option<&Tls>,
+    limit: Duration,
+) -> Vec<(String, VisitAnswer)> {
+    let ask = async |address: String| {
+        let (limits, question) = (Limits::default(), VisitRequest::who(cluster).encode());
+        match timeout(limit, inquire(&address, question, tls, &limits)).await {
+            Ok(Ok(bytes)) => return Some((address, VisitAnswer::decode(&bytes)?)),
+            Ok(Err(error)) => tracing::debug!(address, "{error}"),
+            Err(_) => tracing::debug!(address, "no answer"),
+        }
+        None
+    };
+    let answers = join_all(resolved(addresses).await.into_iter().map(&ask)).await;
+    answers.into_iter().flatten().collect()
 }

@@ -32,6 +32,7 @@ use crate::membership::joining::{
     Invitation, JoinRequest, Reachability, VisitAnswer, VisitRequest,
 };
 use crate::node::Node;
+use crate::node::join::ask_for_nodes;
 use crate::node::parts::Parts;
 use crate::node::write_report::WriteReport;
 use crate::proposals::OwnSessionReply;
@@ -357,12 +358,10 @@ impl Shell {
     fn find_nodes(&self, address: String, cluster: ClusterId) {
         let (tls, node) = (self.tls.clone(), self.node.clone());
         actix_rt::spawn(async move {
-            let (limits, question) = (Limits::default(), VisitRequest::who(cluster).encode());
-            let asked = inquire(&address, question, tls.as_ref(), &limits);
-            if let Ok(Ok(bytes)) = timeout(FIND, asked).await
-                && let Some(VisitAnswer::Nodes(nodes)) = VisitAnswer::decode(&bytes)
-            {
-                node.do_send(Event::NodesFound(nodes));
+            for (_, answer) in ask_for_nodes(&[address], cluster, tls.as_ref(), FIND).await {
+                if let VisitAnswer::Nodes(nodes) = answer {
+                    node.do_send(Event::NodesFound(nodes));
+                }
             }
         });
     }

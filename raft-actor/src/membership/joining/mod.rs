@@ -22,4 +22,4 @@ mod upkeep;
 pub(crate) use admission::{Admissions, COMMIT, Reachability, VisitReply};
 pub(crate) use invite::{Invitation, Invitations};
 pub(crate) use message::{JoinRequest, VisitAnswer, VisitRequest};
-pub(crate) use search::{Search, SearchAction};
+pub(crate) use search::Search;

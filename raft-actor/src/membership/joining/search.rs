@@ -1,56 +1,76 @@
-//! A node that knows no leader asks its peers for the addresses of the others.
+//! A node that cannot reach a member asks other nodes for the current addresses.
 //!
-//! All nodes may have moved while it was offline, and the leader may have joined since. A node that it does not know is
-//! a provisional peer until the log contains it. New addresses of members are tried in addition to the known ones.
+//! It asks at the addresses that were passed to `join`. If it cannot reach a leader either, it also asks its peers: all
+//! nodes may have moved while it was offline, and the leader may have joined since. A node that it does not know is a
+//! provisional peer until the log contains it. New addresses of members are tried in addition to the known ones.
 
 use std::time::{Duration, Instant};
 
 use raft_core::NodeId;
 
+use super::message::ADDRESSES_MAX;
+use crate::Config;
 use crate::view::GroupView;
 
 /// How often it asks.
 const PAUSE: Duration = Duration::from_secs(5);
-/// The most nodes that are asked at the same time, and the most unknown nodes that are dialled.
+/// The most peers that are asked at the same time, and the most unknown nodes that are dialled.
 const ASKED_MAX: usize = 16;
 
-/// The state of the search for a leader.
-#[derive(Default)]
+/// The state of the search for members.
 pub(crate) struct Search {
+    join_addresses: Vec<String>,
     asked: Option<Instant>,
     /// The nodes that are dialled because a peer has named them.
     found: Vec<NodeId>,
 }
 
-/// What to do next.
-pub(crate) enum SearchAction {
-    /// There is a leader. Disconnect from these nodes, which did not help to find it.
-    Over { useless: Vec<NodeId> },
-    /// Ask these nodes.
-    Ask(Vec<NodeId>),
-}
-
 impl Search {
-    /// Asks the peers if there is no leader.
-    pub(crate) fn next<L>(&mut self, view: &GroupView<L>) -> Option<SearchAction> {
-        if view.raft()?.leader().is_some() {
-            self.asked = None;
-            let mut useless = std::mem::take(&mut self.found);
-            useless.retain(|id| {
-                let peer = view.peers.get(id);
-                peer.is_some_and(|peer| peer.is_provisional && !peer.connected)
-            });
-            return Some(SearchAction::Over { useless });
+    pub(crate) fn new(config: &Config) -> Self {
+        let join_addresses = config.join_addresses.iter().take(ADDRESSES_MAX);
+        Self {
+            join_addresses: join_addresses.cloned().collect(),
+            asked: None,
+            found: Vec::new(),
         }
-        // An election takes less time than this.
+    }
+
+    /// Once there is a leader, returns the nodes that were dialled in vain to find it.
+    pub(crate) fn take_useless<L>(&mut self, view: &GroupView<L>) -> Vec<NodeId> {
+        if !reaches_leader(view) {
+            return Vec::new();
+        }
+        let mut useless = std::mem::take(&mut self.found);
+        useless.retain(|id| {
+            let peer = view.peers.get(id);
+            peer.is_some_and(|peer| peer.is_provisional && !peer.connected)
+        });
+        useless
+    }
+
+    /// Returns the addresses to ask now.
+    pub(crate) fn due<L>(
+        &mut self,
+        view: &GroupView<L>,
+        address_of: impl Fn(NodeId) -> Option<String>,
+    ) -> Vec<String> {
+        if reaches_leader(view) && view.peers.values().all(|peer| peer.connected) {
+            self.asked = None;
+            return Vec::new();
+        }
+        // An election or a restart takes less time than this.
         let now = view.now.instant;
         let asked = self.asked.get_or_insert(now);
         if now - *asked < PAUSE {
-            return None;
+            return Vec::new();
         }
         *asked = now;
-        let peers = view.peers.keys().copied().take(ASKED_MAX);
-        Some(SearchAction::Ask(peers.collect()))
+        let mut addresses = self.join_addresses.clone();
+        if !reaches_leader(view) {
+            let peers = view.peers.keys().copied().take(ASKED_MAX);
+            addresses.extend(peers.filter_map(address_of));
+        }
+        addresses
     }
 
     /// A peer has reported the address of a node. Returns `None` if the address is of no use, and otherwise whether the
@@ -61,19 +81,26 @@ impl Search {
         address: &str,
         view: &GroupView<L>,
     ) -> Option<bool> {
-        let raft = view.raft().filter(|raft| raft.leader().is_none())?;
+        let raft = view.raft()?;
         let is_listed = view.known_members.listed.contains_key(&id);
         if id == view.id || is_listed || address.is_empty() || !raft_net::is_address(address) {
             return None;
         }
-        if view.peers.contains_key(&id) {
-            return Some(false);
+        if let Some(peer) = view.peers.get(&id) {
+            return (!peer.connected).then_some(false);
         }
         let highest = raft.committed_configuration().highest_id();
-        if id <= highest || self.found.len() >= ASKED_MAX {
+        if reaches_leader(view) || id <= highest || self.found.len() >= ASKED_MAX {
             return None;
         }
         self.found.push(id);
         Some(true)
     }
+}
+
+/// Whether this node leads, or is connected to its leader. A learner never campaigns, so it keeps a leader that is gone.
+fn reaches_leader<L>(view: &GroupView<L>) -> bool {
+    let is_connected = |id| view.peers.get(&id).is_some_and(|peer| peer.connected);
+    let leader = view.raft().and_then(|raft| raft.leader());
+    leader.is_some_and(|id| id == view.id || is_connected(id))
 }
