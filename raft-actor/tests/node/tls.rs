@@ -4,11 +4,12 @@ use std::fs::{self, OpenOptions};
 use std::io::Write;
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::PathBuf;
+use std::time::Duration;
 
 use actix::prelude::*;
 use raft_actor::{
-    Config, GetStatus, JoinError, MemoryDisk, NodeId, Phase, Propose, RaftActor, Refusal, Shutdown,
-    StartError, TlsFile, TlsFileProblem,
+    Config, GetStatus, JoinError, MemoryDisk, NodeId, Phase, Propose, Raft, RaftActor, Refusal,
+    Shutdown, StartError, TlsFile, TlsFileProblem,
 };
 use rcgen::{BasicConstraints, CertificateParams, IsCa, Issuer, KeyPair};
 use tempfile::TempDir;
@@ -82,7 +83,7 @@ async fn a_node_without_a_valid_certificate_is_excluded() {
         for _ in 0..20 {
             commit(&nodes[0]).await;
         }
-        tokio::time::sleep(std::time::Duration::from_secs(2)).await;
+        tokio::time::sleep(Duration::from_secs(2)).await;
         let alone = status(&third).await;
         assert!(alone.leader.is_none() && alone.commit <= before);
         let connected = |status: raft_actor::NodeStatus| {
@@ -98,6 +99,64 @@ async fn a_node_without_a_valid_certificate_is_excluded() {
     let third = RaftActor::spawn(configs[2].0.clone()).unwrap();
     commit(&third).await;
     shut_down(&[nodes[0].clone(), nodes[1].clone(), third]).await;
+}
+
+/// The steps of the manual, under load. Node 3 keeps the files of the old CA, except that it also trusts the new one.
+#[actix::test]
+async fn replacing_the_ca_locks_out_a_connected_node_and_keeps_the_leader() {
+    let (old, new) = (Ca::new(), Ca::new());
+    let both = [&old, &new].map(|ca| fs::read(ca.0.path().join("ca.pem")).unwrap());
+    let dir = TempDir::new().unwrap();
+    let path = |id: usize, file: &str| dir.path().join(format!("{id}.{file}"));
+    let certify = |id: usize, ca: &Ca| {
+        let [_, cert, key] = ca.files(&format!("node-{id}"));
+        fs::copy(key, path(id, "key")).unwrap();
+        fs::copy(cert, path(id, "pem")).unwrap();
+    };
+    let mut nodes = Vec::new();
+    for ((config, _), id) in configs(3).into_iter().zip(1..) {
+        certify(id, &old);
+        fs::write(path(id, "ca"), &both[0]).unwrap();
+        let config = config.tls(path(id, "ca"), path(id, "pem"), path(id, "key"));
+        let config = config.election_timeout(Duration::from_secs(2), Duration::from_secs(4));
+        nodes.push(Raft::start(config).await.unwrap());
+    }
+    let transfer = async || nodes[0].transfer_leadership(NodeId(1)).await.ok();
+    until("node 1 to lead", transfer).await;
+    let term = nodes[0].status().await.unwrap().term;
+    let wait_for_reloads = async |nodes: &[Raft], count: u32| {
+        let loaded = format!("outcome=\"loaded\"}} {count}\n");
+        until("the new files", async || {
+            nodes[1].propose("x").await.unwrap();
+            let all = nodes.iter().all(|node| node.metrics().contains(&loaded));
+            all.then_some(())
+        })
+        .await;
+    };
+    let trust = |id: usize, cas: &[u8]| {
+        fs::write(path(id, "new"), cas).unwrap();
+        fs::rename(path(id, "new"), path(id, "ca")).unwrap();
+    };
+    (1..=3).for_each(|id| trust(id, &both.concat()));
+    wait_for_reloads(&nodes, 1).await;
+    (1..=2).for_each(|id| certify(id, &new));
+    wait_for_reloads(&nodes[..2], 2).await;
+    (1..=2).for_each(|id| trust(id, &both[1]));
+    wait_for_reloads(&nodes[..2], 3).await;
+
+    let secret = nodes[1].propose("secret").await.unwrap().index;
+    let third = until("the end of all connections of node 3", async || {
+        nodes[1].propose("x").await.unwrap();
+        let status = nodes[2].status().await.unwrap();
+        let connected = status.members.iter().filter(|member| member.connected);
+        (connected.count() == 1).then_some(status)
+    })
+    .await;
+    assert!(third.commit < secret);
+    assert_eq!(nodes[0].status().await.unwrap().term, term);
+    for node in nodes {
+        node.shutdown().await.unwrap();
+    }
 }
 
 #[actix::test]

@@ -74,6 +74,16 @@ fn limit(params: &mut CertificateParams, from: i64, to: i64) {
     params.not_after = date(to);
 }
 
+fn intermediate_params() -> CertificateParams {
+    let mut params = CertificateParams::new([]).unwrap();
+    params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
+    params.key_usages = vec![KeyUsagePurpose::KeyCertSign];
+    params
+        .distinguished_name
+        .push(DnType::CommonName, "Intermediate");
+    params
+}
+
 impl Pki {
     /// Creates a CA. All of them have the same name.
     pub(super) fn new() -> Self {
@@ -93,17 +103,18 @@ impl Pki {
     fn intermediate(&self, to: i64) -> (Self, String) {
         let dir = TempDir::new().unwrap();
         fs::copy(self.dir.path().join("ca.pem"), dir.path().join("ca.pem")).unwrap();
-        let key = KeyPair::generate().unwrap();
-        let mut params = CertificateParams::new([]).unwrap();
-        params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
-        params.key_usages = vec![KeyUsagePurpose::KeyCertSign];
-        params
-            .distinguished_name
-            .push(DnType::CommonName, "Intermediate");
-        limit(&mut params, -DAY, to);
-        let cert = params.signed_by(&key, &self.issuer).unwrap().pem();
-        let issuer = Issuer::new(params, key);
-        (Self { dir, issuer }, cert)
+        let issuer = Issuer::new(intermediate_params(), KeyPair::generate().unwrap());
+        let below = Self { dir, issuer };
+        let cert = self.certify(&below, -DAY, to);
+        (below, cert)
+    }
+
+    /// Issues a certificate for an intermediate CA, as PEM. The times are in seconds from now.
+    fn certify(&self, intermediate: &Self, from: i64, to: i64) -> String {
+        let mut params = intermediate_params();
+        limit(&mut params, from, to);
+        let cert = params.signed_by(intermediate.issuer.key(), &self.issuer);
+        cert.unwrap().pem()
     }
 
     pub(super) fn files(&self, node: NodeId) -> TlsFiles {

@@ -133,6 +133,8 @@ pub(crate) struct LoadedFiles {
     /// For connecting to any node with a certificate from the CA.
     pub(super) client_for_any_name: Arc<ClientConfig>,
     pub(super) server: Arc<ServerConfig>,
+    /// Checks whether a certificate is from a trusted CA.
+    pub(super) verifier: Arc<dyn ClientCertVerifier>,
     /// When the certificates of the node are valid.
     pub(super) validity: Validity,
 }
@@ -176,14 +178,15 @@ impl LoadedFiles {
             .split_first()
             .ok_or_else(|| in_cert(TlsFileProblem::NoCertificate))?;
         let any = TlsName::any();
-        let verify = |at| match name {
-            Some(TlsName(name)) => servers.verify_server_cert(leaf, rest, name, &[], at),
-            None => any_server.verify_server_cert(leaf, rest, &any.0, &[], at),
+        let verified = match name {
+            Some(TlsName(name)) => servers.verify_server_cert(leaf, rest, name, &[], now()),
+            None => any_server.verify_server_cert(leaf, rest, &any.0, &[], now()),
         };
-        verify(now()).map_err(refused)?;
+        verified.map_err(refused)?;
         let verified = clients.verify_client_cert(leaf, rest, now());
         verified.map_err(refused)?;
-        let validity = Validity::of(verify);
+        let validity = Validity::of(leaf, rest, &clients);
+        let verifier: Arc<dyn ClientCertVerifier> = Arc::new(clients);
 
         let for_name = client(&provider, servers, Arc::clone(&own)).map_err(refused)?;
         let for_any_name = client(&provider, any_server, Arc::clone(&own)).map_err(refused)?;
@@ -191,7 +194,8 @@ impl LoadedFiles {
             content,
             client: Arc::new(for_name),
             client_for_any_name: Arc::new(for_any_name),
-            server: Arc::new(server(&provider, clients, own).map_err(refused)?),
+            server: Arc::new(server(&provider, Arc::clone(&verifier), own).map_err(refused)?),
+            verifier,
             validity,
         })
     }
@@ -252,12 +256,12 @@ fn client(
 
 fn server(
     provider: &Arc<CryptoProvider>,
-    clients: ClientVerifier,
+    clients: Arc<dyn ClientCertVerifier>,
     own: Arc<SingleCertAndKey>,
 ) -> Result<ServerConfig, Error> {
     let mut config = ServerConfig::builder_with_provider(Arc::clone(provider))
         .with_protocol_versions(&[&TLS13])?
-        .with_client_cert_verifier(Arc::new(clients))
+        .with_client_cert_verifier(clients)
         .with_cert_resolver(own);
     config.session_storage = Arc::new(NoServerSessionStorage {});
     config.send_tls13_tickets = 0;

@@ -8,7 +8,8 @@
 //! - Only TLS 1.3 is used, without resumption and early data.
 //! - Before the other side has sent a certificate from the CA, it can make this node use less than 64 KiB of memory.
 //!   What is read is limited ([`HandshakeSocket`](crate::transport::stream::HandshakeSocket)).
-//! - Changed files are used only if they are valid, and only for new connections.
+//! - Changed files are used only if they are valid. An existing connection transfers nothing more once the CA of the
+//!   other side is no longer trusted ([`Trust`]). Other changes affect only new connections.
 //! - Both sides learn what is wrong with a certificate ([`CertificateProblem`]), as far as a TLS alert can tell it.
 
 pub(crate) mod files;
@@ -23,7 +24,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock};
 use std::time::SystemTime;
 
 use raft_core::NodeId;
-use rustls::pki_types::{CertificateDer, ServerName};
+use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::server::ParsedCertificate;
 use tokio::net::TcpStream;
 use tokio_rustls::{TlsAcceptor, TlsConnector};
@@ -113,7 +114,7 @@ impl Tls {
             .into_fallible()
             .await
         {
-            Ok(stream) => Ok(Stream::tls(stream, own)),
+            Ok(stream) => Ok(Stream::tls(stream, self.trust(own))),
             Err((error, socket)) => Err(self.handshake_error(error, socket, &own).await),
         }
     }
@@ -140,7 +141,7 @@ impl Tls {
         let TlsName(name) = name.unwrap_or_else(TlsName::any);
         let connected = connector.connect(name, HandshakeSocket::new(socket));
         match connected.into_fallible().await {
-            Ok(stream) => Ok(Stream::tls(stream, own)),
+            Ok(stream) => Ok(Stream::tls(stream, self.trust(own))),
             Err((error, socket)) => Err(match self.handshake_error(error, socket, &own).await {
                 TlsHandshakeError::Plaintext(socket) => plaintext_refusal(socket, decoder).await,
                 TlsHandshakeError::Failed(error) => error,
@@ -180,6 +181,15 @@ impl Tls {
         TlsHandshakeError::Failed(error.into())
     }
 
+    /// Returns what a connection must keep of the handshake that it has just completed with `files`.
+    fn trust(&self, files: Arc<LoadedFiles>) -> Trust {
+        Trust {
+            tls: self.clone(),
+            files,
+            connected_at: problem::now(),
+        }
+    }
+
     fn loaded(&self) -> Arc<LoadedFiles> {
         let loaded = self.0.loaded.read();
         Arc::clone(&loaded.unwrap_or_else(PoisonError::into_inner))
@@ -195,6 +205,38 @@ impl fmt::Debug for Tls {
         f.debug_struct("Tls")
             .field("files", &self.0.files)
             .finish_non_exhaustive()
+    }
+}
+
+/// Checks the other side of an established connection again when the TLS files have changed.
+pub(crate) struct Trust {
+    tls: Tls,
+    /// The latest files with which the other side was accepted.
+    pub(crate) files: Arc<LoadedFiles>,
+    /// Later checks use this time, too, so that the expiry of a certificate does not end the connection.
+    connected_at: UnixTime,
+}
+
+impl Trust {
+    /// Fails if the current CA file does not accept `chain`, the certificates of the other side.
+    pub(crate) fn check(&mut self, chain: Option<&[CertificateDer<'_>]>) -> io::Result<()> {
+        let current = self.tls.loaded();
+        if Arc::ptr_eq(&current, &self.files) {
+            return Ok(());
+        }
+        let chain = chain.and_then(<[_]>::split_first);
+        let verify = |(leaf, rest)| {
+            current
+                .verifier
+                .verify_client_cert(leaf, rest, self.connected_at)
+        };
+        if chain.is_none_or(|chain| verify(chain).is_err()) {
+            return Err(io::Error::other(
+                "the certificate that the other node used for it is from a CA that is no longer in the CA file",
+            ));
+        }
+        self.files = current;
+        Ok(())
     }
 }
 

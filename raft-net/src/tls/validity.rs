@@ -1,66 +1,63 @@
 //! When a certificate chain is valid.
 //!
-//! The library does not return the dates of a chain. But if a certificate is not valid at a given time, the error names
-//! its date. At that date, the error names the next certificate, and so on.
+//! A file can contain several versions of an intermediate certificate, of which one valid one is enough. So the chain is
+//! verified just outside the dates of each certificate. The library does not return these dates, but names them in its
+//! error if a certificate is not valid at a given time.
 
 use std::time::{Duration, SystemTime};
 
-use rustls::pki_types::UnixTime;
+use rustls::pki_types::{CertificateDer, UnixTime};
+use rustls::server::danger::ClientCertVerifier;
 use rustls::{CertificateError, Error};
 
-use super::problem::time;
+use super::problem::{now, time};
 
-/// The longest chain that the library accepts.
-const CHAIN_LEN_MAX: usize = 8;
-
-/// The time in which all certificates of a chain are valid.
+/// The period around the present in which a chain is accepted without interruption.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Validity {
-    /// When the last of them becomes valid.
+    /// When the period began.
     pub(super) not_before: SystemTime,
-    /// When the first of them expires.
+    /// When it ends.
     pub(super) not_after: SystemTime,
     /// Whether an intermediate certificate expires first, and not the node's own.
     pub(super) ends_with_issuer: bool,
 }
 
 impl Validity {
-    /// Determines the validity of a chain. `verify` checks it at a given time.
-    pub(super) fn of<T>(verify: impl Fn(UnixTime) -> Result<T, Error>) -> Self {
-        let refusal = |seconds| {
+    /// Determines the validity of a chain that `verifier` accepts now.
+    pub(super) fn of(
+        own: &CertificateDer<'_>,
+        intermediates: &[CertificateDer<'_>],
+        verifier: &dyn ClientCertVerifier,
+    ) -> Self {
+        let error_at = |certificate: &CertificateDer<'_>, seconds| {
             let at = UnixTime::since_unix_epoch(Duration::from_secs(seconds));
-            match verify(at) {
-                Err(Error::InvalidCertificate(error)) => Some(error),
-                _ => None,
-            }
+            verifier
+                .verify_client_cert(certificate, intermediates, at)
+                .err()
         };
-        let (mut begin, mut end, mut own_end) = (0, u64::MAX, None);
-        for _ in 0..CHAIN_LEN_MAX {
-            match refusal(begin) {
-                Some(CertificateError::NotValidYetContext { not_before, .. })
-                    if not_before.as_secs() > begin =>
-                {
-                    begin = not_before.as_secs();
-                }
-                _ => break,
+        let begin_of = |certificate: &CertificateDer<'_>| match error_at(certificate, 0)? {
+            Error::InvalidCertificate(CertificateError::NotValidYetContext {
+                not_before, ..
+            }) => Some(not_before.as_secs()),
+            _ => None,
+        };
+        let end_of = |certificate: &CertificateDer<'_>| match error_at(certificate, u64::MAX)? {
+            Error::InvalidCertificate(CertificateError::ExpiredContext { not_after, .. }) => {
+                Some(not_after.as_secs())
             }
-        }
-        for _ in 0..CHAIN_LEN_MAX {
-            match refusal(end) {
-                Some(CertificateError::ExpiredContext { not_after, .. })
-                    if not_after.as_secs() < end =>
-                {
-                    end = not_after.as_secs();
-                    // The library checks the node's own certificate first.
-                    own_end.get_or_insert(end);
-                }
-                _ => break,
-            }
-        }
+            _ => None,
+        };
+        let (now, chain) = (now().as_secs(), || intermediates.iter().chain([own]));
+        let is_refused = |seconds| error_at(own, seconds).is_some();
+        let begins = chain().filter_map(begin_of);
+        let begin = begins.filter(|at| *at <= now && is_refused(at - 1)).max();
+        let ends = chain().filter_map(end_of);
+        let end = ends.filter(|at| *at >= now && is_refused(at + 1)).min();
         Self {
-            not_before: time(begin),
-            not_after: time(end),
-            ends_with_issuer: own_end.is_some_and(|own| end < own),
+            not_before: time(begin.unwrap_or(0)),
+            not_after: time(end.unwrap_or(now)),
+            ends_with_issuer: end < end_of(own),
         }
     }
 }

@@ -101,7 +101,7 @@ impl Tls {
         let mut watching = self.watching();
         watching.reloads += 1;
         watching.warned = None;
-        tracing::info!(cert = %self.cert(), %until, "TLS: loaded the new certificate files, which new connections use");
+        tracing::info!(cert = %self.cert(), %until, "TLS: loaded the new certificate files");
     }
 
     /// The path of the certificate, which identifies it in log lines.

@@ -3,6 +3,7 @@
 //! Invariants:
 //! - Until the other side has shown its certificate, at most [`HANDSHAKE_LEN_MAX`] bytes are read, and none if the
 //!   first byte does not begin a TLS handshake.
+//! - Before each read and write, TLS checks that the other side is still trusted.
 //! - TLS buffers up to 64 KiB of written data until it is flushed.
 
 use std::io::{self, IoSlice};
@@ -17,7 +18,7 @@ use tokio::net::TcpStream;
 use tokio_rustls::TlsStream;
 
 use crate::peer::queue::FastPath;
-use crate::tls::{LoadedFiles, explain};
+use crate::tls::{Trust, explain};
 use crate::transport::in_process::Pipe;
 use crate::transport::vectored::poll_write_vectored;
 
@@ -40,8 +41,7 @@ pub(crate) enum Stream {
 /// A TLS connection to a node with a trusted certificate.
 pub(crate) struct TlsConnection {
     stream: TlsStream<HandshakeSocket>,
-    /// The certificate files that this node has used for the connection. They are needed to explain errors.
-    own: Arc<LoadedFiles>,
+    trust: Trust,
 }
 
 impl Stream {
@@ -67,13 +67,10 @@ impl Stream {
     }
 
     /// Wraps a TLS connection after its handshake, and removes the limit of bytes.
-    pub(crate) fn tls(
-        stream: impl Into<TlsStream<HandshakeSocket>>,
-        own: Arc<LoadedFiles>,
-    ) -> Self {
+    pub(crate) fn tls(stream: impl Into<TlsStream<HandshakeSocket>>, trust: Trust) -> Self {
         let mut stream = stream.into();
         stream.get_mut().0.left = None;
-        Self::Tls(Box::new(TlsConnection { stream, own }))
+        Self::Tls(Box::new(TlsConnection { stream, trust }))
     }
 
     /// Removes the stream from the runtime of this thread, so that it can continue on another thread.
@@ -123,9 +120,10 @@ macro_rules! on_stream {
                 $call
             }
             Stream::Tls(tls) => {
-                let own = &tls.own;
-                let $stream = Pin::new(&mut tls.stream);
-                $call.map_err(|error| explain(error, own))
+                let TlsConnection { stream, trust } = &mut **tls;
+                trust.check(stream.get_ref().1.peer_certificates())?;
+                let $stream = Pin::new(stream);
+                $call.map_err(|error| explain(error, &trust.files))
             }
             Stream::Process(pipe) => {
                 let $stream = Pin::new(&mut pipe.bytes);

@@ -84,38 +84,96 @@ fn a_chain_expires_with_its_first_certificate() {
     }
 }
 
-/// The nodes keep running: a new CA is added, the certificates are replaced, and the old CA is removed.
+#[test]
+fn a_renewed_intermediate_extends_the_chain() {
+    let pki = Pki::new();
+    let (below, _) = pki.intermediate(DAY);
+    // The validity of each intermediate certificate in the file, and the whole days that are left.
+    for (intermediates, days) in [
+        ([(-9, -2), (-3, 100)], 99),
+        ([(-3, 100), (-9, -2)], 99),
+        ([(-9, 7), (-3, 100)], 99),
+        ([(-9, 7), (5, 100)], 99),
+        ([(-9, 7), (8, 100)], 6),
+        ([(-9, -2), (-3, 900)], 364),
+    ] {
+        let files = below.give(ONE, &Wanted::of(&["node-1"]));
+        let mut chain = fs::read_to_string(&files.cert).unwrap();
+        for (from, to) in intermediates {
+            chain += &pki.certify(&below, from * DAY, to * DAY);
+        }
+        fs::write(&files.cert, chain).unwrap();
+        let not_after = load(ONE, files).unwrap().stats().not_after;
+        let left = not_after.duration_since(SystemTime::now());
+        let left = left.unwrap_or_default().as_secs() as i64 / DAY;
+        assert_eq!(left, days, "{intermediates:?}");
+    }
+}
+
+/// Only node 1 changes its files, so it must close the connections that it has opened and those that it has accepted.
 #[actix_rt::test]
-async fn a_cluster_changes_its_ca_without_a_restart() {
+async fn replacing_the_ca_closes_the_connections_of_old_certificates() {
     let (old, new) = (Pki::new(), Pki::new());
     let (tls_one, tls_two) = (old.tls(ONE), old.tls(TWO));
     let (mut one, mut two) = (secured(ONE, &tls_one), secured(TWO, &tls_two));
+    let (to_two, to_one) = (one.dial(TWO, two.address), two.dial(ONE, one.address));
+    one.connected(TWO).await;
+    two.connected(ONE).await;
+    let urgent = |sender: &crate::PeerSender| sender.stats().urgent_connected;
+    let connected = async {
+        while !urgent(&to_one) || !urgent(&to_two) {
+            tokio::time::sleep(Duration::from_millis(10)).await;
+        }
+    };
+    let connected = tokio::time::timeout(Duration::from_secs(60), connected);
+    connected.await.unwrap();
+    let (files, replacements) = (old.files(ONE), new.give(ONE, &Wanted::of(&["node-1"])));
+    fs::copy(replacements.ca, files.ca).unwrap();
+    fs::copy(replacements.cert, files.cert).unwrap();
+    fs::copy(replacements.key, files.key).unwrap();
+    tls_one.reload().unwrap();
+    // This fails if the connection is closed already.
+    let _ = to_one.try_send(encode(&heartbeat(1)));
+    let closed = |event: &PeerEvent| matches!(event, PeerEvent::Closed { .. }).then_some(());
+    one.event(closed).await;
+    assert!(one.inbound.try_recv().is_err());
+    assert_eq!(
+        refused(&mut one).await,
+        certificate(false, CertificateProblem::Chain)
+    );
+    refused(&mut two).await;
+    assert!(!urgent(&to_one) && !urgent(&to_two));
+}
+
+/// The certificate of node 1 expires. Then both nodes get a second CA, and node 2 a certificate from it.
+#[actix_rt::test]
+async fn connections_stay_while_their_ca_is_trusted() {
+    let (old, new) = (Pki::new(), Pki::new());
+    let tls_two = old.tls(TWO);
+    let short = Wanted {
+        to: 5,
+        ..Wanted::of(&["node-1"])
+    };
+    let tls_one = load(ONE, old.give(ONE, &short)).unwrap();
+    let (mut one, mut two) = (secured(ONE, &tls_one), secured(TWO, &tls_two));
     let to_two = one.dial(TWO, two.address);
     one.connected(TWO).await;
+    let left = tls_one.stats().not_after.duration_since(SystemTime::now());
+    tokio::time::sleep(left.unwrap_or_default() + Duration::from_secs(1)).await;
+    old.give(ONE, &Wanted::of(&["node-1"]));
     let ca = |pki: &Pki| fs::read(pki.files(ONE).ca).unwrap();
-    let (old_ca, new_ca) = (ca(&old), ca(&new));
-    // The listeners may have reloaded the files already.
-    let reload = |tls: &Tls| tls.reload().map(drop).unwrap();
-    let files = old.files(ONE);
-    fs::write(&files.ca, [old_ca.clone(), new_ca].concat()).unwrap();
-    reload(&tls_one);
-    reload(&tls_two);
-    let (cert, key) = new.make(&Wanted::of(&["node-1"]));
-    // The key is replaced first. Until the certificate follows, the old files are used.
+    let files = old.files(TWO);
+    fs::write(&files.ca, [ca(&old), ca(&new)].concat()).unwrap();
+    let (cert, key) = new.make(&Wanted::of(&["node-2"]));
     write_key(&files.key, &key);
     fs::write(&files.cert, cert).unwrap();
-    reload(&tls_one);
-    let dialled = two.dial(ONE, one.address);
-    two.connected(ONE).await;
-    // Node 2 trusts only the old CA again, which did not issue the certificate of node 1. Existing connections stay.
-    fs::write(&files.ca, old_ca).unwrap();
-    reload(&tls_two);
+    tls_one.reload().unwrap();
+    tls_two.reload().unwrap();
     to_two.try_send(encode(&heartbeat(1))).unwrap();
     assert_eq!(two.batch().await.frames, [heartbeat(1)]);
-    dialled.stop();
-    let _dials = two.dial(ONE, one.address);
-    let chain = certificate(false, CertificateProblem::Chain);
-    assert_eq!(refused(&mut two).await, chain);
+    assert_eq!(to_two.stats().connects, 1);
+    let _to_one = two.dial(ONE, one.address);
+    two.connected(ONE).await;
 }
 
 #[test]
