@@ -242,4 +242,33 @@ async fn the_handle_and_both_exporters_have_the_same_metrics() {
         assert_eq!(own.total("raft_is_leader"), 0.0);
         assert_eq!(own.total("raft_peer_connected"), 0.0);
     }
+    a_removed_member_has_no_values(&[&v0_24, &v0_25]).await;
+}
+
+/// Exporters cannot delete a series, so the gauges become NaN, for which no alert fires.
+async fn a_removed_member_has_no_values(exporters: &[&dyn Fn() -> String]) {
+    let mut nodes = Vec::new();
+    for (config, _) in configs(3) {
+        nodes.push(Raft::start(config).await.unwrap());
+    }
+    let wait_for_gauges = async |expected: fn(&[f64]) -> bool| {
+        for render in exporters {
+            until("the gauges of node 3", async || {
+                let page = Page::read(&render(), 1);
+                let gauges = page.values.iter().filter(|((name, labels), _)| {
+                    labels.contains(&"peer=\"3\"".to_owned()) && !name.ends_with("_total")
+                });
+                let gauges: Vec<_> = gauges.map(|(_, value)| *value).collect();
+                expected(&gauges).then_some(())
+            })
+            .await;
+        }
+    };
+    nodes[2].propose("x").await.unwrap();
+    wait_for_gauges(|gauges| gauges.contains(&1.0)).await;
+    nodes.remove(2).leave().await.unwrap();
+    wait_for_gauges(|gauges| gauges.iter().all(|value| value.is_nan())).await;
+    for node in nodes {
+        node.shutdown().await.unwrap();
+    }
 }

@@ -121,8 +121,8 @@ impl<P: Ports> Group<P> {
                 Effect::Restore(meta) => self.turn.applies.push(Apply::Restore(meta)),
             }
         }
-        if let Some(from) = took {
-            self.refused.taken(from);
+        if let Some(from) = took.filter(|from| self.view.peers.contains_key(from)) {
+            self.observer.metrics.message_accepted(from);
         }
         if elected {
             self.check_versions();

@@ -2,13 +2,14 @@
 //! them.
 //!
 //! Invariants: refusals cause at most [`LINES_MAX`] log lines in each [`WINDOW`], however many there are. The reasons
-//! in the metrics are constants of this program, and never received text.
+//! in the metrics are constants of this program, and never received text. Each has its series from the start,
+//! because Prometheus does not count the first value of a series as an increase.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use raft_core::{InvalidMessage, NodeId};
-use raft_net::{ListenerStats, Refusal, WhyNotTaken};
+use raft_net::{DecodeError, ListenerStats, Refusal, WhyNotTaken};
 
 use crate::metrics::{Counter, Registry};
 
@@ -20,8 +21,6 @@ const LINES_MAX: u32 = 10;
 pub(crate) struct Refused {
     metrics: Registry,
     counters: BTreeMap<(&'static str, &'static str), Counter>,
-    /// The number of messages that the protocol has accepted, by sender.
-    taken: BTreeMap<NodeId, Counter>,
     window: Option<Instant>,
     lines: u32,
     /// The number of lines that were suppressed since the last one that was written.
@@ -33,7 +32,6 @@ impl Refused {
         let mut refused = Self {
             metrics: metrics.clone(),
             counters: BTreeMap::new(),
-            taken: BTreeMap::new(),
             window: None,
             lines: 0,
             suppressed: 0,
@@ -41,14 +39,17 @@ impl Refused {
         for unsound in InvalidMessage::ALL {
             refused.counter("message", unsound.name());
         }
+        for number in 0..=u8::MAX {
+            refused.counter("connection", Refusal::name_of(number));
+            refused.counter("snapshot", WhyNotTaken::name_of(number));
+        }
+        for name in DecodeError::NAMES {
+            refused.counter("frame", name);
+        }
+        refused.counter("connection", "broken");
+        // No other refusal can contradict an earlier answer.
+        refused.counter("refusal", "lost_acknowledged");
         refused
-    }
-
-    /// The protocol has accepted a message.
-    pub(crate) fn taken(&mut self, from: NodeId) {
-        let metrics = &self.metrics;
-        let new = || metrics.counter("raft_peer_messages_total", &[("peer", &from.to_string())]);
-        self.taken.entry(from).or_insert_with(new).increment(1);
     }
 
     /// The protocol has refused a message.

@@ -8,6 +8,8 @@
 //!   `metrics-0-25`, which is on by default.
 //!
 //! Every metric also has the label `node`, with the id of the node. Counters start at 0 when the node starts.
+//! When a member is removed, its series with the label `peer` disappear from the Prometheus text. Recorders cannot
+//! remove series, so there its gauges become NaN and its counters stop.
 //!
 //! | name | kind | unit | labels | meaning |
 //! |---|---|---|---|---|

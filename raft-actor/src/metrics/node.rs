@@ -221,16 +221,24 @@ impl NodeMetrics {
         lag: u64,
         healthy: Option<bool>,
     ) {
-        let registry = &self.registry;
-        let new = || PeerMetrics::new(registry, peer);
-        let metrics = self.peers.entry(peer).or_insert_with(new);
-        metrics.sample(stats, lag, healthy);
+        self.peer(peer).sample(stats, lag, healthy);
     }
 
-    /// Shows that there are no connections to a peer any more.
+    /// Counts a message of a peer that the protocol has accepted.
+    pub(crate) fn message_accepted(&mut self, from: NodeId) {
+        self.peer(from).messages.increment(1);
+    }
+
+    fn peer(&mut self, peer: NodeId) -> &PeerMetrics {
+        let new = || PeerMetrics::new(&self.registry, peer);
+        self.peers.entry(peer).or_insert_with(new)
+    }
+
+    /// Removes the series of a node that is no longer a peer, so that alerts about it end.
     pub(crate) fn forget_peer(&mut self, peer: NodeId) {
         if let Some(metrics) = self.peers.remove(&peer) {
-            metrics.sample(&PeerStats::default(), 0, None);
+            metrics.clear();
+            self.registry.remove("peer", &peer.to_string());
         }
     }
 }

@@ -20,6 +20,7 @@ pub(super) struct PeerMetrics {
     queue_bytes: Gauge,
     queue_frames_max: Gauge,
     queue_bytes_max: Gauge,
+    pub(super) messages: Counter,
     sent_bytes: Counter,
     sent_frames: Counter,
     dials: Counter,
@@ -51,6 +52,7 @@ impl PeerMetrics {
             queue_bytes: gauge("raft_peer_queue_bytes"),
             queue_frames_max: gauge("raft_peer_queue_frames_max"),
             queue_bytes_max: gauge("raft_peer_queue_bytes_max"),
+            messages: count("raft_peer_messages_total"),
             sent_bytes: count("raft_peer_sent_bytes_total"),
             sent_frames: count("raft_peer_sent_frames_total"),
             dials: count("raft_peer_dials_total"),
@@ -60,6 +62,24 @@ impl PeerMetrics {
             dropped_not_connected: dropped("not_connected"),
             dropped_too_large: dropped("too_large"),
             dropped_lost: dropped("lost"),
+        }
+    }
+
+    /// Sets all gauges to NaN. Recorders cannot remove a series, and would go on reporting the last value.
+    pub(super) fn clear(self) {
+        for gauge in [
+            self.connected,
+            self.urgent_connected,
+            self.healthy,
+            self.round_trip,
+            self.round_trip_smoothed,
+            self.lag,
+            self.queue_frames,
+            self.queue_bytes,
+            self.queue_frames_max,
+            self.queue_bytes_max,
+        ] {
+            gauge.set(f64::NAN);
         }
     }
 

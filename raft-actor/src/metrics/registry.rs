@@ -1,7 +1,7 @@
 //! The values of a node's metrics.
 //!
 //! Invariants:
-//! - An update changes atomic numbers and never waits. Only creating a metric and reading all of them take a lock.
+//! - An update changes atomic numbers and never waits. Only creating, removing and reading metrics take a lock.
 //! - Every metric is in [`ALL`], and has the label `node`.
 
 use std::collections::BTreeMap;
@@ -107,6 +107,18 @@ impl Registry {
         let buckets = share(&mut self.numbers().histograms, name, &labels, new);
         let recorded = recorders::Histogram::new(name, &labels);
         Histogram { buckets, recorded }
+    }
+
+    /// Removes the counters and gauges that have this label from the text. Recorders keep them.
+    pub(crate) fn remove(&self, key: &'static str, value: &str) {
+        let label = text::labels(&[(key, value.to_owned())]);
+        let numbers = &mut *self.numbers();
+        for families in [&mut numbers.counters, &mut numbers.gauges] {
+            families.retain(|_, family| {
+                family.retain(|labels, _| !labels.split(',').any(|other| other == label));
+                !family.is_empty()
+            });
+        }
     }
 
     fn labels(&self, labels: &[(&'static str, &str)]) -> Vec<(&'static str, String)> {

@@ -1,1 +1,168 @@
 //! Nodes that are replaced, have moved, or have lost the right to connect.
+
+use std::time::Duration;
+
+use raft_actor::{Config, NodeId, Raft};
+
+use crate::support::hosts::Host;
+use crate::support::until;
+
+/// Timeouts with which a busy machine causes no elections.
+fn patient(host: &Host) -> Config {
+    let timeout = Duration::from_secs(2);
+    host.config().election_timeout(timeout, timeout * 5 / 4)
+}
+
+async fn join(host: &Host, at: &[&Host]) -> Raft {
+    let addresses = at.iter().map(|host| host.address.clone());
+    Raft::join(patient(host), addresses).await.unwrap()
+}
+
+/// Starts a cluster in which all members are healthy, with the highest odd number of voters.
+async fn cluster<const N: usize>() -> ([Host; N], Vec<Raft>) {
+    let hosts = [(); N].map(|()| Host::new());
+    let mut nodes = vec![Raft::lead(patient(&hosts[0])).await.unwrap()];
+    for host in &hosts[1..] {
+        nodes.push(join(host, &[&hosts[0]]).await);
+    }
+    wait_for_voters(&nodes[0], (N - 1) | 1).await;
+    for node in &nodes {
+        commit(node).await;
+    }
+    (hosts, nodes)
+}
+
+async fn commit(node: &Raft) {
+    until("a commit", async || node.propose("x").await.ok()).await;
+}
+
+async fn wait_for_voters(node: &Raft, count: usize) {
+    until("the voters", async || {
+        let now = node.status().await.unwrap().configuration;
+        (now.voters.len() == count && !now.is_joint()).then_some(())
+    })
+    .await;
+}
+
+async fn wait_for_peers(node: &Raft) {
+    until("connections to all members", async || {
+        let members = node.status().await.unwrap().members;
+        members.iter().all(|member| member.connected).then_some(())
+    })
+    .await;
+    commit(node).await;
+}
+
+async fn shut_down(nodes: &[Raft]) {
+    for node in nodes {
+        node.shutdown().await.unwrap();
+    }
+}
+
+#[actix::test]
+async fn a_spare_is_promoted_after_a_transfer() {
+    let (_, nodes) = cluster::<4>().await;
+    nodes[0].transfer_leadership(NodeId(2)).await.unwrap();
+    let changed = nodes[0].promote(NodeId(4)).await.unwrap();
+    assert_eq!(changed.catching_up, [NodeId(4)]);
+    wait_for_voters(&nodes[0], 4).await;
+    shut_down(&nodes).await;
+}
+
+#[actix::test]
+async fn a_new_leader_gives_the_vote_of_a_removed_node_to_a_spare() {
+    let (hosts, nodes) = cluster::<4>().await;
+    // The spare answers the new leader later than the voters do.
+    hosts[3].disk.hold();
+    nodes[0].transfer_leadership(NodeId(2)).await.unwrap();
+    let (changed, ()) = tokio::join!(nodes[1].remove(NodeId(3)), async {
+        nodes[1].propose("after the request").await.unwrap();
+        hosts[3].disk.release();
+    });
+    let voters = changed.unwrap().configuration.voters;
+    assert_eq!(voters, [1, 2, 4].map(NodeId).into());
+    shut_down(&[0, 1, 3].map(|at| nodes[at].clone())).await;
+}
+
+#[actix::test]
+async fn the_only_voter_can_leave_right_after_a_restart() {
+    let (hosts, nodes) = cluster::<2>().await;
+    shut_down(&nodes).await;
+    let first = Raft::lead(patient(&hosts[0])).await.unwrap();
+    commit(&first).await;
+    let (left, second) = tokio::join!(first.leave(), async {
+        first.members().await.unwrap();
+        join(&hosts[1], &[&hosts[0]]).await
+    });
+    assert_eq!(left, Ok(()));
+    commit(&second).await;
+    shut_down(&[second]).await;
+}
+
+#[actix::test]
+async fn a_moved_node_that_starts_first_finds_the_others() {
+    let (hosts, nodes) = cluster::<3>().await;
+    shut_down(&nodes).await;
+    let [one, two, three] = hosts.each_ref().map(Host::moved);
+    let nodes = [
+        join(&three, &[&one]).await,
+        Raft::lead(patient(&one)).await.unwrap(),
+        join(&two, &[&one]).await,
+    ];
+    wait_for_peers(&nodes[0]).await;
+    shut_down(&nodes).await;
+}
+
+/// The first node has no addresses to ask, so the others must look for it although they have a leader.
+#[actix::test]
+async fn a_moved_node_that_starts_last_is_found_by_the_others() {
+    let (hosts, nodes) = cluster::<3>().await;
+    shut_down(&nodes).await;
+    let [one, two, three] = hosts.each_ref().map(Host::moved);
+    let mut nodes = vec![join(&two, &[&one]).await, join(&three, &[&two]).await];
+    commit(&nodes[0]).await;
+    nodes.push(Raft::lead(patient(&one)).await.unwrap());
+    wait_for_peers(&nodes[2]).await;
+    shut_down(&nodes).await;
+}
+
+#[actix::test]
+async fn a_removed_member_disappears_from_the_metrics() {
+    let (_, nodes) = cluster::<4>().await;
+    let wait_for_series = async |exist: bool| {
+        for node in &nodes[..3] {
+            let check = async || (node.metrics().contains("peer=\"4\"") == exist).then_some(());
+            until("the series of node 4", check).await;
+        }
+    };
+    wait_for_series(true).await;
+    nodes[3].leave().await.unwrap();
+    wait_for_series(false).await;
+    assert!(nodes[0].metrics().contains("peer=\"3\""));
+    shut_down(&nodes[..3]).await;
+}
+
+/// Prometheus does not count the first value of a series as an increase.
+#[actix::test]
+async fn counters_exist_before_their_first_event() {
+    let (_, nodes) = cluster::<3>().await;
+    // Followers send each other no messages.
+    let text = until("the series of the other follower", async || {
+        Some(nodes[1].metrics()).filter(|text| text.contains("peer=\"3\""))
+    })
+    .await;
+    assert!(text.contains("raft_peer_messages_total{node=\"2\",peer=\"3\"} 0\n"));
+    for (what, reason) in [
+        ("connection", "wrong_cluster"),
+        ("connection", "certificate_chain"),
+        ("connection", "broken"),
+        ("frame", "checksum"),
+        ("snapshot", "too_large"),
+        ("refusal", "lost_acknowledged"),
+    ] {
+        let labels = format!("node=\"2\",what=\"{what}\",reason=\"{reason}\"");
+        let series = format!("raft_refused_total{{{labels}}} 0\n");
+        assert!(text.contains(&series), "{series}");
+    }
+    shut_down(&nodes).await;
+}

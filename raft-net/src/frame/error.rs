@@ -209,28 +209,40 @@ pub enum DecodeError {
     Configuration(#[from] raft_core::membership::DecodeError),
 }
 
-impl DecodeError {
-    /// A short name of the error, for metrics.
-    #[must_use]
-    pub fn name(&self) -> &'static str {
-        match self {
-            Self::Magic => "magic",
-            Self::Version { .. } => "version",
-            Self::Kind { .. } => "kind",
-            Self::OutOfPlace { .. } => "out_of_place",
-            Self::Flags { .. } => "flags",
-            Self::Group { .. } => "group",
-            Self::TooLong { .. } => "too_long",
-            Self::Checksum { .. } => "checksum",
-            Self::Body { .. } => "body",
-            Self::Trailing { .. } => "trailing",
-            Self::Number { .. } => "number",
-            Self::EntryKind { .. } => "entry_kind",
-            Self::EntryTerm { .. } => "entry_term",
-            Self::Reason { .. } => "reason",
-            Self::Configuration(_) => "configuration",
-            Self::Address { .. } => "address",
-            Self::Payload { .. } => "payload",
+macro_rules! names {
+    ($($error:ident $name:literal)*) => {
+        impl DecodeError {
+            /// All results of [`name`](Self::name).
+            #[doc(hidden)]
+            pub const NAMES: &[&str] = &[$($name),*];
+
+            /// A short name of the error, for metrics.
+            #[must_use]
+            pub fn name(&self) -> &'static str {
+                match self {
+                    $(Self::$error { .. } => $name,)*
+                }
+            }
         }
-    }
+    };
+}
+
+names! {
+    Magic "magic"
+    Version "version"
+    Kind "kind"
+    OutOfPlace "out_of_place"
+    Flags "flags"
+    Group "group"
+    TooLong "too_long"
+    Checksum "checksum"
+    Body "body"
+    Trailing "trailing"
+    Number "number"
+    EntryKind "entry_kind"
+    EntryTerm "entry_term"
+    Reason "reason"
+    Configuration "configuration"
+    Address "address"
+    Payload "payload"
 }
