@@ -6,8 +6,9 @@
 //! The node is an actix actor in the same system as the HTTP server, and each request becomes a message to it.
 
 use std::collections::BTreeMap;
+use std::ffi::OsString;
 use std::io;
-use std::net::TcpListener;
+use std::net::{TcpListener, ToSocketAddrs as _};
 use std::path::PathBuf;
 
 use actix::{Addr, MailboxError};
@@ -46,12 +47,29 @@ struct Args {
     join: Vec<String>,
 }
 
+impl Args {
+    /// Parses the command line, which can also have the short form `kv HTTP AT DATA [JOIN...]`.
+    fn from_command_line() -> Self {
+        let mut words = std::env::args_os().peekable();
+        let mut line = Vec::from_iter(words.next());
+        let is_value = |word: &OsString| !word.as_encoded_bytes().starts_with(b"-");
+        let mut flags = ["--http", "--at", "--data"].into_iter();
+        while let Some(value) = words.next_if(is_value) {
+            line.extend([flags.next().unwrap_or("--join").into(), value]);
+        }
+        Self::parse_from(line.into_iter().chain(words))
+    }
+}
+
 const EXAMPLES: &str = "\
 Start a new cluster, or restart a node that has data in its folder:
   kv --http 127.0.0.1:8001 --at 127.0.0.1:7001 --data data/1
 
 Add a node to the cluster:
-  kv --http 127.0.0.1:8002 --at 127.0.0.1:7002 --data data/2 --join 127.0.0.1:7001";
+  kv --http 127.0.0.1:8002 --at 127.0.0.1:7002 --data data/2 --join 127.0.0.1:7001
+
+The same without the names of the flags:
+  kv 127.0.0.1:8002 127.0.0.1:7002 data/2 127.0.0.1:7001";
 
 type Node = web::Data<Addr<RaftActor>>;
 
@@ -210,18 +228,28 @@ async fn shutdown_signal() -> io::Result<()> {
     }
 }
 
+/// Listens on all usable addresses of a host name, such as the IPv4 and the IPv6 address of `localhost`.
+fn listen(address: &str) -> io::Result<Vec<TcpListener>> {
+    let addresses = address.to_socket_addrs()?;
+    let listeners: Vec<_> = addresses.flat_map(TcpListener::bind).collect();
+    match listeners.is_empty() {
+        // Binding again returns the reason.
+        true => Ok(vec![TcpListener::bind(address)?]),
+        false => Ok(listeners),
+    }
+}
+
 #[actix_web::main]
 async fn main() -> anyhow::Result<()> {
-    let args = Args::parse();
+    let args = Args::from_command_line();
     // The log of the node. RUST_LOG selects other lines, for example RUST_LOG=debug.
     let filter = EnvFilter::builder().with_default_directive(LevelFilter::INFO.into());
     let log = tracing_subscriber::fmt().with_writer(io::stderr);
     log.with_env_filter(filter.from_env_lossy()).init();
 
     // This comes first, so that the node does not join a cluster if the address is invalid or in use.
-    let listener = TcpListener::bind(&args.http)
-        .with_context(|| format!("--http: cannot listen on {:?}", args.http))?;
-    let http = listener.local_addr()?;
+    let listeners =
+        listen(&args.http).with_context(|| format!("--http: cannot listen on {:?}", args.http))?;
 
     let config = Config::at(args.at).data_dir(args.data);
     let node = match args.join.is_empty() {
@@ -237,8 +265,11 @@ async fn main() -> anyhow::Result<()> {
             .service((put, delete, read, list_members, metrics, leave))
     });
     // By default, the server stops the whole actix system on a signal, before the node can shut down.
-    let server = server.workers(2).disable_signals().listen(listener)?;
-    println!("node {id} serves http://{http}/kv/");
+    let mut server = server.workers(2).disable_signals();
+    for listener in listeners {
+        println!("node {id} serves http://{}/kv/", listener.local_addr()?);
+        server = server.listen(listener)?;
+    }
     let server = server.shutdown_timeout(2).run();
     let handle = server.handle();
     actix_web::rt::spawn(server);
