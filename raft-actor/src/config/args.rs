@@ -15,7 +15,7 @@ use clap::{Arg, ArgMatches, Command};
 use toml::de::{DeTable, DeValue};
 
 use super::check::words::{PREFIX, Words};
-use super::settings::{SETTINGS, SWITCH, Setting, flag, variable};
+use super::settings::{SETTINGS, SWITCH, Setting, flag, similar, variable};
 use super::{Config, Store, text};
 use crate::{ConfigError, NodeId};
 
@@ -28,7 +28,8 @@ use crate::{ConfigError, NodeId};
 /// variable counts as not set.
 ///
 /// `--help` lists all settings. An unknown key in the file is an error. In the file, `peers` can be a table, as in the
-/// example below. If your program has flags with the same names, use [`PrefixedConfigArgs`].
+/// example below, which must come after all other settings. A path that begins with `~/` is relative to the home
+/// folder. If your program has flags with the same names, use [`PrefixedConfigArgs`].
 ///
 /// ```
 /// use clap::Parser;
@@ -195,7 +196,7 @@ pub enum ConfigArgsError {
         problem: String,
     },
     /// The configuration file has a key that is not a setting.
-    #[error("{origin}: there is no setting {key:?}")]
+    #[error("{origin}: there is no setting {key:?}: {}", instead_of_key(.key))]
     Unknown {
         /// The file and the line.
         origin: SettingSource,
@@ -212,6 +213,16 @@ fn instead_of(setting: &str) -> String {
             flag("at")
         ),
         _ => String::new(),
+    }
+}
+
+/// What to write instead of an unknown key.
+fn instead_of_key(key: &str) -> String {
+    match similar(key) {
+        Some(name) => format!("did you mean {name}?"),
+        None => {
+            "--help lists the settings. Write them as name = value, above any [table]".to_owned()
+        }
     }
 }
 
@@ -349,7 +360,8 @@ fn read_file(
     named: SettingSource,
     path: &Path,
 ) -> Result<BTreeMap<&'static str, (SettingSource, String)>, ConfigArgsError> {
-    let content = std::fs::read(path).and_then(text::utf_8);
+    let expanded = text::path(path).map_err(std::io::Error::other);
+    let content = expanded.and_then(std::fs::read).and_then(text::utf_8);
     let content = content.map_err(|error| ConfigArgsError::Unreadable {
         origin: named,
         path: path.to_owned(),
@@ -370,22 +382,31 @@ fn read_file(
     let mut values = BTreeMap::new();
     for (key, value) in table.get_ref() {
         let origin = at(key.span().start);
-        let mut names = SETTINGS.iter().flat_map(Setting::names);
-        let Some(name) = names.find(|name| name == key.get_ref()) else {
+        let mut names = SETTINGS
+            .iter()
+            .flat_map(|s| s.names().map(move |name| (s, name)));
+        let Some((setting, name)) = names.find(|(_, name)| name == key.get_ref()) else {
             let key = key.get_ref().to_string();
             return Err(ConfigArgsError::Unknown { origin, key });
         };
         let value = match (name, value.get_ref()) {
-            ("peers", DeValue::Table(peers)) => {
+            ("peers" | "tls_names", DeValue::Table(nodes)) => {
                 let mut list = Vec::new();
-                for (id, address) in peers {
-                    let DeValue::String(address) = address.get_ref() else {
-                        let problem =
-                            format!("the address of node {} is not a string", id.get_ref());
-                        let origin = at(id.span().start);
-                        return Err(ConfigArgsError::Value { origin, problem });
+                for (id, value) in nodes {
+                    let (origin, id) = (at(id.span().start), id.get_ref());
+                    let problem = match (similar(id), value.get_ref()) {
+                        (Some(setting), _) => format!(
+                            "{id} is below [{name}], which contains only nodes: set {setting} above that line"
+                        ),
+                        (None, DeValue::String(text)) => {
+                            list.push(format!("{id}={text}"));
+                            continue;
+                        }
+                        (None, _) => {
+                            format!("the value for node {id} is not a string: put it in quotes")
+                        }
                     };
-                    list.push(format!("{}={address}", id.get_ref()));
+                    return Err(ConfigArgsError::Value { origin, problem });
                 }
                 list.join(",")
             }
@@ -393,7 +414,10 @@ fn read_file(
             (_, DeValue::Integer(number)) => number.to_string(),
             (_, DeValue::Boolean(on)) => if *on { "on" } else { "off" }.to_owned(),
             _ => {
-                let problem = format!("{name} is neither a string nor a number");
+                let form = setting.value_name;
+                let problem = format!(
+                    "{name} is neither a string nor a whole number: write {name} = \"{form}\""
+                );
                 return Err(ConfigArgsError::Value { origin, problem });
             }
         };

@@ -3,8 +3,6 @@
 //! Invariant: every setting with a range is here, and the defaults in the help are those of [`Config`]. Tests check
 //! both.
 
-use std::path::PathBuf;
-
 use raft_core::NodeId;
 
 use super::check::words::Words;
@@ -61,7 +59,7 @@ pub(super) const SETTINGS: &[Setting] = &[
         value_name: "DIR",
         default: "",
         help: "The data folder of this node. It is created if it does not exist. No other node may use it",
-        set: |config, text| put(&mut config.store, Ok(Store::Folder(PathBuf::from(text)))),
+        set: |config, text| put(&mut config.store, text::path(text).map(Store::Folder)),
     },
     Setting {
         name: "listen",
@@ -211,21 +209,21 @@ pub(super) const SETTINGS: &[Setting] = &[
         value_name: "FILE",
         default: "",
         help: "Use TLS between the nodes. The file contains the trusted CAs (PEM), the same on every node. Needs --tls-cert and --tls-key",
-        set: |config, text| put(&mut config.tls.ca, Ok(Some(PathBuf::from(text)))),
+        set: |config, text| put(&mut config.tls.ca, text::path(text).map(Some)),
     },
     Setting {
         name: "tls_cert",
         value_name: "FILE",
         default: "",
         help: "The certificate of this node (PEM), for the DNS name node-ID or the one in --tls-names. A changed file is loaded while the node runs",
-        set: |config, text| put(&mut config.tls.cert, Ok(Some(PathBuf::from(text)))),
+        set: |config, text| put(&mut config.tls.cert, text::path(text).map(Some)),
     },
     Setting {
         name: "tls_key",
         value_name: "FILE",
         default: "",
         help: "The private key of the certificate (PEM). The node refuses a key that every user of the host can read",
-        set: |config, text| put(&mut config.tls.key, Ok(Some(PathBuf::from(text)))),
+        set: |config, text| put(&mut config.tls.key, text::path(text).map(Some)),
     },
     Setting {
         name: "tls_names",
@@ -299,6 +297,27 @@ pub(super) const SETTINGS: &[Setting] = &[
 
 /// The value name of a setting that a flag without a value turns on.
 pub(super) const SWITCH: &str = "on|off";
+
+/// The setting that `key` most probably stands for, if any is similar.
+pub(super) fn similar(key: &str) -> Option<&'static str> {
+    let key = key.to_lowercase().replace('-', "_");
+    let key = key.trim_start_matches('_').trim_start_matches("raft_");
+    let mut best = (0.8, None);
+    for setting in SETTINGS {
+        for name in setting.names() {
+            // Words in another order, or with others around them, as in `node_id`.
+            let has_words = name
+                .split('_')
+                .all(|word| key.split('_').any(|w| w == word));
+            let at_least = if has_words { 0.85 } else { 0.0 };
+            let score = strsim::jaro_winkler(key, name).max(at_least);
+            if score > best.0 {
+                best = (score, Some(setting.name));
+            }
+        }
+    }
+    best.1
+}
 
 /// Stores a parsed value, or returns the error.
 fn put<T>(to: &mut T, read: Result<T, String>) -> Result<(), String> {

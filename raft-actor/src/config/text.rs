@@ -4,6 +4,7 @@
 
 use std::collections::BTreeMap;
 use std::io;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use bytesize::ByteSize;
@@ -66,6 +67,22 @@ pub(super) fn bytes(text: &str) -> Result<u64, String> {
 
 pub(super) fn bytes_here(text: &str) -> Result<usize, String> {
     usize::try_from(bytes(text)?).map_err(|_| format!("{text:?} is too large"))
+}
+
+/// Parses a path, in which a leading `~` is the home folder. A shell expands it neither in a file nor in `--data=~/a`.
+///
+/// A path that exists as it is written keeps its meaning, because a node may have its data there.
+pub(super) fn path(text: impl AsRef<Path>) -> Result<PathBuf, String> {
+    let path = text.as_ref();
+    if !path.to_string_lossy().starts_with(['~', '$']) || path.exists() {
+        return Ok(path.to_owned());
+    }
+    match (path.strip_prefix("~"), std::env::home_dir()) {
+        (Ok(rest), Some(home)) => Ok(home.join(rest)),
+        _ => Err(format!(
+            "cannot expand {path:?}: write the full path, or put ./ in front of a name that begins with ~ or $"
+        )),
+    }
 }
 
 pub(super) fn on_or_off(text: &str) -> Result<bool, String> {

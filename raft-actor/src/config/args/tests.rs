@@ -192,7 +192,7 @@ fn an_unreadable_value_is_shown_with_the_expected_form() {
     let file = file("id = 1\nmax_pending_proposals = 1.5");
     let error = error(&[], &[], Some(file.path()));
     assert!(
-        error.ends_with(":2: max_pending_proposals is neither a string nor a number"),
+        error.ends_with(":2: max_pending_proposals is neither a string nor a whole number: write max_pending_proposals = \"COUNT\""),
         "{error}"
     );
 }
@@ -299,14 +299,14 @@ fn the_error_for_an_unknown_key_names_file_and_line() {
     let unknown = file("id = 1\n\nsesion_timeout = \"10s\"\n");
     let said = error(&[], &[], Some(unknown.path()));
     assert!(
-        said.ends_with(":3: there is no setting \"sesion_timeout\""),
+        said.ends_with(":3: there is no setting \"sesion_timeout\": did you mean session_timeout?"),
         "{said}"
     );
     // The path of the file is not a setting either.
     let nested = file("config = \"other.toml\"");
     let said = error(&[], &[], Some(nested.path()));
     assert!(
-        said.ends_with(":1: there is no setting \"config\""),
+        said.contains(":1: there is no setting \"config\": --help lists the settings"),
         "{said}"
     );
     let broken = file("id = 1\nid = 2\n");
@@ -436,5 +436,71 @@ fn the_old_and_the_new_name_together_are_an_error_that_names_both() {
     ] {
         let said = error(flags, variables, file);
         assert!(said.ends_with(&format!("{origin}{expected}")), "{said}");
+    }
+}
+
+#[test]
+fn the_error_for_a_similar_key_names_the_setting() {
+    for (line, setting) in [
+        ("heartbeat-interval = 1", "heartbeat_interval"),
+        ("--heartbeat-interval = 1", "heartbeat_interval"),
+        ("heartbeatInterval = 1", "heartbeat_interval"),
+        ("heartbeat = 1", "heartbeat_interval"),
+        ("RAFT_DATA = 1", "data"),
+        ("data_dir = 1", "data"),
+        ("data-folder = 1", "data"),
+        ("node_id = 1", "id"),
+        ("lease_reads = 1", "lease_clock_drift"),
+        ("election_timeout = 1", "election_timeout_min"),
+        ("min_election_timeout = 1", "election_timeout_min"),
+        ("command-bytes-max = 1", "max_command_bytes"),
+        ("[peer]", "peers"),
+        ("[tls]", "tls_ca"),
+    ] {
+        let said = error(&[], &[], Some(file(line).path()));
+        let expected = format!(": did you mean {setting}?");
+        assert!(said.ends_with(&expected), "{line}: {said}");
+    }
+}
+
+#[test]
+fn the_error_for_a_setting_below_a_table_says_where_it_belongs() {
+    for (table, key, value, setting) in [
+        ("peers", "data", "'d'", "data"),
+        ("peers", "at", "'h:1'", "at"),
+        ("peers", "insecure", "true", "insecure"),
+        ("peers", "data_dir", "'d'", "data"),
+        ("tls_names", "id", "1", "id"),
+    ] {
+        let file = file(&format!("[{table}]\n1 = 'h:1'\n{key} = {value}"));
+        let said = error(&[], &[], Some(file.path()));
+        let expected = format!(
+            ":3: {key} is below [{table}], which contains only nodes: set {setting} above that line"
+        );
+        assert!(said.ends_with(&expected), "{said}");
+    }
+}
+
+#[test]
+fn a_tilde_is_the_home_folder_in_every_path() {
+    let home = std::env::home_dir().unwrap();
+    let file = file("at = 'h:1'\ndata = '~/chat'\ntls_ca = '~/ca'");
+    let config = format!("--config={}", file.path().display());
+    let variables = |name: &str| (name == "RAFT_TLS_KEY").then(|| "~/key".into());
+    let config = args(&[&config, "--tls-cert=~/cert"]).read(Config::without_id(), variables);
+    let config = config.unwrap();
+    assert!(matches!(&config.store, Store::Folder(dir) if *dir == home.join("chat")));
+    assert_eq!(
+        [config.tls.ca, config.tls.cert, config.tls.key],
+        ["ca", "cert", "key"].map(|name| Some(home.join(name)))
+    );
+    let said = error(&[], &[], Some(Path::new("~")));
+    assert!(said.contains("Is a directory"), "{said}");
+    for path in ["~ada/chat", "$HOME/chat", "${HOME}/chat"] {
+        let said = error(&[], &[("RAFT_TLS_CA", path)], None);
+        assert!(said.starts_with("RAFT_TLS_CA: cannot expand"), "{said}");
+    }
+    for path in ["./~/chat", "a/~", "/data/$1"] {
+        assert_eq!(text::path(path), Ok(path.into()));
     }
 }
