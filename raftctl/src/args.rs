@@ -115,6 +115,8 @@ pub(crate) enum LogCommand {
         dir: PathBuf,
     },
     /// Print the entries of the log, one per line.
+    ///
+    /// Commands in MessagePack are shown as JSON, and all others as text. With --json, the former are in the field `command`.
     Entries(EntriesArgs),
     /// Read and check every entry, every record and the snapshot, and list all problems.
     ///

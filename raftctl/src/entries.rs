@@ -7,11 +7,14 @@ use raft_storage::offline::{self, EntryRange};
 use serde_json::{Value, json};
 
 use crate::args::EntriesArgs;
+use crate::command::Command;
 use crate::out::{Exit, Out};
 use crate::{log, text};
 
 /// So much of an entry's data is shown unless all of it is asked for.
 const PREVIEW_BYTES: usize = 60;
+/// The same for a command that is shown as JSON.
+const PREVIEW_CHARS: usize = 100;
 
 /// The arguments describe a range without entries, whatever the log contains.
 #[derive(Debug, thiserror::Error)]
@@ -63,6 +66,8 @@ fn show(entry: &Entry, whole: bool, first: bool, out: &mut Out) -> anyhow::Resul
         Some((id, command)) => (id, command),
         None => (None, entry.data.clone()),
     };
+    let is_command = entry.kind == EntryKind::Command && words.is_none();
+    let decoded = is_command.then(|| Command::decode(&data)).flatten();
     if out.is_json() {
         return out.json(|| {
             let mut value = json!({
@@ -79,6 +84,9 @@ fn show(entry: &Entry, whole: bool, first: bool, out: &mut Out) -> anyhow::Resul
             if let Some((_, meaning)) = words {
                 value["meaning"] = meaning;
             }
+            if let Some(decoded) = decoded {
+                value["command"] = json!(decoded);
+            }
             if whole {
                 value["data_hex"] = text::hex(&data).into();
             }
@@ -89,9 +97,16 @@ fn show(entry: &Entry, whole: bool, first: bool, out: &mut Out) -> anyhow::Resul
         let (index, term, kind, bytes) = ("index", "term", "kind", "bytes");
         out.line(format!("{index:>10} {term:>8} {kind:<13} {bytes:>9}  data"))?;
     }
-    let data = match words {
-        Some((words, _)) => words,
-        None => text::preview(&data, (!whole).then_some(PREVIEW_BYTES)),
+    let data = match (words, decoded) {
+        (Some((words, _)), _) => words,
+        (None, Some(decoded)) => {
+            let mut json = text::printable_json(&serde_json::to_string(&decoded)?);
+            if let Some((end, _)) = json.char_indices().nth(PREVIEW_CHARS).filter(|_| !whole) {
+                json.replace_range(end.., "…");
+            }
+            json
+        }
+        (None, None) => text::preview(&data, (!whole).then_some(PREVIEW_BYTES)),
     };
     let kind = match entry.kind {
         EntryKind::Birth => "first entry",

@@ -62,6 +62,11 @@ fn status_lines(status: &FolderStatus, unknown: Option<&StorageError>) -> Vec<St
             "a node would not start on this folder: node {node} has left its cluster, or was removed. Move the folder away, \
              and `join` the cluster with an empty one"
         ),
+        (None, None) if is_backup(status) => {
+            "this folder is a backup: never start a node on it while other members of the cluster run. If all nodes are \
+             lost, run `raftctl recover` on a copy of it"
+                .to_owned()
+        }
         (None, None) if unknown.is_some() => {
             "a node can start on this folder if its user can open the lock file, and no other process uses the folder"
                 .to_owned()
@@ -72,6 +77,12 @@ fn status_lines(status: &FolderStatus, unknown: Option<&StorageError>) -> Vec<St
     lines
 }
 
+/// Whether the folder is a backup that was neither started nor recovered. Only a backup has an owner but no starts.
+fn is_backup(status: &FolderStatus) -> bool {
+    let owner = status.content.as_ref().and_then(|content| content.owner);
+    matches!(owner, Some((_, _, 0)))
+}
+
 fn content_lines(content: &DatabaseStatus, lines: &mut Vec<String>) {
     match content.cluster {
         Some(cluster) => lines.push(row("cluster", cluster)),
@@ -80,17 +91,12 @@ fn content_lines(content: &DatabaseStatus, lines: &mut Vec<String>) {
             "none yet: the folder records no committed entry",
         )),
     }
-    match &content.known {
+    match members::latest(content) {
         None => lines.push(row("members", members::NONE)),
-        Some(known) => members::rows("members", known, lines),
+        Some(latest) => members::rows("members", &latest, lines),
     }
     if content.has_departed() {
         lines.push(row("", "this node has left the cluster, or was removed"));
-    } else if content.known.is_some() && content.configuration.is_some() {
-        lines.push(row(
-            "",
-            "(when this node became a member; \"configuration\" below is newer)",
-        ));
     }
     lines.push(row("log", range(content)));
     let hidden = content.terms.len().saturating_sub(TERMS_SHOWN);
@@ -207,6 +213,7 @@ fn status_json(status: &FolderStatus, unknown: Option<&StorageError>) -> Value {
             "snapshots_bytes": status.disk.snapshots,
         },
         "opens": members::opens(status),
+        "backup": is_backup(status),
         "departed": members::departed(status).is_some(),
         "refusal": status.refusal.as_ref().map(ToString::to_string),
     })
@@ -241,6 +248,7 @@ fn content_json(content: &DatabaseStatus) -> Value {
         "vote": content.hard_state.voted_for.map(|node| node.0),
         "cluster": content.cluster.map(|cluster| cluster.to_string()),
         "members": members,
+        "latest_members": members::latest(content).as_ref().map(members::json),
         "log": {
             "start": text::json_id(content.log_start),
             "last": text::json_id(content.last),

@@ -9,6 +9,7 @@
 mod args;
 mod backup;
 mod cert;
+mod command;
 mod entries;
 mod log;
 mod members;

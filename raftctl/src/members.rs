@@ -8,7 +8,7 @@ use std::path::Path;
 
 use raft_core::NodeId;
 use raft_core::membership::Configuration;
-use raft_storage::offline::{self, FolderStatus};
+use raft_storage::offline::{self, DatabaseStatus, FolderStatus};
 use raft_storage::{OpenError, StorageError};
 use serde_json::{Map, Value, json};
 
@@ -126,6 +126,25 @@ pub(crate) fn node_row(status: &FolderStatus) -> String {
         Some(node) => row("node", node),
         None => row("node", "not a member yet: it has no id"),
     }
+}
+
+/// The newest members that the folder knows: those in the log or the snapshot, or else the recorded ones.
+pub(crate) fn latest(content: &DatabaseStatus) -> Option<Configuration> {
+    let known = content.known.as_ref();
+    // The log of a node can end before the entry that added or removed it.
+    let in_log = content.configuration.as_ref().map(|(_, in_log)| in_log);
+    let in_log = in_log.filter(|in_log| known.is_none_or(|known| !is_older(in_log, known)));
+    let mut latest = in_log.or(known)?.clone();
+    // The initial members are described only in the record.
+    for (id, member) in known.iter().flat_map(|known| &known.about) {
+        latest.about.entry(*id).or_insert_with(|| member.clone());
+    }
+    Some(latest)
+}
+
+/// Whether `in_log` lacks the addition or the removal of a node that `known` has. Ids are never used again.
+fn is_older(in_log: &Configuration, known: &Configuration) -> bool {
+    in_log.next_id() < known.next_id() || in_log.members().iter().any(|id| known.has_departed(*id))
 }
 
 /// The members, one in a row.

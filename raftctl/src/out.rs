@@ -4,6 +4,8 @@ use std::io::{BufWriter, ErrorKind, Stdout, Write, stdout};
 
 use serde_json::Value;
 
+use crate::text::printable_json;
+
 /// How the program ends.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Exit {
@@ -45,7 +47,7 @@ impl Out {
     /// A value for scripts, on a line of its own.
     pub(crate) fn json(&mut self, value: impl FnOnce() -> Value) -> anyhow::Result<()> {
         if self.json {
-            writeln!(self.to, "{}", value())?;
+            writeln!(self.to, "{}", printable_json(&value().to_string()))?;
         }
         Ok(())
     }

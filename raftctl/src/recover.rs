@@ -42,6 +42,15 @@ pub(crate) fn recover(args: &RecoverArgs, out: &mut Out) -> anyhow::Result<Exit>
             "nothing was changed: to do it, add --yes".to_owned(),
             Exit::NotDone,
         ),
+        Some(_) if voters.len() == 1 => (
+            format!(
+                "done: the folder now belongs to cluster {}. Start the node as before. If you use a list of peers, it must \
+                 name only this node: --peers {}",
+                recovery.cluster,
+                peers.join(",")
+            ),
+            Exit::Good,
+        ),
         Some(RecoveryResult::Before | RecoveryResult::Now) => (
             format!(
                 "done: the folder now belongs to cluster {}. Recover the folders of all remaining nodes, which get the same \
@@ -54,6 +63,8 @@ pub(crate) fn recover(args: &RecoverArgs, out: &mut Out) -> anyhow::Result<Exit>
         ),
     };
     out.line(&words)?;
+    // A single voter draws its cluster id anew with --yes.
+    let is_id_known = args.yes || recovery.done || voters.len() > 1;
     out.json(|| {
         let ids = |ids: &BTreeSet<raft_core::NodeId>| ids.iter().map(|id| id.0).collect::<Vec<_>>();
         json!({
@@ -64,7 +75,7 @@ pub(crate) fn recover(args: &RecoverArgs, out: &mut Out) -> anyhow::Result<Exit>
             "snapshot": json_id(recovery.covered),
             "membership_changes": recovery.changes.iter().map(|at| at.0).collect::<Vec<_>>(),
             "cluster_before": recovery.cluster_before.to_string(),
-            "cluster": recovery.cluster.to_string(),
+            "cluster": is_id_known.then(|| recovery.cluster.to_string()),
             "costs": costs,
             "done": matches!(done, Some(RecoveryResult::Now)),
             "done_before": recovery.done,

@@ -59,6 +59,19 @@ pub(crate) fn preview(data: &[u8], max: Option<usize>) -> String {
     text
 }
 
+/// The same JSON, with escapes for the characters that move the cursor or change the direction of writing.
+pub(crate) fn printable_json(json: &str) -> String {
+    let mut text = String::with_capacity(json.len());
+    for c in json.chars() {
+        if c.is_control() || matches!(c, '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}') {
+            let _ = write!(text, "\\u{:04x}", u32::from(c));
+        } else {
+            text.push(c);
+        }
+    }
+    text
+}
+
 /// Bytes in hexadecimal.
 pub(crate) fn hex(data: &[u8]) -> String {
     data.iter().fold(String::new(), |mut hex, byte| {

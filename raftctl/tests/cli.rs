@@ -352,6 +352,13 @@ fn the_members_are_told_as_recorded_and_as_in_the_log() {
     assert_eq!(told["recorded"].as_object().unwrap().len(), 3);
     assert_eq!(told["log"]["4"]["joins"], true);
     assert_eq!((&told["since"], &told["next_id"]), (&121.into(), &6.into()));
+
+    let status = ["log", "status", path(dir.path())];
+    let (_, text, _) = common::told(&status);
+    assert!(text.contains("\nmembers        2 (incarnation "), "{text}");
+    assert!(text.contains(" 5 (a learner)\nlog "), "{text}");
+    let (_, lines) = json(&status);
+    assert_eq!(lines[0]["content"]["latest_members"], told["log"]);
 }
 
 #[test]
@@ -570,6 +577,82 @@ fn a_backup_says_what_it_is_for() {
     let (_, lines) = json(&["log", "status", path(&to)]);
     assert_eq!(lines[0]["content"]["starts"], 0);
     assert_eq!(lines[0]["opens"], true);
+    assert_eq!(lines[0]["backup"], true);
+    let (code, text, _) = told(&["log", "status", path(&to)]);
+    assert_eq!(code, 0, "{text}");
+    assert!(text.contains("is a backup: never start a node"), "{text}");
+    assert!(!text.contains("can start"), "{text}");
+}
+
+#[test]
+fn each_restore_of_a_backup_is_another_cluster_unless_several_nodes_remain() {
+    let (dir, temp) = (member(), tempfile::tempdir().unwrap());
+    let restore = |from: &Path, name: &str, voters: &str| {
+        let copy = temp.path().join(name);
+        assert_eq!(told(&["backup", path(from), path(&copy)]).0, 0);
+        let recover = ["recover", path(&copy), "--voters", voters, "--yes"];
+        let (first, repeated) = (json(&recover).1, json(&recover).1);
+        assert_eq!(repeated[0]["done_before"], true);
+        assert_eq!(repeated[0]["cluster"], first[0]["cluster"]);
+        let (_, text, _) = told(&["log", "status", path(&copy)]);
+        assert!(
+            text.ends_with("a node can start on this folder\n"),
+            "{text}"
+        );
+        let opened = open_rocksdb(&copy, Some(NODE)).unwrap();
+        let cluster = opened.identity.cluster.unwrap();
+        assert_eq!(first[0]["cluster"], cluster.to_string());
+        cluster
+    };
+    let alone = restore(dir.path(), "a", "2");
+    assert_ne!(restore(dir.path(), "b", "2"), alone);
+    assert_ne!(restore(&temp.path().join("a"), "a2", "2"), alone);
+    let several = restore(dir.path(), "c", "2,3");
+    assert_eq!(restore(dir.path(), "d", "2,3"), several);
+    assert_eq!(restore(&temp.path().join("c"), "c2", "2,3"), several);
+}
+
+#[test]
+fn commands_in_messagepack_are_shown_as_json_and_text_as_text() {
+    let cases: [(&[u8], &str); 10] = [
+        (
+            b"\x81\xa3Put\x82\xa1k\xa1a\xa1b\xff",
+            r#"{"Put":{"k":"a","b":-1}}"#,
+        ),
+        (b"\x93\x01\xa3ada\xa5gr\xc3\xbcn", r#"[1,"ada","grün"]"#),
+        (b"\xa6\x1b\xc2\x9b\xe2\x80\xae", r#""\u001b\u009b\u202e""#),
+        (
+            b"\x93\xc0\xd4\x6e\x01\xc4\x01\xff",
+            r#"[null,"Some(None)",[255]]"#,
+        ),
+        (b"\x81\x91\x01\x81\x02\xc3", r#"[[[1],{"2":true}]]"#),
+        (b"\x07", "7"),
+        (b"5", "5"),
+        ("я".as_bytes(), "я"),
+        (b"\x91\x01\x01", r"\x91\u{1}\u{1}"),
+        (b"\xdd\xff\xff\xff\xff", r"\xdd\xff\xff\xff\xff"),
+    ];
+    let deep = [&[0x91; 100_000][..], &[1]].concat();
+    let commands = cases.iter().map(|(data, _)| data.to_vec()).chain([deep]);
+    let entry = |(index, data): (u64, Vec<u8>)| {
+        Entry::new(Term(3), LogIndex(index), EntryKind::Command, data.into())
+    };
+    let dir = member();
+    let mut store = open_rocksdb(dir.path(), None).unwrap().store;
+    let mut batch = Batch::new();
+    batch.push(None, None, (121..).zip(commands).map(entry).collect());
+    store.write(&batch).unwrap();
+    store.close().unwrap();
+    let entries = ["log", "entries", path(dir.path()), "--from", "121"];
+    let (code, text, _) = told(&entries);
+    assert_eq!((code, text.lines().count()), (0, cases.len() + 2), "{text}");
+    for (line, (_, expected)) in text.lines().skip(1).zip(cases) {
+        assert_eq!(line.rsplit("  ").next(), Some(expected));
+    }
+    let (_, lines) = json(&entries);
+    assert_eq!(lines[0]["command"]["Put"]["k"], "a");
+    assert_eq!(lines[1]["preview"], r"\x93\u{1}\xa3ada\xa5grün");
+    assert_eq!(lines[6].get("command"), None);
 }
 
 #[test]

@@ -7,7 +7,9 @@
 //! - the same configuration as the known members, and for the snapshot, if there is one. It contains what this folder
 //!   knows about the voters, and prevents the ids of all other members from being used again.
 //! - a new cluster id, which is computed from the old one and the voters. Nodes that were recovered with the same list
-//!   have the same id. A node that was not recovered, or that returns later, belongs to another cluster.
+//!   have the same id. A node that was not recovered, or that returns later, belongs to another cluster. A single
+//!   voter draws a random id instead, so that two restores of one backup are different clusters.
+//! - for a backup, its first start, so that it no longer counts as a backup.
 //!
 //! The other folders are not visible from here. If only some of the remaining nodes have a membership change in their
 //! logs, the others would receive it after the point up to which they ignore configurations. So [`Recovery::changes`]
@@ -34,6 +36,7 @@ use crate::{
         open::{FolderView, inspect_folder, reopen},
         state::{self, NodeRecords},
     },
+    snapshot::random_id,
 };
 
 /// A planned recovery. Nothing was changed yet.
@@ -56,7 +59,7 @@ pub struct Recovery {
     pub changes: Vec<LogIndex>,
     /// The current cluster id.
     pub cluster_before: ClusterId,
-    /// The new cluster id. It must be the same for all remaining nodes.
+    /// The new cluster id. It must be the same for all remaining nodes. With a single voter, each plan has a random one.
     pub cluster: ClusterId,
     /// Whether the folder was already recovered with these voters, so that there is nothing to do.
     pub done: bool,
@@ -83,10 +86,16 @@ impl Recovery {
             let dir = dir.to_owned();
             return Err(OpenError::Locked { dir }.into());
         }
-        Self::of(dir, &view(dir)??, voters)
+        Self::of(dir, &view(dir)??, voters, ClusterId(random_id()?))
     }
 
-    fn of(dir: &Path, view: &FolderView, voters: &BTreeSet<NodeId>) -> Result<Self, OfflineError> {
+    /// `random` becomes the cluster id of a single voter.
+    fn of(
+        dir: &Path,
+        view: &FolderView,
+        voters: &BTreeSet<NodeId>,
+        random: ClusterId,
+    ) -> Result<Self, OfflineError> {
         let dir = dir.to_owned();
         let Some((_, found, owner)) = &view.content else {
             return Err(OfflineError::Empty { dir });
@@ -125,10 +134,14 @@ impl Recovery {
         let through = forced.map_or(LogIndex::ZERO, |forced| forced.through);
         let changes = found.configurations.iter().map(|(at, _)| *at);
         let in_force = forced.map(|forced| &forced.configuration);
-        let done = in_force.is_some_and(|forced| forced.voters == *voters)
+        let is_in_force = in_force.is_some_and(|forced| forced.voters == *voters)
             && in_effect == in_force
             && known.members() == *voters;
-        let cluster = if done {
+        // A backup of a recovered folder has the same records as that folder, which may still be in use.
+        let done = is_in_force && owner.starts > 0;
+        let cluster = if voters.len() == 1 && !done {
+            random
+        } else if is_in_force {
             cluster_before
         } else {
             cluster_after(cluster_before, voters)
@@ -159,7 +172,7 @@ impl Recovery {
         }
         let folder = Folder::open(&self.dir)?;
         let view = inspect_folder(folder, false).map_err(|error| error.in_folder(&self.dir))?;
-        if Self::of(&self.dir, &view, &self.voters)? != *self {
+        if Self::of(&self.dir, &view, &self.voters, self.cluster)? != *self {
             let (dir, tries) = (self.dir.clone(), 1);
             return Err(OfflineError::Moving { dir, tries });
         }
@@ -170,7 +183,7 @@ impl Recovery {
 
     fn write(&self, view: FolderView) -> Result<(), OpenError> {
         let FolderView { folder, content } = view;
-        let Some((read_only, found, _)) = content else {
+        let Some((read_only, found, mut owner)) = content else {
             return Err(StorageError::Closed.into());
         };
         drop(read_only);
@@ -186,6 +199,8 @@ impl Recovery {
             ..found.state.clone()
         };
         let mut rows = WriteBatch::default();
+        owner.starts = owner.starts.max(1);
+        state::put_owner(&db, &mut rows, owner);
         state::put_known(&db, &mut rows, &mut state, &self.configuration);
         state::put_cluster(&db, &mut rows, self.cluster);
         if let Some(mut pointer) = found.state.pointer.clone() {
@@ -196,8 +211,9 @@ impl Recovery {
         state::put_records(&db, &mut rows, &state);
         db.write(rows)?;
         if let Some(mut mark) = Mark::open(folder.path())? {
-            mark.write_records(state.records)?;
-            mark.settle()?;
+            let mut claim = mark.record().claim;
+            (claim.starts, claim.records) = (owner.starts, state.records);
+            mark.write_synced(claim)?;
         }
         // The database has to be closed before the folder is unlocked.
         drop(db);
@@ -221,7 +237,7 @@ fn reduced(
     reduced
 }
 
-/// Returns the id of a cluster after a recovery with these voters. It is the 128-bit FNV-1a hash of the text
+/// Returns the id of a cluster after a recovery with several voters. It is the 128-bit FNV-1a hash of the text
 /// `raft-actor recovery 1`, the old id, and the ids of the voters in order, each in big-endian bytes. It does not have
 /// to be secret, only different from before, and equal for all remaining nodes.
 #[must_use]
