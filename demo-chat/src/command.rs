@@ -17,7 +17,7 @@ pub(crate) enum Entry<'a> {
     Help,
     /// Something for the cluster to say or to do.
     Wish(Wish),
-    /// None of these: a slip of the fingers, which nobody else should see.
+    /// An unknown command, or one with wrong arguments. It is not sent as a message.
     Unknown(&'a str),
 }
 
@@ -55,6 +55,22 @@ impl<'a> Entry<'a> {
             words => wish(words).map_or(Self::Unknown(line), Self::Wish),
         }
     }
+}
+
+/// Returns how to type the command with which `line` begins, or `None` if there is no such command.
+pub(crate) fn usage(line: &str) -> Option<String> {
+    let name = line.split_whitespace().next()?;
+    let (commands, _) = HELP.split_once(';')?;
+    let is_it = |form: &&str| {
+        let own = form.split(' ').next();
+        own.is_some_and(|own| own.eq_ignore_ascii_case(name))
+    };
+    let form = commands.split(", ").find(is_it)?;
+    let id = match form.contains("ID") {
+        true => ", where ID is the number of a node in /members",
+        false => "",
+    };
+    Some(format!("usage: {form}{id}"))
 }
 
 fn wish(words: &[&str]) -> Option<Wish> {
@@ -138,6 +154,11 @@ mod tests {
             "/add",
         ] {
             assert_eq!(Entry::parse(line), Unknown(line), "{line:?}");
+            let name = line.split(' ').next().unwrap();
+            let usage = super::usage(line).unwrap();
+            assert!(usage.starts_with(&format!("usage: {name}")), "{usage}");
         }
+        assert_eq!(super::usage("/Help me").unwrap(), "usage: /help");
+        assert_eq!(super::usage("/rem"), None);
     }
 }

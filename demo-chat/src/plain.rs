@@ -162,7 +162,10 @@ async fn converse(mut node: Node, name: String, stderr: &Stderr) -> Exit {
                         Entry::Help => talk.say(format!("demo-chat: {}\n", command::HELP)),
                         Entry::Unknown(line) => {
                             let line = chat::one_line(&line.chars().take(80).collect::<String>());
-                            talk.say(format!("demo-chat: unknown command {line}: {}\n", command::HELP));
+                            talk.say(match command::usage(&line) {
+                                Some(usage) => format!("demo-chat: invalid command {line}: {usage}\n"),
+                                None => format!("demo-chat: unknown command {line}: {}\n", command::HELP),
+                            });
                         }
                     },
                 },

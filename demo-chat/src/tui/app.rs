@@ -5,7 +5,7 @@ use raft_actor::NodeStatus;
 
 use super::history::History;
 use super::input::Input;
-use crate::command::Entry;
+use crate::command::{self, Entry};
 use crate::logs::Recent;
 use crate::wish::{Said, Wish};
 
@@ -259,11 +259,10 @@ impl App {
                 return Some(Action::Ask(wish));
             }
             Entry::Unknown(line) => {
-                let line = line.split_whitespace().next().unwrap_or("/");
-                self.notice = Some(format!(
-                    "there is no command {line}: type /help for a list, or // instead of / to send it as \
-                     a message"
-                ));
+                let name = line.split_whitespace().next().unwrap_or("/");
+                self.notice = Some(command::usage(line).unwrap_or_else(|| {
+                    format!("there is no command {name}: type /help for a list, or // instead of / to send it as a message")
+                }));
             }
         }
         None
@@ -306,6 +305,9 @@ mod tests {
         assert_eq!(app.overlay, Some(Overlay::Status));
         assert_eq!(type_line(&mut app, "/hepl me"), None);
         assert!(app.notice.as_ref().unwrap().contains("/hepl:"));
+        assert_eq!(type_line(&mut app, "/remove"), None);
+        let notice = app.notice.as_ref().unwrap();
+        assert!(notice.starts_with("usage: /remove ID"), "{notice}");
         assert_eq!(
             type_line(&mut app, "/members"),
             Some(Action::Ask(Wish::Members))

@@ -23,7 +23,8 @@ const PLAIN: Style = Style::new();
 /// Colours that can be read on dark and on light, and told from one another.
 const NAME_COLOURS: [u8; 12] = [38, 107, 71, 169, 178, 69, 141, 203, 37, 208, 173, 132];
 
-const OWN_ROWS_MAX: usize = 4;
+/// How many own messages are listed below the history.
+const MAX_OWN_SHOWN: usize = 4;
 const NAME_WIDTH_MAX: usize = 16;
 const HINTS: [&str; 6] = [
     "enter sends",
@@ -71,17 +72,24 @@ fn name_style(name: &str) -> Style {
 pub(crate) fn draw(frame: &mut Frame<'_>, app: &mut App) {
     let area = frame.area();
     let height = usize::from(area.height);
-    let own = own_rows(app, usize::from(area.width));
-    let notice = notice_rows(app, usize::from(area.width), height / 3);
+    let columns = usize::from(area.width);
     let shown_if = |enough: usize| u16::from(height >= enough);
+    // Errors take as many rows from the history as they need, because their advice comes last.
+    let fixed = [1, 3, 7, 8].map(shown_if).iter().sum::<u16>();
+    let room = height - usize::from(fixed);
+    let mut notice = fit(notice_rows(app, columns), room);
+    if notice.is_empty() && height >= 12 {
+        notice.push(Line::styled(hints_that_fit(columns), DIM));
+    }
+    let own = own_rows(app, columns, room - notice.len());
     let [header, members, history, rule, waiting, input, hints] = Layout::vertical([
         Constraint::Length(shown_if(3)),
         Constraint::Length(shown_if(8)),
         Constraint::Fill(1),
         Constraint::Length(shown_if(7)),
-        Constraint::Length(own.len().min(height / 3) as u16),
+        Constraint::Length(own.len() as u16),
         Constraint::Length(shown_if(1)),
-        Constraint::Length(shown_if(12) * notice.len().max(1) as u16),
+        Constraint::Length(notice.len() as u16),
     ])
     .areas(area);
 
@@ -108,25 +116,26 @@ pub(crate) fn draw(frame: &mut Frame<'_>, app: &mut App) {
     draw_unseen(frame, app, over_rule);
     frame.render_widget(Paragraph::new(own), waiting);
     draw_input(frame, app, input);
-    let hints = if hints.height == 0 && !notice.is_empty() {
-        last_row(history)
-    } else {
-        hints
-    };
-    let lines = if notice.is_empty() {
-        vec![Line::styled(hints_that_fit(usize::from(hints.width)), DIM)]
-    } else {
-        notice
-    };
-    frame.render_widget(Paragraph::new(lines), hints);
+    frame.render_widget(Paragraph::new(notice), hints);
+}
+
+/// The first `room` rows. If there are more, the last one says so.
+fn fit(mut rows: Vec<Line<'static>>, room: usize) -> Vec<Line<'static>> {
+    match room {
+        _ if rows.len() <= room => {}
+        0 => {}
+        1 => rows[0].push_span("…"),
+        _ => rows[room - 1] = Line::styled(" … enlarge the window for more", DIM),
+    }
+    rows.truncate(room);
+    rows
 }
 
 /// What the last key or command led to: an error may say in several rows what to do.
-fn notice_rows(app: &App, columns: usize, rows_max: usize) -> Vec<Line<'static>> {
+fn notice_rows(app: &App, columns: usize) -> Vec<Line<'static>> {
     let notice = app.notice.iter();
     notice
         .flat_map(|notice| wrap::wrap(&crate::chat::one_line(notice), columns.saturating_sub(2)))
-        .take(rows_max.max(1))
         .map(|row| Line::styled(format!(" {row}"), WARN))
         .collect()
 }
@@ -318,13 +327,14 @@ fn why_empty(app: &App) -> Vec<(String, Style)> {
 
 fn draw_centred(frame: &mut Frame<'_>, area: Rect, lines: Vec<(String, Style)>) {
     let columns = usize::from(area.width).saturating_sub(2);
-    let rows: Vec<Line<'_>> = lines
+    let rows = lines
         .iter()
         .flat_map(|(text, style)| {
             let rows = wrap::wrap(text, columns).into_iter();
             rows.map(|row| Line::styled(row, *style).centered())
         })
         .collect();
+    let rows = fit(rows, usize::from(area.height));
     let above = usize::from(area.height).saturating_sub(rows.len()) / 2;
     let area = Rect {
         y: area.y + above as u16,
@@ -361,7 +371,10 @@ fn draw_overlay(frame: &mut Frame<'_>, app: &App, overlay: Overlay, area: Rect) 
         .into_iter()
         .skip(skip)
         .map(|row| Line::raw(format!(" {row}")));
-    let lines: Vec<Line<'_>> = std::iter::once(title).chain(rows).collect();
+    let lines = fit(
+        std::iter::once(title).chain(rows).collect(),
+        usize::from(area.height),
+    );
     frame.render_widget(Paragraph::new(lines), area);
 }
 
@@ -379,37 +392,59 @@ fn draw_unseen(frame: &mut Frame<'_>, app: &App, row: Rect) {
     frame.render_widget(Paragraph::new(text).style(style), area);
 }
 
-/// Own messages that are not history: the last few.
-fn own_rows(app: &App, columns: usize) -> Vec<Line<'static>> {
-    let mut rows = Vec::new();
-    let hidden = app.own.len().saturating_sub(OWN_ROWS_MAX);
-    if hidden > 0 {
-        rows.push(Line::styled(format!(" … and {} more", hidden + 1), DIM));
-    }
-    let shown = if hidden > 0 {
-        OWN_ROWS_MAX - 1
-    } else {
-        app.own.len()
+/// The newest own messages that are not in the history, in at most `room` rows.
+fn own_rows(app: &App, columns: usize, room: usize) -> Vec<Line<'static>> {
+    let last = |count: usize| {
+        let (hidden, shown) = app.own.split_at(app.own.len() - count);
+        let more = Line::styled(format!(" … and {} more", hidden.len()), DIM);
+        let more = (!hidden.is_empty()).then_some(more);
+        let shown = shown.iter().flat_map(|own| own_message_rows(own, columns));
+        more.into_iter().chain(shown).collect::<Vec<_>>()
     };
-    for Own { text, state, .. } in &app.own[app.own.len() - shown..] {
-        let (mark, what, style) = match state {
-            OwnState::Sending | OwnState::Committed(_) => (" … ", "sending".to_owned(), DIM),
-            OwnState::Failed(reason) => (" ✗ ", format!("not sent: {reason}"), BAD),
-            OwnState::Unknown(reason) => (" ? ", format!("possibly sent: {reason}"), WARN),
-        };
-        // Of a long text enough to know it by, then what became of it.
-        let text: String = text.chars().take(columns).collect();
-        let text = wrap::printable(&text).replace('\n', "⏎");
-        let room = columns
-            .saturating_sub(wrap::width(mark) + wrap::width(&what) + 2)
-            .max(columns / 4);
-        rows.push(Line::from(vec![
-            Span::styled(mark, style),
-            Span::styled(wrap::cut(&text, room), DIM.add_modifier(Modifier::ITALIC)),
-            Span::styled(format!("  {what}"), style),
-        ]));
+    let most = match app.own.len() {
+        all @ ..=MAX_OWN_SHOWN => all,
+        _ => MAX_OWN_SHOWN - 1,
+    };
+    // Only the newest one may take more than half of the room.
+    let several = (2..=most)
+        .rev()
+        .map(last)
+        .find(|rows| rows.len() <= room / 2);
+    let mut rows = several.unwrap_or_else(|| last(most.min(1)));
+    if rows.len() > room && most > 1 {
+        // The count of the others matters least.
+        rows.remove(0);
     }
-    rows
+    fit(rows, room)
+}
+
+/// The beginning of the text, and its outcome in full.
+fn own_message_rows(Own { text, state, .. }: &Own, columns: usize) -> Vec<Line<'static>> {
+    let (mark, what, style) = match state {
+        OwnState::Sending | OwnState::Committed(_) => (" … ", "sending".to_owned(), DIM),
+        OwnState::Failed(reason) => (" ✗ ", format!("not sent: {reason}"), BAD),
+        OwnState::Unknown(reason) => (" ? ", format!("possibly sent: {reason}"), WARN),
+    };
+    let text: String = text.chars().take(columns).collect();
+    let text = wrap::printable(&text).replace('\n', "⏎");
+    let room = columns.saturating_sub(wrap::width(mark) + 3);
+    let text = wrap::cut(
+        &text,
+        room.saturating_sub(wrap::width(&what)).max(columns / 4),
+    );
+    let width = wrap::width(&text);
+    let mut before = vec![
+        Span::styled(mark, style),
+        Span::styled(text, DIM.add_modifier(Modifier::ITALIC)),
+    ];
+    let indent = vec![Span::raw(" ".repeat(wrap::width(mark) + width))];
+    let rows = wrap::wrap(&what, room.saturating_sub(width)).into_iter();
+    rows.map(|row| {
+        let mut spans = std::mem::replace(&mut before, indent.clone());
+        spans.push(Span::styled(format!("  {row}"), style));
+        Line::from(spans)
+    })
+    .collect()
 }
 
 fn draw_input(frame: &mut Frame<'_>, app: &App, area: Rect) {

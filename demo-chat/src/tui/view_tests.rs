@@ -176,6 +176,24 @@ fn an_error_is_shown_to_its_end() {
 }
 
 #[test]
+fn long_errors_are_complete_or_say_that_they_are_not() {
+    let long = |word: &str, count| format!("{}{word}.", format!("{word} ").repeat(count));
+    let mut app = app();
+    for number in 1..=3 {
+        send(&mut app, "hello");
+        app.settle(number, OwnState::Failed(long("reason", 20)));
+    }
+    app.notice = Some(long("advice", 100));
+    for (width, height) in [(80, 24), (60, 24), (200, 11)] {
+        let screen = draw(&mut app, width, height).join("\n");
+        assert!(screen.contains("reason."), "{screen}");
+        assert!(screen.ends_with("advice."), "{screen}");
+    }
+    let screen = draw(&mut app, 40, 12).join("\n");
+    assert!(screen.ends_with("enlarge the window for more"), "{screen}");
+}
+
+#[test]
 fn no_size_and_no_content_panics() {
     let mut busy = app();
     for index in 1..40 {

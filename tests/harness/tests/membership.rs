@@ -272,7 +272,9 @@ fn who_cannot_join_and_who_must_not_lead_is_told_why() {
 
     // What is asked for wrongly is no message, and nothing happens.
     third.command("/remove");
-    third.logged(&["unknown command /remove"], WAIT).unwrap();
+    third
+        .logged(&["usage: /remove ID [--force]"], WAIT)
+        .unwrap();
     vote(&third, &[2, 3, 4], 1);
     seats.end();
 }
