@@ -165,7 +165,9 @@ cluster: programs
 # The released programs are built from the history, once, in the dev profile.
 .PHONY: upgrade
 upgrade: programs
-	released=$$(scripts/released); $(HARNESS) upgrade --released "$$released" $(FORM)
+	for commit in $(or $(PART),6500476 fcc1f02); do \
+		released=$$(scripts/released $$commit); $(HARNESS) upgrade --commit $$commit --released "$$released" $(FORM); \
+	done
 
 # Network namespaces and resetting connections need root. The short form skips by name what it cannot do.
 .PHONY: failover

@@ -10,6 +10,9 @@ cache=${RAFT_ACTOR_CACHE:-${XDG_CACHE_HOME:-${HOME:?neither RAFT_ACTOR_CACHE nor
 target=${CARGO_TARGET_DIR:-$root/target}
 [[ $target == /* ]] || target=$root/$target
 
+# The released commits, oldest first. Programs that were written against them must keep working.
+releases=(65004768d4c93ab694a367f8d12de747041379fc fcc1f028b7bb5c42b72fb5dfac79c76cbc290816)
+
 say() { printf '%s: %s\n' "$name" "$*" >&2; }
 die() { say "$*"; exit 1; }
 

@@ -80,6 +80,9 @@ enum Command {
         /// The folder that contains the released programs, as printed by scripts/released.
         #[arg(long)]
         released: PathBuf,
+        /// The commit from which they were built.
+        #[arg(long, default_value = "6500476")]
+        commit: upgrade::Release,
         #[command(flatten)]
         form: Form,
     },
@@ -163,7 +166,11 @@ fn run(command: Command) -> Result<bool> {
         } => crash::run(part, lie, rounds, form),
         Command::Api { part, form } => api::run(part, form),
         Command::Cluster { part, runs, form } => membership::run(part, runs, form),
-        Command::Upgrade { released, form } => upgrade::run(&released, form),
+        Command::Upgrade {
+            released,
+            commit,
+            form,
+        } => upgrade::run(&released, commit, form),
         Command::Failover { rounds, form } => failover::run(rounds, form),
         Command::Catchup {
             mib,

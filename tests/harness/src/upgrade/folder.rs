@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use anyhow::{Result, bail, ensure};
 
-use super::{Run, Version, is_refused, switch};
+use super::{Release, Run, Version, is_refused, switch};
 use crate::replicas::client::{Session, propose};
 use crate::replicas::cluster::{PATIENCE, Replicas};
 use crate::replicas::machine::Command;
@@ -52,7 +52,7 @@ pub(super) fn run(run: &Run) -> Result<u64> {
     let mut opened = 0;
     for (version, is_switched) in OPENINGS {
         if is_switched {
-            switch(&members, &members.running())?;
+            switch(run, &members, &members.running())?;
             is_refused(run, &members, &place)?;
         } else {
             place.kill()?;
@@ -72,7 +72,9 @@ pub(super) fn run(run: &Run) -> Result<u64> {
         );
         opened += 1;
     }
-    does_not_admit_the_released(run, &members)?;
+    if run.release == Release::First {
+        does_not_admit_the_released(run, &members)?;
+    }
     println!(
         "upgrade: folder: {} answers and the state are unchanged after opening it {opened} times",
         told.len()

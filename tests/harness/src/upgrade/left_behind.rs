@@ -32,7 +32,7 @@ pub(super) fn run(run: &Run) -> Result<()> {
     let behind = members.follower()?;
     behind.signal(Signal::STOP)?;
     places.retain(|place| place.number != behind.number);
-    switch(&members, &places)?;
+    switch(run, &members, &places)?;
     behind.kill()?;
     run.start(&members, &behind, Version::Released)?;
     for kill in 0..KILLS {

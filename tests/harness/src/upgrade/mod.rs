@@ -3,13 +3,15 @@
 //! - [`chat`]: three demo-chat nodes. Every acknowledged message is delivered on every node, in one order and once.
 //! - [`state`]: three replicas with a state machine, snapshots, client sessions, and nodes that join and leave.
 //! - [`folder`]: a single node, whose folder is the only copy of its data.
-//! - [`left_behind`]: a node that is rolled back after the others have switched versions.
+//! - [`left_behind`]: a node that is rolled back to the first release after the others have switched versions.
+//! - [`rolled_back`]: a voter that is rolled back to the second release after the switch must not stop the cluster.
 //!
 //! `scripts/released` builds the released programs.
 
 mod chat;
 mod folder;
 mod left_behind;
+mod rolled_back;
 mod state;
 
 use std::path::{Path, PathBuf};
@@ -24,6 +26,27 @@ use crate::replicas::place::Place;
 use crate::replicas::program::NOT_STARTED;
 use crate::replicas::protocol::Ask;
 use crate::report::{self, Form, Report};
+
+/// A released commit.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
+pub(crate) enum Release {
+    /// It knows no version switch, and refuses a folder that contains one.
+    #[value(name = "6500476")]
+    First,
+    /// After a switch beyond its version, it stores the log and votes, but applies nothing.
+    #[value(name = "fcc1f02")]
+    Second,
+}
+
+impl Release {
+    /// The highest library version that it supports.
+    fn library_version(self) -> u64 {
+        match self {
+            Self::First => 0,
+            Self::Second => 1,
+        }
+    }
+}
 
 /// What a node runs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -69,6 +92,7 @@ pub(crate) struct Run {
     demo_chat: PathBuf,
     /// The folder with the released programs.
     released: PathBuf,
+    release: Release,
     /// The folder to work in.
     dir: PathBuf,
     quick: bool,
@@ -104,14 +128,19 @@ impl Run {
     }
 }
 
-pub(crate) fn run(released: &Path, form: Form) -> Result<bool> {
-    report::run("upgrade", form, |report| upgrade(report, released))
+pub(crate) fn run(released: &Path, release: Release, form: Form) -> Result<bool> {
+    let name = match release {
+        Release::First => "upgrade",
+        Release::Second => "upgrade_fcc1f02",
+    };
+    report::run(name, form, |report| upgrade(report, released, release))
 }
 
-fn upgrade(report: &mut Report, released: &Path) -> Result<()> {
+fn upgrade(report: &mut Report, released: &Path, release: Release) -> Result<()> {
     let run = Run {
         demo_chat: programs::demo_chat()?,
         released: released.to_path_buf(),
+        release,
         dir: report.dir(),
         quick: report.quick,
         seed: report.seed,
@@ -129,7 +158,10 @@ fn upgrade(report: &mut Report, released: &Path) -> Result<()> {
         let folder = scope.spawn(|| folder::run(&run));
         chat::run(&run, report)?;
         state::run(&run, report)?;
-        left_behind::run(&run)?;
+        match release {
+            Release::First => left_behind::run(&run)?,
+            Release::Second => rolled_back::run(&run)?,
+        }
         match folder.join() {
             Ok(opened) => opened,
             Err(panic) => std::panic::resume_unwind(panic),
@@ -143,21 +175,44 @@ fn upgrade(report: &mut Report, released: &Path) -> Result<()> {
 }
 
 /// Lets the cluster of the nodes in these places switch to what only this version has, and waits until it has.
-fn switch(members: &Replicas, places: &[Arc<Place>]) -> Result<()> {
+fn switch(run: &Run, members: &Replicas, places: &[Arc<Place>]) -> Result<()> {
     for place in places {
         members.insist(place, &Ask::AllowUpgrade)?;
     }
+    wait_for_version(members, places, run.release.library_version() + 1)
+}
+
+/// Waits until these nodes use at least this library version.
+fn wait_for_version(members: &Replicas, places: &[Arc<Place>], wanted: u64) -> Result<()> {
     for place in places {
-        members.wait(&format!("{place} to switch versions"), || {
+        members.wait(&format!("{place} to switch to version {wanted}"), || {
             let version = place.link.value(Ask::LibraryVersion, PATIENCE).ok()?;
-            (version > 0).then_some(())
+            (version >= wanted).then_some(())
         })?;
     }
     Ok(())
 }
 
-/// The released program refuses the folder in `place`, which is behind the switch, and names the reason.
+/// Starts the second release on the folder in `place`, and waits until it has stopped at the switch.
+fn roll_back_after_switch(run: &Run, members: &Replicas, place: &Place) -> Result<()> {
+    place.kill()?;
+    run.start(members, place, Version::Released)?;
+    members.wait(&format!("{place} to ask for the newer program"), || {
+        place
+            .log()
+            .contains("stopped applying commands")
+            .then_some(())
+    })
+}
+
+/// The released program does not go beyond the switch in the folder in `place`, and names the reason. Then the node is
+/// upgraded again.
 fn is_refused(run: &Run, members: &Replicas, place: &Place) -> Result<()> {
+    if run.release == Release::Second {
+        roll_back_after_switch(run, members, place)?;
+        place.kill()?;
+        return run.start(members, place, Version::Present);
+    }
     place.kill()?;
     place.install(run.replica(Version::Released));
     members.start(place, &[])?;

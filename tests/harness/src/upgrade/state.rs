@@ -72,7 +72,7 @@ pub(super) fn run(run: &Run, report: &mut Report) -> Result<()> {
 }
 
 /// One more node comes: the first leads, the others join.
-fn come(run: &Run, members: &Replicas, version: Version) -> Result<Arc<Place>> {
+pub(super) fn come(run: &Run, members: &Replicas, version: Version) -> Result<Arc<Place>> {
     let addresses = members.addresses();
     let place = match addresses.is_empty() {
         true => members.add(&["--lead"])?,
@@ -147,7 +147,7 @@ impl<'a> State<'a> {
     /// released version refuses the folder.
     fn switches(&self) -> Result<()> {
         self.timeline.phase("switch");
-        switch(self.members, &self.members.running())?;
+        switch(self.run, self.members, &self.members.running())?;
         let leader = self.members.wait_leader()?;
         is_refused(self.run, self.members, &leader)?;
         for (place, _) in &self.places {

@@ -1,0 +1,81 @@
+//! A cluster of the second release is upgraded and switches versions by itself. Then one voter is rolled back. It votes
+//! and stores the log, but as the leader it would answer no proposal. So the upgraded voters must keep it from leading,
+//! whether their leader is killed or shuts down.
+
+use std::time::Duration;
+
+use anyhow::{Context as _, Result, ensure};
+
+use super::state::come;
+use super::{Run, Version, roll_back_after_switch, wait_for_version};
+use crate::replicas::client::{Session, propose};
+use crate::replicas::cluster::{PATIENCE, Replicas};
+use crate::replicas::machine::Command;
+use crate::replicas::place::Place;
+use crate::replicas::protocol::Ask;
+
+/// How long the only attempt of a proposal may take.
+const TIMEOUT: Duration = Duration::from_secs(30);
+
+/// See the [module](self).
+pub(super) fn run(run: &Run) -> Result<()> {
+    let members = Replicas::new(&run.dir.join("rolled-back"), &[])?;
+    let places = (0..3).map(|_| come(run, &members, Version::Released));
+    let mut places = places.collect::<Result<Vec<_>>>()?;
+    for place in &places {
+        members.wait_voter(place)?;
+    }
+    let version = run.release.library_version();
+    wait_for_version(&members, &places, version)?;
+    let session = Session::open(&members.links(), PATIENCE)?;
+    for place in &places {
+        place.kill()?;
+        place.install(None);
+        members.start(place, &[])?;
+        members.wait_running(place)?;
+    }
+    wait_for_version(&members, &places, version + 1)?;
+
+    let old = members.follower()?;
+    roll_back_after_switch(run, &members, &old)?;
+    places.retain(|place| place.number != old.number);
+    let rounds = run.form(20, 4);
+    for round in 0..rounds {
+        let (leader, other) = members.wait("an upgraded leader that both others follow", || {
+            let leader = members.leader(None)?;
+            let at = places.iter().position(|at| at.number == leader.number)?;
+            let (status, other) = (leader.link.status().ok()?, &places[1 - at]);
+            let follows = |place: &Place| {
+                let own = place.link.status();
+                own.is_ok_and(|own| own.leader == Some(status.id) && own.commit >= status.commit)
+            };
+            (follows(other) && follows(&old)).then_some((leader, other))
+        })?;
+        let how = if round % 2 == 0 {
+            leader.kill()?;
+            "was killed"
+        } else {
+            members.insist(&leader, &Ask::Shutdown)?;
+            leader.wait_exit()?;
+            "shut down"
+        };
+        // The only majority now includes the node that was rolled back.
+        let name = session.name();
+        propose(&other.link, &Command::Add(1), name.now(), TIMEOUT)
+            .with_context(|| format!("round {round}: propose on {other} after {leader} {how}"))?;
+        members.start(&leader, &[])?;
+    }
+
+    old.kill()?;
+    run.start(&members, &old, Version::Present)?;
+    members.converge(PATIENCE)?;
+    let counter = old.link.value(Ask::Counter { stale: true }, PATIENCE)?;
+    ensure!(
+        counter == rounds,
+        "{old} has applied {counter} of {rounds} commands after its second upgrade"
+    );
+    println!(
+        "upgrade: with a voter rolled back after the switch, proposals succeeded after each of {rounds} changes of leader"
+    );
+    Ok(())
+}
