@@ -1,36 +1,49 @@
-//! The example programs of the released commit, as they were written against it, compiled with the present version.
+//! The example programs of the released commits, as they were written against them, compiled with the present version.
 //!
 //! A program starts other processes of itself, and gives them arguments of its own. So this binary runs the one whose name it
-//! has: the tests make a hard link for each.
+//! has, such as `kv-fcc1f02`: the tests make a hard link for each.
 //!
-//! The only change to the files beside this one is that the comment at the top is no documentation, which `include!` refuses.
-
-// They name what they share by the name of its crate.
-extern crate self as examples;
+//! The only change to the programs is that the comment at the top is no documentation, which `include!` refuses.
 
 #[path = "examples/lib.rs"]
-mod shared;
-
-pub(crate) use shared::{Processes, free_ports, peers, told};
+mod shared_6500476;
+#[path = "../fcc1f02/programs/examples/lib.rs"]
+mod shared_fcc1f02;
 
 macro_rules! programs {
-    ($($name:ident)*) => {
-        $(mod $name {
-            include!(concat!(stringify!($name), ".rs"));
+    ($release:ident, $folder:literal, $shared:ident: $($name:ident)*) => {
+        mod $release {
+            $(mod $name {
+                // They name what they share by the name of its crate.
+                #[allow(unused_imports)]
+                use crate::$shared as examples;
 
-            pub(super) fn run() -> anyhow::Result<()> {
-                main()
-            }
-        })*
+                include!(concat!($folder, stringify!($name), ".rs"));
 
-        fn main() -> anyhow::Result<()> {
-            let program = std::env::current_exe()?;
-            match program.file_name().and_then(|name| name.to_str()) {
-                $(Some(stringify!($name)) => $name::run(),)*
-                _ => anyhow::bail!("its name must be one of:{}", concat!($(" ", stringify!($name)),*)),
+                pub(super) fn run() -> anyhow::Result<()> {
+                    main()
+                }
+            })*
+
+            pub(super) fn run(name: &str) -> anyhow::Result<()> {
+                match name {
+                    $(stringify!($name) => $name::run(),)*
+                    _ => anyhow::bail!("there is no program {name}"),
+                }
             }
         }
     };
 }
 
-programs!(counter dinner first kv tail);
+programs!(of_6500476, "", shared_6500476: counter dinner first kv tail);
+programs!(of_fcc1f02, "../fcc1f02/programs/", shared_fcc1f02: counter dinner first kv tail);
+
+fn main() -> anyhow::Result<()> {
+    let program = std::env::current_exe()?;
+    let name = program.file_name().and_then(|name| name.to_str());
+    match name.and_then(|name| name.split_once('-')) {
+        Some((name, "6500476")) => of_6500476::run(name),
+        Some((name, "fcc1f02")) => of_fcc1f02::run(name),
+        _ => anyhow::bail!("its name must be that of a program and a commit, such as kv-fcc1f02"),
+    }
+}

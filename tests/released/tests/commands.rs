@@ -1,5 +1,6 @@
 //! The flags, the variables and the exit codes of the programs.
 
+use std::collections::BTreeSet;
 use std::process::{Command, Stdio};
 
 use harness::chat::node::{Node, Spec};
@@ -8,12 +9,18 @@ use processes::Signal;
 use crate::folders::unpack;
 use crate::{WAIT, program, run};
 
-/// Its lines are commands with all their flags, and then variables.
-const COMMANDS: &str = include_str!("../commands.txt");
+/// The commands of all releases with all their flags, and the variables.
+fn lines() -> impl Iterator<Item = &'static str> {
+    let files = [
+        include_str!("../commands.txt"),
+        include_str!("../fcc1f02/commands.txt"),
+    ];
+    BTreeSet::from_iter(files.into_iter().flat_map(str::lines)).into_iter()
+}
 
 #[test]
 fn every_flag_is_known() {
-    for line in COMMANDS.lines().filter(|line| line.contains(' ')) {
+    for line in lines().filter(|line| line.contains(' ')) {
         let (name, arguments) = line.split_once(' ').unwrap();
         let mut command = Command::new(program(name));
         // What it is told before it is asked for help must be right.
@@ -40,7 +47,7 @@ fn every_variable_is_read() {
     };
     let without = refused(None);
     assert!(without.contains("/dev/null"), "{without}");
-    for variable in COMMANDS.lines().filter(|line| !line.contains(' ')) {
+    for variable in lines().filter(|line| !line.contains(' ')) {
         // The folder itself, and what is looked at after it.
         if !["RAFT_DATA", "RAFT_LISTEN"].contains(&variable) {
             assert_ne!(refused(Some(variable)), without, "{variable}");
@@ -62,7 +69,7 @@ fn every_setting_is_known_in_a_file() {
         error.lines().last().unwrap().replace(setting, "")
     };
     let unknown = refused("unknown");
-    for variable in COMMANDS.lines().filter(|line| !line.contains(' ')) {
+    for variable in lines().filter(|line| !line.contains(' ')) {
         let setting = variable.strip_prefix("RAFT_").unwrap().to_lowercase();
         // A file cannot name another.
         if setting != "config" {
@@ -105,7 +112,7 @@ fn demo_chat_ends_as_documented() {
 /// 0 all is well, 1 something is wrong with the folder, 2 the question was wrong or `--yes` is missing.
 #[test]
 fn raftctl_ends_as_documented() {
-    let folder = unpack("lead");
+    let folder = unpack("folders/lead");
     let ends = |arguments: &[&str]| {
         let mut command = Command::new(program("raftctl"));
         run(command.args(arguments).current_dir(&folder)).0

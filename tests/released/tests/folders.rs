@@ -1,7 +1,7 @@
 //! Data folders that the released programs wrote, opened by those of this version.
 //!
 //! First `raftctl` must say of each folder what it said then. Then nodes are started on the folders: they have all that was
-//! acknowledged, and go on.
+//! acknowledged, and go on. The folders of commit fcc1f02 have switched to library version 1.
 
 use std::fs;
 use std::path::Path;
@@ -20,9 +20,9 @@ use tempfile::TempDir;
 use crate::{WAIT, program, run};
 
 /// The data folders `node1` and so on of one cluster, and what was said of them.
-pub(crate) fn unpack(kind: &str) -> TempDir {
+pub(crate) fn unpack(archive: &str) -> TempDir {
     let folder = tempfile::tempdir().unwrap();
-    let archive = format!("{}/folders/{kind}.tar.gz", env!("CARGO_MANIFEST_DIR"));
+    let archive = format!("{}/{archive}.tar.gz", env!("CARGO_MANIFEST_DIR"));
     let mut tar = Command::new("tar");
     let (code, _, error) = run(tar.args(["-xzf", &archive, "-C"]).arg(folder.path()));
     assert_eq!(code, Some(0), "{error}");
@@ -149,7 +149,7 @@ fn go_on(nodes: &[Arc<Node>], then: &[String]) {
 /// One node, started twice.
 #[test]
 fn of_a_node_alone() {
-    let folder = unpack("lead");
+    let folder = unpack("folders/lead");
     let folder = folder.path();
     look(folder, 1);
     let at = format!("127.0.0.1:{}", free_ports(1).unwrap()[0]);
@@ -161,7 +161,7 @@ fn of_a_node_alone() {
 /// Three nodes that were started with a list of peers.
 #[test]
 fn of_a_list_of_peers() {
-    let folder = unpack("peers");
+    let folder = unpack("folders/peers");
     let folder = folder.path();
     look(folder, 3);
     let ports = free_ports(3).unwrap();
@@ -175,7 +175,11 @@ fn of_a_list_of_peers() {
 /// Node 1 led, 2 to 5 joined, 5 to stay a learner; node 4 was removed.
 #[test]
 fn of_members_that_came_and_went() {
-    let folder = unpack("members");
+    open_members(&unpack("folders/members"));
+    open_members(&unpack("fcc1f02/folders/members"));
+}
+
+fn open_members(folder: &TempDir) {
     let folder = folder.path();
     look(folder, 5);
     // All have moved, and find each other by the first.
@@ -206,7 +210,11 @@ fn of_members_that_came_and_went() {
 /// The node was killed with SIGKILL while it wrote.
 #[test]
 fn of_a_node_that_was_killed() {
-    let folder = unpack("killed");
+    open_killed(&unpack("folders/killed"));
+    open_killed(&unpack("fcc1f02/folders/killed"));
+}
+
+fn open_killed(folder: &TempDir) {
     let folder = folder.path();
     look(folder, 1);
     let messages = messages(folder);
@@ -226,7 +234,11 @@ fn of_a_node_that_was_killed() {
 /// ask again for what was answered.
 #[test]
 fn of_a_state_machine_with_a_snapshot_and_sessions() {
-    let folder = unpack("snapshot");
+    open_snapshot(&unpack("folders/snapshot"));
+    open_snapshot(&unpack("fcc1f02/folders/snapshot"));
+}
+
+fn open_snapshot(folder: &TempDir) {
     let folder = folder.path();
     look(folder, 2);
     program("demo-chat");

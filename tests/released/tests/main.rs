@@ -1,11 +1,11 @@
-//! What the released commit promises to users: what was written against it compiles and works, and its data folders open with
-//! nothing lost.
+//! What the released commits promise to users: what was written against them compiles and works, and their data folders open
+//! with nothing lost. The files of commit fcc1f02 are in the folder of this name, and all others are of commit 6500476.
 //!
 //! - [`api`] names every public item of the library crates, as they were there
-//! - [`pages`] has the code blocks of its manual
-//! - [`programs`] runs its examples
+//! - [`pages`] has the code blocks of the first manual
+//! - [`programs`] runs their examples, and the present `kv` with their command lines
 //! - [`commands`] has the flags, the variables and the exit codes of `demo-chat` and `raftctl`
-//! - [`folders`] opens data folders that its programs wrote; `tests/released/record` made them
+//! - [`folders`] opens data folders that their programs wrote; `tests/released/record` made them
 //!
 //! Nothing here is to be changed together with the library: a program of a user would not be.
 
@@ -30,7 +30,7 @@ use std::time::{Duration, Instant};
 /// How long anything may take that must happen.
 const WAIT: Duration = Duration::from_secs(60);
 
-/// `demo-chat` or `raftctl` of this version, built anew unless `DEMO_CHAT` names the chat.
+/// A program of this version, built anew unless `DEMO_CHAT` names the chat.
 fn program(name: &str) -> PathBuf {
     let demo_chat = harness::programs::built_demo_chat().unwrap();
     demo_chat.with_file_name(name)

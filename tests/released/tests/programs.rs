@@ -9,7 +9,7 @@ use std::sync::mpsc::{Receiver, channel};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use crate::{WAIT, run};
+use crate::{WAIT, program, run};
 
 /// The program under its own name, which says what it does. Cargo builds all of them as one example, with the tests.
 fn example(name: &str) -> PathBuf {
@@ -44,7 +44,7 @@ fn number(text: &str) -> u64 {
 
 #[test]
 fn dinner() {
-    let lines = lines("dinner");
+    let lines = lines("dinner-6500476");
     let [agreed] = behind(&lines, "agreed: ")[..] else {
         panic!("{lines:#?}");
     };
@@ -54,7 +54,7 @@ fn dinner() {
 
 #[test]
 fn counter() {
-    let lines = lines("counter");
+    let lines = lines("counter-6500476");
     assert_eq!(behind(&lines, " led, and is killed").len(), 6, "{lines:#?}");
     let added: u64 = behind(&lines, " has added ").into_iter().map(number).sum();
     let counter = behind(&lines, " were added, and the counter says ");
@@ -63,10 +63,23 @@ fn counter() {
 
 #[test]
 fn tail() {
-    let lines = lines("tail");
+    let lines = lines("tail-6500476");
     assert_eq!(lines.last().unwrap(), "20 orders, 20 mails");
     let again = behind(&lines, "handed over again, and done already: ");
     assert_eq!(again, ["order 8"], "{lines:#?}");
+}
+
+/// Each of them checks its own result, and fails if it is wrong.
+#[test]
+fn dinner_counter_and_tail_of_fcc1f02() {
+    for (name, last) in [
+        ("dinner-fcc1f02", "all nodes agree on "),
+        ("counter-fcc1f02", " increments, and the counter is "),
+        ("tail-fcc1f02", "20 orders, 20 mails"),
+    ] {
+        let lines = lines(name);
+        assert!(lines.last().unwrap().contains(last), "{lines:#?}");
+    }
 }
 
 /// A running program; it ends with this.
@@ -102,13 +115,18 @@ impl Running {
 /// The README's first program, on the ports that it has.
 #[test]
 fn first() {
+    run_first("first-6500476");
+    run_first("first-fcc1f02");
+}
+
+fn run_first(name: &str) {
     let deadline = Instant::now() + WAIT;
     let in_use = |port: &u16| TcpListener::bind(("127.0.0.1", *port)).is_err();
     while [7001, 7002, 7003].iter().any(in_use) {
         assert!(Instant::now() < deadline, "ports 7001 to 7003 are in use");
         thread::sleep(Duration::from_millis(200));
     }
-    let (program, folder) = (example("first"), tempfile::tempdir().unwrap());
+    let (program, folder) = (example(name), tempfile::tempdir().unwrap());
     let start = |id: u64| {
         let mut command = Command::new(&program);
         Running::start(command.arg(id.to_string()).current_dir(&folder))
@@ -127,28 +145,65 @@ fn first() {
     }
 }
 
-/// Two nodes of the store, one of which joins the other, and leaves again.
+/// The arguments of `kv` for an HTTP address, the address of the node, its folder, and the members to join.
+type KvArguments = fn([&str; 3], &[&str]) -> Vec<String>;
+
+const KV_6500476: KvArguments = |own, members| {
+    let words = own.iter().chain(members);
+    words.map(|&word| word.to_owned()).collect()
+};
+
+const KV_FCC1F02: KvArguments = |[http, at, data], members| {
+    let mut words = ["--http", http, "--at", at, "--data", data]
+        .map(str::to_owned)
+        .to_vec();
+    if !members.is_empty() {
+        words.extend(["--join".to_owned(), members.join(",")]);
+    }
+    words
+};
+
 #[test]
 fn kv() {
-    let (program, folder) = (example("kv"), tempfile::tempdir().unwrap());
-    let ports = processes::free_ports(2).unwrap();
-    let [one, two] = [0, 1].map(|n| format!("127.0.0.1:{}", ports[n]));
-    let start = |address: &String, member: Option<&String>| {
-        let mut command = Command::new(&program);
-        command.args(["127.0.0.1:0", address]);
-        command.arg(folder.path().join(address)).args(member);
-        let node = Running::start(&mut command);
+    run_kv(&example("kv-6500476"), KV_6500476);
+    run_kv(&example("kv-fcc1f02"), KV_FCC1F02);
+}
+
+#[test]
+fn the_present_kv_has_the_released_command_lines_and_routes() {
+    run_kv(&program("kv"), KV_6500476);
+    run_kv(&program("kv"), KV_FCC1F02);
+}
+
+/// Two nodes of the store, one of which joins the other, and leaves again. Every route is used.
+fn run_kv(program: &Path, arguments: KvArguments) {
+    let folder = tempfile::tempdir().unwrap();
+    let ports = processes::free_ports(3).unwrap();
+    let [one, two, unused] = [0, 1, 2].map(|n| format!("127.0.0.1:{}", ports[n]));
+    let start = |address: &str, members: &[&str]| {
+        let mut command = Command::new(program);
+        command.args(arguments(["127.0.0.1:0", address, address], members));
+        let node = Running::start(command.current_dir(&folder).env("RUST_LOG", "error"));
         let line = node.line();
         let (_, http) = line.split_once(" serves http://").unwrap();
         (node, http.strip_suffix("/kv/").unwrap().to_owned())
     };
-    let (_first, first_http) = start(&one, None);
-    let (mut second, second_http) = start(&two, Some(&one));
+    let (_first, first_http) = start(&one, &[]);
+    let (mut second, second_http) = start(&two, &[&unused, &one]);
     assert_eq!(ask(&first_http, "PUT", "/kv/a", "1").0, 200);
     assert_eq!(ask(&second_http, "GET", "/kv/a", ""), (200, "1".into()));
+    assert_eq!(
+        ask(&second_http, "GET", "/kv/a?stale", ""),
+        (200, "1".into())
+    );
     assert_eq!(ask(&second_http, "GET", "/kv/b", "").0, 404);
-    let gone = (200, "gone for good".into());
-    assert_eq!(ask(&second_http, "POST", "/leave", ""), gone);
+    let (_, members) = ask(&second_http, "GET", "/members", "");
+    assert!(members.contains(&format!("node 2 at {two}: ")), "{members}");
+    if !program.ends_with("kv-6500476") {
+        let (_, metrics) = ask(&first_http, "GET", "/metrics", "");
+        assert!(metrics.contains("\nraft_is_leader{"), "{metrics}");
+    }
+    assert_eq!(ask(&second_http, "POST", "/leave", "").0, 200);
     assert!(second.process.wait().unwrap().success());
     assert_eq!(ask(&first_http, "DELETE", "/kv/a", ""), (200, "1".into()));
 }
