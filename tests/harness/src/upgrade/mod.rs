@@ -195,18 +195,16 @@ fn wait_for_version(members: &Replicas, places: &[Arc<Place>], wanted: u64) -> R
 
 /// Starts the second release on the folder in `place`, and waits until it has stopped at the switch.
 fn roll_back_after_switch(run: &Run, members: &Replicas, place: &Place) -> Result<()> {
+    let before = place.status()?.applied;
     place.kill()?;
     run.start(members, place, Version::Released)?;
-    members.wait(&format!("{place} to ask for the newer program"), || {
-        place
-            .log()
-            .contains("stopped applying commands")
-            .then_some(())
+    members.wait(&format!("{place} to stop at the switch"), || {
+        let status = place.link.status().ok()?;
+        (status.commit >= before && status.applied < status.commit).then_some(())
     })
 }
 
-/// The released program does not go beyond the switch in the folder in `place`, and names the reason. Then the node is
-/// upgraded again.
+/// The released program does not go beyond the switch in the folder in `place`. Then the node is upgraded again.
 fn is_refused(run: &Run, members: &Replicas, place: &Place) -> Result<()> {
     if run.release == Release::Second {
         roll_back_after_switch(run, members, place)?;
