@@ -4,15 +4,18 @@
 
 use std::sync::Arc;
 
-use actix::{Actor, Addr, Arbiter, Context, Handler, Message};
+use actix::prelude::*;
 use raft_core::{Entry, LogIndex};
 
 use crate::{LogReader, StorageError};
 
 /// The actor that reads entries which are no longer in memory. It ends, together with its thread, when its last address
-/// is dropped.
+/// is dropped and all requests are answered.
 pub struct LogReads {
     reader: Arc<dyn LogReader>,
+    /// Whether the last message was a request. If so, the mailbox may contain more.
+    has_read: bool,
+    has_own_thread: bool,
 }
 
 impl LogReads {
@@ -20,16 +23,53 @@ impl LogReads {
     #[must_use]
     pub fn start(reader: Arc<dyn LogReader>) -> Addr<Self> {
         let arbiter = Arbiter::new();
-        Self::start_in_arbiter(&arbiter.handle(), |_| Self { reader })
+        Self::start_in_arbiter(&arbiter.handle(), |_| Self::new(reader, true))
+    }
+
+    /// Starts the actor on this thread, for simulations.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn start_on_current_thread(reader: Arc<dyn LogReader>) -> Addr<Self> {
+        Actor::start(Self::new(reader, false))
+    }
+
+    fn new(reader: Arc<dyn LogReader>, has_own_thread: bool) -> Self {
+        Self {
+            reader,
+            has_read: false,
+            has_own_thread,
+        }
     }
 }
 
 impl Actor for LogReads {
     type Context = Context<Self>;
 
-    fn stopped(&mut self, _: &mut Self::Context) {
-        Arbiter::current().stop();
+    fn stopping(&mut self, ctx: &mut Self::Context) -> Running {
+        if !std::mem::take(&mut self.has_read) {
+            return Running::Stop;
+        }
+        // Actix handles 256 messages at a time, and asks again after the next ones.
+        ctx.address().do_send(Wake);
+        Running::Continue
     }
+
+    fn stopped(&mut self, _: &mut Self::Context) {
+        if self.has_own_thread {
+            Arbiter::current().stop();
+        }
+    }
+}
+
+/// Makes actix poll the actor again.
+#[derive(Message)]
+#[rtype(result = "()")]
+struct Wake;
+
+impl Handler<Wake> for LogReads {
+    type Result = ();
+
+    fn handle(&mut self, _: Wake, _: &mut Self::Context) {}
 }
 
 /// Requests entries. The response is that of [`LogReader::read`]. The sender has to limit the number of requests in
@@ -49,6 +89,7 @@ impl Handler<ReadEntries> for LogReads {
     type Result = Result<Vec<Entry>, StorageError>;
 
     fn handle(&mut self, read: ReadEntries, _: &mut Self::Context) -> Self::Result {
+        self.has_read = true;
         self.reader.read(read.from, read.through, read.bytes_max)
     }
 }

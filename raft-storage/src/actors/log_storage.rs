@@ -1,8 +1,8 @@
 //! The actor that writes the log, usually on a thread of its own.
 //!
 //! It blocks during the sync. Writes that arrive in the meantime wait in its mailbox and become the next batch: a group
-//! commit without a timer. A batch ends when the mailbox is empty, or when the batch is large enough, because under
-//! constant load the mailbox is never empty.
+//! commit without a timer. A batch ends when the mailbox is empty, when the batch is large enough, or after the 256
+//! messages that actix handles in a row.
 //!
 //! Invariants:
 //! - [`WithheldMessages::release`](raft_core::WithheldMessages::release) is called in one place, after the sync.
@@ -28,7 +28,7 @@ use crate::{Batch, LogStore, MetadataUpdate, StorageError};
 /// A batch with this many bytes of entries is written even if more writes are waiting.
 const BATCH_BYTES_MAX: usize = 4 << 20;
 
-/// How often [`LogStore::settle`] is called while nothing is written.
+/// How often [`LogStore::settle`] is called.
 const SETTLE_EVERY: Duration = Duration::from_millis(500);
 
 /// Slower writes are logged. This is the usual minimum election timeout.
@@ -41,8 +41,9 @@ pub struct LogStorage {
     store: Option<Box<dyn LogStore>>,
     listener: Box<dyn WriteListener>,
     pending: PendingWrites,
-    /// Whether a [`Flush`] is in the mailbox.
+    /// Whether a [`Flush`] is on its way.
     flush_notified: bool,
+    settled_at: Instant,
     failed: Option<StorageError>,
     has_own_thread: bool,
 }
@@ -100,7 +101,7 @@ pub struct DurableWrites {
 #[rtype(result = "Result<(), StorageError>")]
 pub struct Close;
 
-/// The actor sends this to itself. It arrives when all earlier messages were handled.
+/// The actor sends this to itself. As a notification, it can overtake messages in the mailbox.
 #[derive(Message)]
 #[rtype(result = "()")]
 struct Flush;
@@ -141,7 +142,8 @@ impl LogStorage {
     /// running actor system.
     ///
     /// The actor ends after a [`Close`], when its last address is dropped, when the listener no longer needs it, and
-    /// with the actor system. In each case, the store is closed properly.
+    /// with the actor system. In each case, the store is closed properly. Waiting writes are carried out first, except
+    /// at the end of the system: then the listener receives [`StorageError::Ended`].
     #[must_use]
     pub fn start(
         store: Box<dyn LogStore>,
@@ -176,6 +178,7 @@ impl LogStorage {
             listener,
             pending: PendingWrites::default(),
             flush_notified: false,
+            settled_at: Instant::now(),
             failed: None,
             has_own_thread,
         }
@@ -191,6 +194,10 @@ impl LogStorage {
         } = std::mem::take(&mut self.pending);
         let Some(through) = through else { return };
         let began = Instant::now();
+        // The timer has to wait for 256 messages, each of which can be a full batch.
+        if began >= self.settled_at + SETTLE_EVERY {
+            self.settle();
+        }
         if self.call_store(|store| store.write(&batch)).is_err() {
             return;
         }
@@ -212,6 +219,11 @@ impl LogStorage {
             .collect();
         self.report(Ok(DurableWrites { through, messages }));
         self.end_if_unneeded(ctx);
+    }
+
+    fn settle(&mut self) {
+        self.settled_at = Instant::now();
+        let _ = self.call_store(|store| store.settle());
     }
 
     /// Calls the store. The first error or panic is reported, and is followed by no further call.
@@ -248,6 +260,9 @@ impl LogStorage {
             drop(store);
             Ok(())
         });
+        if let (Err(error), None) = (&closed, &self.failed) {
+            tracing::warn!(%error, "the store did not close cleanly");
+        }
         self.failed.clone().map_or(closed.and(dropped), Err)
     }
 
@@ -255,7 +270,8 @@ impl LogStorage {
     /// end an actor with a timer.
     fn end_if_unneeded(&mut self, ctx: &mut Context<Self>) {
         if !self.listener.is_there() || !ctx.connected() {
-            ctx.stop();
+            // The mailbox may still contain writes, which come first.
+            ctx.address().do_send(Close);
         }
     }
 }
@@ -280,19 +296,17 @@ impl Actor for LogStorage {
     type Context = Context<Self>;
 
     fn started(&mut self, ctx: &mut Self::Context) {
-        // Under constant load, this timer does not run, but then the store syncs the same data with its writes.
         ctx.run_interval(SETTLE_EVERY, |actor, ctx| {
-            let _ = actor.call_store(|store| store.settle());
+            actor.settle();
             actor.end_if_unneeded(ctx);
         });
     }
 
     fn stopped(&mut self, _: &mut Self::Context) {
-        if self.store.is_some()
-            && let Err(error) = self.close()
-        {
-            tracing::warn!(%error, "the store did not close cleanly");
+        if self.store.is_some() && self.pending.through.is_some() {
+            self.report(Err(StorageError::Ended));
         }
+        let _ = self.close();
         if self.has_own_thread {
             Arbiter::current().stop();
         }

@@ -59,6 +59,14 @@ pub enum StorageError {
         /// What is wrong with it.
         damage: Damage,
     },
+    /// The data folder, or a file in it, was deleted, moved or replaced while the store was open.
+    #[error("{} was deleted or replaced while the node was running, so it can no longer store anything: `join` the cluster again \
+             with an empty data folder from the same address, or move the folder back if it was only moved", path.display())]
+    #[non_exhaustive]
+    Deleted {
+        /// The first file that was found to be missing or different.
+        path: PathBuf,
+    },
     /// The first requested entry was removed from the start of the log.
     #[error("entries before {first} have been compacted")]
     Compacted {

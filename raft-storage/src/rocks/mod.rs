@@ -18,6 +18,7 @@ mod db;
 pub mod offline;
 mod open;
 mod options;
+mod presence;
 mod read;
 mod state;
 mod tables;
@@ -44,6 +45,7 @@ use cleanup::CleanupThread;
 use crash_point::CrashPoint;
 use db::Database;
 pub use open::open_rocksdb;
+use presence::KnownFile;
 use read::SharedDatabase;
 use state::NodeRecords;
 
@@ -65,6 +67,10 @@ struct RocksStore {
     failure: Option<StorageError>,
     /// The value that is being written. It is kept so that its memory is used again.
     value: Vec<u8>,
+    /// The folder, and files that stay in it as long as the store is open.
+    known_files: Vec<KnownFile>,
+    /// The snapshot to which the database refers.
+    snapshot_file: Option<KnownFile>,
     /// Released last, after the database and the mark file were closed.
     folder: Option<Folder>,
 }
@@ -79,9 +85,15 @@ impl RocksStore {
             return Err(cause.clone());
         }
         self.failure = Some(StorageError::Panicked("inside the store".to_owned()));
-        let result = call(self);
+        // A deleted folder can cause all kinds of errors.
+        let result = call(self).map_err(|error| self.check_files().err().unwrap_or(error));
         self.failure = result.clone().err();
         result
+    }
+
+    fn check_files(&self) -> Result<(), StorageError> {
+        let mut files = self.known_files.iter().chain(&self.snapshot_file);
+        files.try_for_each(KnownFile::check)
     }
 
     fn try_write(&mut self, batch: &Batch) -> Result<(), StorageError> {
@@ -128,6 +140,7 @@ impl RocksStore {
         self.outline = after;
         self.update_mark(batch, records_changed)?;
         if let Some(file) = file {
+            self.snapshot_file = Some(KnownFile::new(&self.snapshots.file(file.last))?);
             self.snapshots.set_named(file);
             self.cleanup.wake();
         }
@@ -359,6 +372,7 @@ impl LogStore for RocksStore {
 
     fn settle(&mut self) -> Result<(), StorageError> {
         self.run_write(|store| {
+            store.check_files()?;
             if let Some(db) = store.shared.lock().as_ref() {
                 db.check_background()?;
             }
@@ -377,7 +391,8 @@ impl LogStore for RocksStore {
     fn close(&mut self) -> Result<(), StorageError> {
         let result = self.run_write(|store| {
             let mark::MarkRecord { node, claim, .. } = store.mark.record();
-            store.mark.write_both(node, claim)
+            store.mark.write_both(node, claim)?;
+            store.check_files()
         });
         self.failure = Some(StorageError::Closed);
         self.snapshots.close();

@@ -19,6 +19,7 @@ use super::{
     cleanup::CleanupThread,
     content::{DatabaseContent, wrong_node},
     db::Database,
+    presence::KnownFile,
     state,
 };
 use crate::{
@@ -81,6 +82,16 @@ fn open_folder(folder: Folder, node: Option<NodeId>) -> Result<OpenedStore, Open
         known: state.known(),
     };
     let cursors = state.cursors.clone();
+    let dir = folder.path();
+    let files = [
+        dir.to_owned(),
+        dir.join(mark::FILE),
+        folder.database().join("LOCK"),
+    ];
+    let known_files = files.iter().map(|file| KnownFile::new(file));
+    let known_files = known_files.collect::<Result<_, _>>()?;
+    let snapshot_file = named.map(|named| KnownFile::new(&snapshots.file(named.last)));
+    let snapshot_file = snapshot_file.transpose()?;
     let shared = SharedDatabase::new(db, outline.start().index);
     let cleanup = CleanupThread::start(shared.clone(), snapshots.clone())?;
     // An earlier start may have hidden entries, and ended before it freed their space.
@@ -95,6 +106,8 @@ fn open_folder(folder: Folder, node: Option<NodeId>) -> Result<OpenedStore, Open
         cleanup,
         failure: None,
         value: Vec::new(),
+        known_files,
+        snapshot_file,
         folder: Some(folder),
     };
     Ok(OpenedStore {

@@ -491,3 +491,120 @@ fn the_actor_ends_when_its_last_address_is_dropped() {
         );
     });
 }
+
+#[test]
+fn all_waiting_writes_are_written_when_the_last_address_is_dropped() {
+    over_memory(async |disk, storage| {
+        storage.block(&disk);
+        for index in 1..=1000 {
+            storage.write(persist(index, None, &[entry(1, index, 5)]));
+        }
+        drop(storage.addr);
+        disk.release();
+        eventually("the disk is free", || disk.open(Some(NODE)).is_ok());
+        let last = disk.open(Some(NODE)).unwrap().recovered.last;
+        assert_eq!(last.index, LogIndex(1000));
+    });
+}
+
+#[test]
+fn writes_that_are_dropped_with_the_system_are_reported() {
+    struct Results(mpsc::Sender<WriteResult>);
+
+    impl WriteListener for Results {
+        fn hear(&mut self, written: WriteResult) {
+            self.0.send(written).unwrap();
+        }
+
+        fn is_there(&self) -> bool {
+            true
+        }
+    }
+
+    let (sender, results) = mpsc::channel();
+    let storage = System::new().block_on(async {
+        let store = MemoryDisk::new().open(Some(NODE)).unwrap().store;
+        let storage = LogStorage::start_on_current_thread(store, Results(sender));
+        let started = storage.addr.send(MetadataUpdate::default());
+        started.await.unwrap().unwrap();
+        let write = persist(1, None, &[entry(1, 1, 5)]);
+        storage.addr.do_send(Write(vec![write]));
+        storage
+    });
+    assert!(!storage.addr.connected());
+    let result = results.try_recv().unwrap().0;
+    assert!(matches!(result, Err(StorageError::Ended)), "{result:?}");
+}
+
+#[test]
+fn all_waiting_reads_are_answered_when_the_last_address_is_dropped() {
+    /// Blocks until the test has dropped the sender.
+    struct Blocked(std::sync::Mutex<mpsc::Receiver<()>>);
+
+    impl LogReader for Blocked {
+        fn read(&self, _: LogIndex, _: LogIndex, _: usize) -> Result<Vec<Entry>, StorageError> {
+            let _ = self.0.lock().unwrap().recv();
+            Ok(Vec::new())
+        }
+    }
+
+    System::new().block_on(async {
+        let (release, blocked) = mpsc::channel();
+        let reads = LogReads::start(Arc::new(Blocked(blocked.into())));
+        let read = ReadEntries {
+            from: LogIndex(1),
+            through: LogIndex(1),
+            bytes_max: 1,
+        };
+        let sent: Vec<_> = (0..1000).map(|_| reads.clone().send(read)).collect();
+        drop((reads, release));
+        for sent in sent {
+            sent.await.unwrap().unwrap();
+        }
+    });
+}
+
+#[test]
+fn a_store_settles_although_writes_never_pause() {
+    /// Requests another full batch during each write, so that the mailbox is never empty.
+    struct Busy(Arc<std::sync::OnceLock<Addr<LogStorage>>>, mpsc::Sender<()>);
+
+    impl LogStore for Busy {
+        fn write(&mut self, _: &Batch) -> Result<(), StorageError> {
+            let large = persist(1, None, &[entry(1, 1, BATCH_BYTES_MAX)]);
+            self.0.wait().do_send(Write(vec![large]));
+            thread::sleep(Duration::from_millis(50));
+            Ok(())
+        }
+
+        fn record(&mut self, _: &MetadataUpdate) -> Result<(), StorageError> {
+            Ok(())
+        }
+
+        fn settle(&mut self) -> Result<(), StorageError> {
+            self.1.send(()).unwrap();
+            Err(StorageError::Injected)
+        }
+
+        fn reader(&self) -> Arc<dyn LogReader> {
+            unreachable!("nobody reads here")
+        }
+
+        fn snapshots(&self) -> Arc<dyn Snapshots> {
+            let opened = MemoryDisk::new().open(Some(NODE)).unwrap();
+            opened.store.snapshots()
+        }
+
+        fn close(&mut self) -> Result<(), StorageError> {
+            Ok(())
+        }
+    }
+
+    System::new().block_on(async {
+        let (addr, (sender, settled)) = (Arc::default(), mpsc::channel());
+        let storage = TestStorage::new(Box::new(Busy(Arc::clone(&addr), sender)));
+        addr.set(storage.addr.clone()).unwrap();
+        storage.write(persist(1, None, &[]));
+        settled.recv_timeout(Duration::from_secs(10)).unwrap();
+    });
+}
