@@ -35,7 +35,7 @@ use crate::delivery::lag::Lag;
 use crate::ledger::ApplyProgress;
 use crate::ledger::Settlement;
 use crate::metrics::{DeliveryMetrics, Registry};
-use crate::proposals::router::send_answers;
+use crate::proposals::router::AnswerSender;
 use crate::proposals::{Proposal, Settled};
 use crate::snapshots::LogBegins;
 use crate::view::NotSent;
@@ -102,6 +102,7 @@ pub(crate) struct Applier<P: ApplierPorts> {
     /// Whether entries are being read from the log.
     reading: bool,
     going_on: bool,
+    answer_sender: AnswerSender,
     waiting_reads: Reads,
     pub(super) digests: Digests,
     leadership: LeadershipChanged,
@@ -138,6 +139,7 @@ impl<P: ApplierPorts> Applier<P> {
             target: shown.index,
             reading: false,
             going_on: false,
+            answer_sender: AnswerSender::default(),
             waiting_reads: Reads::default(),
             digests: Digests::new(id, metrics),
             leadership: LeadershipChanged { leads: false },
@@ -328,6 +330,8 @@ impl<P: ApplierPorts> Applier<P> {
 
     /// Announces a digest, and compares those of the peers. Called every 50 ms.
     pub(crate) fn sweep(&mut self) {
+        // This reports answers that were dropped.
+        self.tell(self.answers());
         let now = self.ports.now();
         if self.leadership.leads
             && now.saturating_duration_since(self.announced_at) >= ANNOUNCE
@@ -369,14 +373,12 @@ impl<P: ApplierPorts> Applier<P> {
         }
     }
 
-    /// Sends peers the outcomes of the proposals that they have forwarded, and returns others to the node. If an answer
-    /// is lost, the peer's own timeout ends the wait.
+    /// Sends peers the outcomes of the proposals that they have forwarded, and returns others to the node.
     fn tell(&mut self, answers: Answers) {
-        for (id, answers) in answers.peers {
-            if let Some(link) = self.peers.get(&id) {
-                send_answers(id, answers, |frame| self.ports.send(link, frame));
-            }
-        }
+        self.answer_sender.send(answers.peers, |id, frame| {
+            let link = self.peers.get(&id).ok_or(NotSent::Dropped)?;
+            self.ports.send(link, frame)
+        });
         if !answers.back.is_empty() {
             self.ports.tell(FromDelivery::Returned(answers.back));
         }

@@ -68,6 +68,8 @@ impl<P: Ports> Group<P> {
                 self.refused(peer, reason);
             }
             PeerEvent::Accepted { peer, .. } => {
+                // Answers on its previous connection may be lost.
+                self.router.send_again(|to| to == peer);
                 self.accepted(peer);
                 self.departs(peer, Departure::accepted);
             }

@@ -112,6 +112,8 @@ impl<P: Ports> Group<P> {
     /// Begins a shutdown. Proposals and reads that arrived before it are sent first.
     pub(crate) fn shut_down(&mut self) {
         self.flush_everything();
+        self.router.stop_waiting_for_ids();
+        self.flush_everything();
         self.confirm_reads();
         self.queue.shut();
         self.leaving.tell(&Err(MembershipError::NodeEnded));

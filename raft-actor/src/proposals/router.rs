@@ -5,6 +5,8 @@
 //!   the node's session, waiting for a leader, forwarded, or with the [`Applier`](crate::delivery::Applier).
 //! - A proposal that was sent is sent again only if the leader did not accept it, or if it has an id, so that it is
 //!   applied once. Otherwise its outcome is unknown when the connection breaks first.
+//! - A slow connection causes no copies. A proposal is sent again only for a reason: a new leader, a broken connection
+//!   in either direction, or an answer that says so.
 //! - Proposals that a peer has forwarded are never forwarded again.
 
 mod forwarding;
@@ -19,7 +21,7 @@ use bytes::Bytes;
 use raft_core::NodeId;
 use raft_net::{Answer as PeerAnswer, ForwardOutcome, Forwarded, Frame, NotApplied};
 
-pub(crate) use forwarding::send_answers;
+pub(crate) use forwarding::AnswerSender;
 
 use crate::ledger::Request;
 use crate::proposals::own_session::OwnSession;
@@ -43,19 +45,16 @@ const IN_FLIGHT_BYTES_MAX: usize = 4 << 20;
 /// How long no proposals are sent to a node that has answered that it does not lead, unless a new leader is known
 /// earlier.
 const AVOIDED: Duration = Duration::from_millis(100);
-/// The time without an answer after which a proposal with an id is sent again. It doubles each time. Answers are seldom
-/// lost: a leader drops them only when a queue is full.
-const AGAIN_AFTER: Duration = Duration::from_secs(2);
 
 /// The proposals of this node that are not in its log yet.
 pub(crate) struct ProposalRouter {
     command_bytes_max: usize,
-    timeout: Duration,
     pub(crate) own_session: OwnSession,
     /// The limits for what each peer may have waiting here.
     peer_budgets: BTreeMap<NodeId, Arc<Budget>>,
     /// The limits for one peer: the number of proposals, and their bytes.
     peer_budget: (usize, usize),
+    pub(crate) answers: AnswerSender,
     /// Proposals that peers have forwarded in this turn.
     from_peers: Vec<Proposal>,
     /// Proposals that wait for the node's session, from which they get their ids, or until their encoding is known.
@@ -73,26 +72,14 @@ pub(crate) struct ProposalRouter {
     /// Whether a timer is running that ends the time in which proposals are held back
     /// ([`Ports::gather_for`](crate::group::ports::Ports::gather_for)).
     pub(crate) is_gathering: bool,
-    /// Before this, no proposal reaches its deadline, and none is sent again.
+    /// Before this, no proposal reaches its deadline.
     next_due: Option<Instant>,
 }
 
 /// A proposal that was forwarded.
 struct InFlight {
     leader: NodeId,
-    again_at: Instant,
     proposal: Proposal,
-}
-
-impl InFlight {
-    fn due(&self) -> Instant {
-        let deadline = self.proposal.waiter.deadline;
-        if self.proposal.may_be_sent_again() {
-            deadline.min(self.again_at)
-        } else {
-            deadline
-        }
-    }
 }
 
 impl ProposalRouter {
@@ -101,7 +88,7 @@ impl ProposalRouter {
     pub(crate) fn new(config: &crate::Config, starts: u64) -> Self {
         Self {
             command_bytes_max: config.max_command_bytes,
-            timeout: config.propose_timeout,
+            answers: AnswerSender::default(),
             own_session: OwnSession::new(config.session_timeout),
             peer_budget: (
                 config.max_pending_proposals,
@@ -276,21 +263,16 @@ impl ProposalRouter {
     }
 
     /// The first `count` waiting proposals were sent to `leader`.
-    pub(crate) fn were_forwarded(&mut self, leader: NodeId, count: usize, now: Instant) {
+    pub(crate) fn were_forwarded(&mut self, leader: NodeId, count: usize) {
         for _ in 0..count {
             let Some(mut proposal) = self.waiting.pop_front() else {
                 break;
             };
             self.last_request += 1;
             self.forwarded_bytes += proposal.bytes();
-            let again_at = now + AGAIN_AFTER * (1 << proposal.copies.min(10));
             proposal.copies += 1;
-            let in_flight = InFlight {
-                leader,
-                again_at,
-                proposal,
-            };
-            self.note_due(in_flight.due());
+            self.note_due(proposal.waiter.deadline);
+            let in_flight = InFlight { leader, proposal };
             self.forwarded.insert(self.last_request, in_flight);
         }
     }
@@ -327,10 +309,13 @@ impl ProposalRouter {
     pub(crate) fn leader_changed(&mut self, leader: Option<NodeId>) {
         self.avoided = None;
         let Some(leader) = leader else { return };
-        let elsewhere = self.take_forwarded(|in_flight| {
-            in_flight.leader != leader && in_flight.proposal.may_be_sent_again()
-        });
-        for proposal in elsewhere.into_iter().rev() {
+        self.send_again(|to| to != leader);
+    }
+
+    /// Sends the proposals again that were forwarded to these nodes, if they may be.
+    pub(crate) fn send_again(&mut self, to: impl Fn(NodeId) -> bool) {
+        let again = |sent: &InFlight| to(sent.leader) && sent.proposal.may_be_sent_again();
+        for proposal in self.take_forwarded(again).into_iter().rev() {
             self.waiting.push_front(proposal);
         }
     }
@@ -347,18 +332,14 @@ impl ProposalRouter {
         self.next_due = Some(now);
     }
 
-    /// Answers the proposals whose time is up, and takes back those that the leader has not answered for too long.
+    /// Answers the proposals whose time is up.
     pub(crate) fn expire(&mut self, now: Instant, is_forming: bool) {
         if self.next_due.is_none_or(|due| now < due) {
             return;
         }
-        for proposal in self.take_forwarded(|in_flight| in_flight.due() <= now) {
-            if proposal.waiter.deadline <= now {
-                let error = proposal.unknown(UnknownCause::TimedOut);
-                proposal.answer(Err(error), now);
-            } else {
-                self.waiting.push_back(proposal);
-            }
+        for proposal in self.take_forwarded(|sent| sent.proposal.waiter.deadline <= now) {
+            let error = proposal.unknown(UnknownCause::TimedOut);
+            proposal.answer(Err(error), now);
         }
         let late = |proposal: &Proposal| {
             let waiter = &proposal.waiter;
@@ -377,9 +358,15 @@ impl ProposalRouter {
             }
         }
         let waiting = self.waiting.iter().chain(&self.without_id);
-        let waiting = waiting.map(|proposal| proposal.waiter.deadline);
-        let in_flight = self.forwarded.values().map(InFlight::due);
-        self.next_due = in_flight.chain(waiting).min();
+        let all = waiting.chain(self.forwarded.values().map(|sent| &sent.proposal));
+        self.next_due = all.map(|proposal| proposal.waiter.deadline).min();
+    }
+
+    /// The node is being shut down, and cannot wait for its session. Proposals that do so are sent once, without an id.
+    pub(crate) fn stop_waiting_for_ids(&mut self) {
+        for proposal in &mut self.without_id {
+            proposal.needs_id = false;
+        }
     }
 
     /// The node is being shut down: proposals that were not sent are refused.

@@ -21,8 +21,10 @@ pub(crate) enum Urgency {
 /// Why a frame was not sent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum NotSent {
-    /// There is no connection, or its queue is full.
+    /// There is no connection.
     Dropped,
+    /// The queue of the connection is full.
+    Full,
     /// The frame exceeds the length limit.
     TooLarge,
 }
@@ -55,6 +57,7 @@ pub(crate) fn send_frame(
     // The connection counts what it drops.
     sent.map_err(|error| match error {
         SendError::TooLarge { .. } => NotSent::TooLarge,
-        _ => NotSent::Dropped,
+        SendError::Full { .. } => NotSent::Full,
+        SendError::NotConnected { .. } => NotSent::Dropped,
     })
 }

@@ -52,6 +52,7 @@ impl Raft {
         if m.round.0 == 0 {
             return; // The response to another message. It only reports the term.
         }
+        let was_paused = peer.state == PeerState::Probe && peer.paused;
         peer.resume();
         peer.finish_round(last, timeout);
         // Reads start rounds of their own, but checking once per heartbeat interval is enough.
@@ -64,16 +65,25 @@ impl Raft {
         let stuck = due && peer.matched == before && peer.reading.is_none();
         let is_new = m.round > peer.round;
         peer.round = peer.round.max(m.round);
-        if peer.state == PeerState::Replicate && peer.matched < last && stuck {
-            // Nothing was acknowledged for a heartbeat interval. If the follower has received the entries and its disk
-            // is slow, it accepts this message; if they were lost, it rejects it.
-            let next = peer.next;
+        let is_stuck = peer.state == PeerState::Replicate && peer.matched < last && stuck;
+        let (next, probes_again) = (peer.next, was_paused && !peer.paused);
+        if is_stuck || probes_again && !self.is_cheap_to_repeat(next) {
+            // The entries may be lost, or only delayed by a slow link or disk. The response to an empty message shows
+            // whether they must be sent again.
             self.check_match(from, next);
         }
         self.replicate_to(from);
         if is_new {
             self.confirm_rounds();
         }
+    }
+
+    /// Returns whether the entries from `next` on are so short that a copy with each heartbeat congests no link.
+    fn is_cheap_to_repeat(&self, next: LogIndex) -> bool {
+        let last = self.log.last().index;
+        next >= self.log.tail_first()
+            && self.log.tail_bytes_between(next.prev(), last)
+                <= self.config.append_bytes_idle_max / 32
     }
 
     /// Sends an empty AppendEntries to find out whether the follower has all entries before `next`.

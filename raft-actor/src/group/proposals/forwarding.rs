@@ -7,9 +7,8 @@ use raft_net::{Answer as PeerAnswer, ForwardOutcome, Forwarded};
 
 use crate::group::Group;
 use crate::group::ports::Ports;
-use crate::proposals::router::send_answers;
 use crate::view::Lifecycle;
-use crate::view::Urgency;
+use crate::view::{NotSent, Urgency};
 
 impl<P: Ports> Group<P> {
     /// Forwards the waiting proposals to the leader, as far as its queue has room.
@@ -27,7 +26,7 @@ impl<P: Ports> Group<P> {
             {
                 return;
             }
-            self.router.were_forwarded(leader, count, now);
+            self.router.were_forwarded(leader, count);
         }
     }
 
@@ -43,18 +42,15 @@ impl<P: Ports> Group<P> {
         self.answer_peers(refused);
     }
 
-    /// Tells peers the outcomes of the proposals that they have forwarded. If an answer is lost, the peer's own timeout
-    /// ends the wait.
+    /// Tells peers the outcomes of the proposals that they have forwarded.
     pub(crate) fn answer_peers(&mut self, answers: Vec<(NodeId, PeerAnswer)>) {
         let mut by_peer: BTreeMap<NodeId, Vec<PeerAnswer>> = BTreeMap::new();
         for (peer, answer) in answers {
             by_peer.entry(peer).or_default().push(answer);
         }
-        for (id, answers) in by_peer {
-            if let Some(peer) = self.view.peers.get(&id) {
-                let send = |frame| self.ports.send(&peer.link, frame, Urgency::Gathered);
-                send_answers(id, answers, send);
-            }
-        }
+        self.router.answers.send(by_peer, |id, frame| {
+            let peer = self.view.peers.get(&id).ok_or(NotSent::Dropped)?;
+            self.ports.send(&peer.link, frame, Urgency::Gathered)
+        });
     }
 }

@@ -119,6 +119,7 @@ impl<P: Ports> Group<P> {
             let error = proposal.unknown(UnknownCause::TimedOut);
             proposal.answer(Err(error), now)
         });
+        // Even without answers, this reports earlier ones that were dropped.
         self.answer_peers(answers.collect());
     }
 

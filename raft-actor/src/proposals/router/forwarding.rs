@@ -1,6 +1,7 @@
 //! Proposals between nodes: to the leader, and its answers.
 
 use super::*;
+use crate::proposals::queue::TIMEOUT_MAX;
 use crate::proposals::{ReplyTo, Waiter};
 
 impl ProposalRouter {
@@ -26,7 +27,8 @@ impl ProposalRouter {
                         node: from,
                         request,
                     };
-                    let waiter = Waiter::new(to, now, now + self.timeout, permit);
+                    // The peer knows the deadline. If this node gave up earlier, the peer would send a copy.
+                    let waiter = Waiter::new(to, now, now + TIMEOUT_MAX, permit);
                     self.from_peers.push(Proposal::new(asked, waiter));
                 }
                 Err(outcome) => refused.push((from, PeerAnswer { request, outcome })),
@@ -56,12 +58,46 @@ fn take_in(
     Ok((asked, permit))
 }
 
-/// Sends `answers` to the peer `id`, in as many frames as necessary. Answers that cannot be sent are dropped.
-pub(crate) fn send_answers(
-    id: NodeId,
+/// Sends answers to peers. If the queue to a peer is full, the peer later learns that the outcomes are unknown, so that
+/// it sends the proposals again. If there is no connection, it does so when it accepts the next one.
+#[derive(Default)]
+pub(crate) struct AnswerSender {
+    /// The requests whose answers were dropped: the last [`IN_FLIGHT_MAX`] of each peer.
+    dropped: BTreeMap<NodeId, Vec<u64>>,
+}
+
+impl AnswerSender {
+    /// Sends `answers`, and reports those that earlier calls have dropped.
+    pub(crate) fn send(
+        &mut self,
+        mut answers: BTreeMap<NodeId, Vec<PeerAnswer>>,
+        mut send: impl FnMut(NodeId, Frame) -> Result<(), NotSent>,
+    ) {
+        while let Some((peer, requests)) = self.dropped.pop_first() {
+            let unknown = |request| PeerAnswer {
+                request,
+                outcome: ForwardOutcome::Unknown,
+            };
+            answers
+                .entry(peer)
+                .or_default()
+                .extend(requests.into_iter().map(unknown));
+        }
+        for (peer, answers) in answers {
+            let mut dropped = send_answers(answers, |frame| send(peer, frame));
+            if !dropped.is_empty() {
+                dropped.drain(..dropped.len().saturating_sub(IN_FLIGHT_MAX));
+                self.dropped.insert(peer, dropped);
+            }
+        }
+    }
+}
+
+/// Sends `answers` in as many frames as necessary. Returns the requests of those for which the queue had no room.
+fn send_answers(
     answers: Vec<PeerAnswer>,
     mut send: impl FnMut(Frame) -> Result<(), NotSent>,
-) {
+) -> Vec<u64> {
     let mut answers = answers.into_iter().peekable();
     while answers.peek().is_some() {
         let (mut batch, mut bytes) = (Vec::new(), 0);
@@ -72,6 +108,7 @@ pub(crate) fn send_answers(
             bytes += response_len(&answer);
             batch.push(answer);
         }
+        let requests: Vec<u64> = batch.iter().map(|answer| answer.request).collect();
         let sent = match batch.last() {
             Some(last) if response_len(last) >= FORWARD_BYTES_MAX => {
                 // The response may be longer than any frame. The peer must at least learn that the command was applied.
@@ -83,10 +120,12 @@ pub(crate) fn send_answers(
             }
             _ => send(Frame::Answers(batch)),
         };
-        if sent.is_err() {
-            return tracing::debug!(peer = %id, "cannot answer the proposals that node {id} has forwarded");
+        if sent == Err(NotSent::Full) {
+            let rest = answers.map(|answer| answer.request);
+            return requests.into_iter().chain(rest).collect();
         }
     }
+    Vec::new()
 }
 
 fn response_len(answer: &PeerAnswer) -> usize {
