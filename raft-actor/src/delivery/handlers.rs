@@ -103,6 +103,9 @@ impl Handler<Subscribe> for Delivery {
             log: Rc::clone(self.log()),
             ending: ending.clone(),
             handed: None,
+            permit: None,
+            has_handled: false,
+            first_request: message.first_request,
             stands_at: Rc::new(Cell::new(next.prev())),
         };
         self.positions.push(Rc::downgrade(&subscription.stands_at));

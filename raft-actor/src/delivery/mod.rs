@@ -5,6 +5,7 @@
 
 mod answers;
 mod applier;
+mod batches;
 mod cursors;
 mod digests;
 mod handlers;
@@ -27,7 +28,7 @@ use actix::prelude::*;
 use raft_core::{Entry, LogId, LogIndex, NodeId};
 use raft_net::{Frame, FrameEncoder, PeerSender};
 use raft_storage::{LogReads, LogStorage, ReadEntries, Snapshots};
-use tokio::sync::watch;
+use tokio::sync::{Semaphore, watch};
 use tokio::task::yield_now;
 
 use crate::clocks::boot_time;
@@ -44,6 +45,7 @@ use crate::view::{NotSent, Urgency};
 use crate::{ForgetCursor, NodeFailure, SubscribeError};
 
 pub(crate) use applier::{Applier, ApplierPorts};
+use batches::BatchMemory;
 use cursors::Cursors;
 pub(crate) use message::{
     Apply, Await, CaptureState, Finish, FromDelivery, LeadershipChanged, PartFailed, PeerDigest,
@@ -54,6 +56,8 @@ pub(crate) use replica::{RecoverError, Replica};
 
 /// Committed entries kept in memory for subscribers, in bytes.
 const RECENT_BYTES_MAX: usize = 8 << 20;
+/// The most subscriptions that read the log at a time. Their reads need memory, and delay those of the protocol.
+const LOG_READS_MAX: usize = 4;
 /// How often cursors are saved, and digests announced.
 const SWEEP: Duration = Duration::from_millis(50);
 /// `Delivery` stops when its node has been gone for this long. An orderly shutdown takes less.
@@ -195,6 +199,8 @@ impl Delivery {
             at_start: making.last,
             subscriptions: Cell::new(0),
             shared: RefCell::new(None),
+            memory: RefCell::new(BatchMemory::new()),
+            log_reads: Semaphore::new(LOG_READS_MAX),
         };
         let actors = Actors {
             #[cfg(feature = "simulation")]
@@ -252,8 +258,8 @@ impl Delivery {
             });
         }
         if next.go_on {
-            // The applier continues after the waiting messages and the other tasks of this thread, which may include
-            // the node. Without the yield, the message would be handled before those tasks.
+            // The applier continues after up to 256 waiting messages and the other tasks of this thread, which may
+            // include the node. Without the yield, the message would be handled before those tasks.
             ctx.wait(yield_now().into_actor(self));
             ctx.notify(GoOn);
         }

@@ -2,7 +2,7 @@
 //!
 //! Each subscription is a task. It waits until its next entry is applied, takes entries from memory or from the log,
 //! passes one batch to the subscriber, and continues when that is handled. So each subscriber needs at most one batch
-//! of memory in addition to what all share, and a slow one does not delay others.
+//! of memory in addition to what all share, and a slow one does not delay others. [`BatchMemory`] limits the sum.
 //!
 //! Whether a batch is handled is checked when the next one is ready, because waking up for it would cost the thread of
 //! the node as much as the batch itself. With a cursor, the task waits for it at once, because the position must be
@@ -26,16 +26,18 @@ use futures_util::FutureExt;
 use futures_util::future::{LocalBoxFuture, MaybeDone, maybe_done};
 use raft_core::{Entry, EntryKind, LogId, LogIndex};
 use raft_storage::{LogReads, ReadEntries, Snapshots, StorageError};
-use tokio::sync::watch;
+use tokio::sync::{Semaphore, oneshot, watch};
 use tokio::task::yield_now;
 use tokio::time::{Instant, Sleep, sleep};
 
 use crate::delivery::Replica;
+use crate::delivery::batches::{BatchMemory, FEW_SUBSCRIPTIONS, SMALL_BYTES};
 use crate::delivery::recent::Recent;
 use crate::ledger::ApplyProgress;
 use crate::ledger::Request;
 use crate::message::ending::Ending;
 use crate::message::{Compacted, SnapshotReader, Subscriber, SubscriptionEnd};
+use crate::proposals::Permit;
 use crate::snapshots::file;
 use crate::{Delivered, DeliveredBatch, NodeFailure};
 
@@ -66,11 +68,18 @@ pub(crate) struct Log {
     pub(crate) at_start: LogIndex,
     /// The number of subscriptions.
     pub(crate) subscriptions: Cell<usize>,
-    /// The last batch that was made for one of several subscribers, for others at the same position.
-    pub(crate) shared: RefCell<Option<Shared>>,
+    /// The last batch that was made for one of several subscribers, for others at the same position. It contains no
+    /// replayed entries.
+    pub(crate) shared: RefCell<Option<Batch>>,
+    pub(crate) memory: RefCell<BatchMemory>,
+    pub(crate) log_reads: Semaphore,
 }
 
 impl Log {
+    fn has_many_subscriptions(&self) -> bool {
+        self.subscriptions.get() > FEW_SUBSCRIPTIONS
+    }
+
     /// The log now begins at `first`, after this snapshot. Returns the first entry for which the ledger must still know
     /// whether its command was suppressed.
     pub(crate) fn begin_at(&self, first: LogIndex, snapshot: LogId) -> LogIndex {
@@ -80,12 +89,13 @@ impl Log {
     }
 }
 
-/// A batch for several subscribers. It contains no replayed entries.
-#[derive(Clone, Debug)]
-pub(crate) struct Shared {
+/// The events of the entries from `from` to `last`. Not every entry has an event.
+#[derive(Clone)]
+pub(crate) struct Batch {
     from: LogIndex,
     last: LogIndex,
     events: Arc<Vec<Delivered>>,
+    permit: Option<Rc<Permit>>,
 }
 
 pub(crate) struct Subscription {
@@ -100,6 +110,12 @@ pub(crate) struct Subscription {
     pub(crate) ending: Ending,
     /// The last batch, and its last entry.
     pub(crate) handed: Option<(Handed, LogIndex)>,
+    /// The permit of that batch, if it needs one.
+    pub(crate) permit: Option<Rc<Permit>>,
+    /// Whether the subscriber has handled anything. Until then, it gets no permit.
+    pub(crate) has_handled: bool,
+    /// See [`Subscribe::first_request`](crate::Subscribe::first_request).
+    pub(crate) first_request: Option<oneshot::Receiver<()>>,
     /// The position, to measure how far the subscriber is behind.
     pub(crate) stands_at: Rc<Cell<LogIndex>>,
 }
@@ -141,11 +157,8 @@ impl From<SubscriptionEnd> for Stop {
 
 /// What to deliver next.
 enum NextBatch {
-    Entries {
-        events: Arc<Vec<Delivered>>,
-        /// The last entry that was read, or `None` if there was none. Not every entry has an event.
-        last: Option<LogIndex>,
-    },
+    /// `None` if there was no entry.
+    Entries(Option<Batch>),
     /// The log begins after the position of the subscriber.
     Compacted,
 }
@@ -205,6 +218,11 @@ impl Subscription {
         }
         let more = self.progress.wait_for(|progress| progress.index >= next);
         more.await.map_err(|_| SubscriptionEnd::NodeEnded)?;
+        if let Some(request) = self.first_request.take()
+            && self.log.has_many_subscriptions()
+        {
+            let _ = request.await;
+        }
         // The callers of the applied proposals were just answered, and may propose again at once. The task yields,
         // because their proposals come first. But the runtime may run dozens of other tasks before this one, and each
         // can apply many entries. So the task also continues as soon as there are more. When the node has ended, the
@@ -215,10 +233,10 @@ impl Subscription {
         }
         let through = self.progress.borrow().index;
         match self.read(through).await? {
-            NextBatch::Entries { events, last } => {
-                let Some(last) = last else {
-                    return Err(SubscriptionEnd::NodeEnded.into());
-                };
+            NextBatch::Entries(batch) => {
+                let batch = batch.ok_or(SubscriptionEnd::NodeEnded)?;
+                let (events, last) = (batch.events, batch.last);
+                self.permit = batch.permit;
                 match self.hand_over(events) {
                     Some(handed) => {
                         self.handed = Some((handed, last));
@@ -233,29 +251,42 @@ impl Subscription {
     }
 
     fn handled(&mut self, through: LogIndex) {
-        self.next = through.next();
+        (self.next, self.permit, self.has_handled) = (through.next(), None, true);
         self.stands_at.set(through);
         if let Some(cursor) = &self.cursor {
             cursor.0.set(through);
         }
     }
 
-    /// The next entries, at least one.
-    async fn read(&self, through: LogIndex) -> Result<NextBatch, Stop> {
+    /// The most events and bytes of the next batch, and the room that is reserved for it.
+    fn limits(&self) -> (usize, usize, Option<Permit>) {
         let (count_max, bytes_max) = match self.to {
             Subscriber::Single(_) => (SINGLE_MAX, FEW_BYTES_MAX),
             Subscriber::Batched(_) if self.cursor.is_some() => (CURSOR_BATCH_MAX, FEW_BYTES_MAX),
             Subscriber::Batched(_) => (BATCH_MAX, BATCH_BYTES_MAX),
         };
+        if !self.log.has_many_subscriptions() {
+            return (count_max, bytes_max, None);
+        }
+        match self.log.memory.borrow().reserve(bytes_max) {
+            Some(reserved) if self.has_handled => (count_max, bytes_max, Some(reserved)),
+            _ => (count_max, SMALL_BYTES, None),
+        }
+    }
+
+    /// The next entries, at least one.
+    async fn read(&self, through: LogIndex) -> Result<NextBatch, Stop> {
         let is_compacted = self.next < self.log.begins.get().0;
         if (!is_compacted || self.next > self.replays_through)
-            && let Some(next) = self.recent(through, count_max, bytes_max)
+            && let Some(batch) = self.recent(through)
         {
-            return Ok(next);
+            return Ok(NextBatch::Entries(Some(batch)));
         }
         if is_compacted {
             return Ok(NextBatch::Compacted);
         }
+        let _reading = self.log.log_reads.acquire().await;
+        let (count_max, bytes_max, reserved) = self.limits();
         let through = through.min(LogIndex(self.next.0 + count_max as u64 - 1));
         let read = ReadEntries {
             from: self.next,
@@ -267,10 +298,9 @@ impl Subscription {
             // meanwhile.
             Ok(Ok(_)) if self.next < self.log.begins.get().0 => Ok(NextBatch::Compacted),
             Ok(Ok(entries)) => {
-                let (events, last) =
-                    self.events(entries.len() as u64, |show| entries.iter().for_each(show));
-                let events = Arc::new(events);
-                Ok(NextBatch::Entries { events, last })
+                let count = entries.len() as u64;
+                let batch = self.batch(count, reserved, |show| entries.iter().for_each(show));
+                Ok(NextBatch::Entries(batch))
             }
             Ok(Err(StorageError::Compacted { first })) => {
                 // `LogReads` can notice the new beginning of the log a moment before this actor.
@@ -284,7 +314,7 @@ impl Subscription {
     }
 
     /// The next entries, if they are still in memory.
-    fn recent(&self, through: LogIndex, count_max: usize, bytes_max: usize) -> Option<NextBatch> {
+    fn recent(&self, through: LogIndex) -> Option<Batch> {
         let shares = matches!(self.to, Subscriber::Batched(_))
             && self.cursor.is_none()
             && self.next > self.replays_through
@@ -295,30 +325,27 @@ impl Subscription {
         {
             // The batch was made at the same position, with the same or less progress.
             debug_assert!(ready.last <= through);
-            let (events, last) = (Arc::clone(&ready.events), Some(ready.last));
-            return Some(NextBatch::Entries { events, last });
+            return Some(ready.clone());
         }
+        let (count_max, bytes_max, reserved) = self.limits();
         let count = (through.0 + 1 - self.next.0).min(count_max as u64);
-        let (events, last) = self.events(count, |show| {
+        let batch = self.batch(count, reserved, |show| {
             let recent = self.log.recent.borrow();
             recent.read(self.next, through, count_max, bytes_max, show);
-        });
-        let (from, last, events) = (self.next, last?, Arc::new(events));
+        })?;
         if shares {
-            let events = Arc::clone(&events);
-            *shared = Some(Shared { from, last, events });
+            *shared = Some(batch.clone());
         }
-        let last = Some(last);
-        Some(NextBatch::Entries { events, last })
+        Some(batch)
     }
 
-    /// Converts about `count` of the entries that `each` passes into events: the commands that were applied. Also
-    /// returns the last entry.
-    fn events(
+    /// Converts about `count` of the entries that `each` passes into events: the commands that were applied.
+    fn batch(
         &self,
         count: u64,
+        reserved: Option<Permit>,
         each: impl FnOnce(&mut dyn FnMut(&Entry)),
-    ) -> (Vec<Delivered>, Option<LogIndex>) {
+    ) -> Option<Batch> {
         let replica = self.log.replica.borrow();
         let count = usize::try_from(count).unwrap_or(usize::MAX);
         let (mut events, mut last) = (Vec::new(), None);
@@ -347,7 +374,18 @@ impl Subscription {
                 events.push(event);
             }
         });
-        (events, last)
+        let (mut last, mut permit) = (last?, None);
+        if self.log.has_many_subscriptions() {
+            let mut memory = self.log.memory.borrow_mut();
+            permit = memory.fit(&mut events, &mut last, reserved).map(Rc::new);
+        }
+        let (from, events) = (self.next, Arc::new(events));
+        Some(Batch {
+            from,
+            last,
+            events,
+            permit,
+        })
     }
 
     /// Delivers the snapshot that replaces the removed entries, or reports the gap if there is no state machine.

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use actix::{Message, Recipient};
 use bytes::Bytes;
 use raft_core::{LogId, LogIndex, Term};
+use tokio::sync::oneshot;
 
 use crate::CodecError;
 use crate::SubscribeError;
@@ -90,7 +91,8 @@ impl std::fmt::Debug for SnapshotReader {
 /// Subscribes an actor to committed commands. The response is a [`Subscription`].
 ///
 /// A subscriber has at most 64 unhandled events, or one unhandled batch. Further commands wait in the log, so a slow
-/// subscriber does not delay the node or other subscribers.
+/// subscriber does not delay the node or other subscribers. If a node has more than 16 subscriptions, their batches
+/// share 32 MiB. Beyond that, a batch has about 48 KiB, or one longer command.
 ///
 /// An event or a batch is handled when its handler returns. If the handler of a [`DeliveredBatch`] returns a future,
 /// the node also waits for that future. For a handler of [`Delivered`], this is not guaranteed: a
@@ -109,6 +111,8 @@ pub struct Subscribe {
     pub(crate) from: Start,
     pub(crate) to: Subscriber,
     pub(crate) compacted: Option<Recipient<Compacted>>,
+    /// For a stream: its sender is dropped when the program asks for the first event.
+    pub(crate) first_request: Option<oneshot::Receiver<()>>,
 }
 
 /// Where a subscription starts.
@@ -146,6 +150,7 @@ impl Subscribe {
             from,
             to: to.into(),
             compacted: None,
+            first_request: None,
         }
     }
 

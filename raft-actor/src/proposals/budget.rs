@@ -78,6 +78,16 @@ impl Budget {
     }
 }
 
+impl Permit {
+    /// Changes the bytes that the permit covers, even beyond the limit.
+    pub(crate) fn resize(mut self, bytes: usize) -> Self {
+        self.budget.bytes.fetch_add(bytes, Ordering::AcqRel);
+        self.budget.bytes.fetch_sub(self.bytes, Ordering::AcqRel);
+        self.bytes = bytes;
+        self
+    }
+}
+
 impl Drop for Permit {
     fn drop(&mut self) {
         self.budget.count.fetch_sub(1, Ordering::AcqRel);

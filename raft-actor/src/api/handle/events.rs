@@ -8,8 +8,8 @@
 //! - A batch that is dropped before the program asks for more does not count as handled.
 //! - The stream ends with a reason when the subscription or the system ends.
 
-use std::collections::VecDeque;
 use std::future::{Future, pending, poll_fn};
+use std::iter::{empty, once};
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context as Polling, Poll, ready};
@@ -67,7 +67,7 @@ pub enum Event {
 /// The node delivers events in batches, and a batch counts as handled once you have received all of its events and ask
 /// for another event. With [`Position::Cursor`], a batch has up to 512 events or 256 KiB. If the program stops in the
 /// middle of a batch, the next subscription with this cursor receives the whole batch again. Without a cursor, a batch
-/// has up to 16,384 events or 4 MiB.
+/// has up to 16,384 events or 4 MiB. Batches can be smaller if there are many subscriptions; see [`Subscribe`].
 ///
 /// At most one batch is in memory, and a slow program does not delay the node or other subscribers. Dropping this value
 /// ends the subscription. The node keeps running as long as this value exists.
@@ -75,6 +75,8 @@ pub struct Events {
     subscribed: Subscription,
     batches: mpsc::Receiver<Batch>,
     current: Option<Batch>,
+    /// Dropped when the program asks for the first event. Among many subscriptions, none is read before that.
+    first_request: Option<oneshot::Sender<()>>,
     ending: Option<Pin<Box<dyn Future<Output = SubscriptionEnd> + Send + Sync>>>,
     end: Option<SubscriptionEnd>,
     /// Whether the stream has returned the end.
@@ -82,9 +84,11 @@ pub struct Events {
     _raft: Raft,
 }
 
+type EventIter = Box<dyn ExactSizeIterator<Item = Event> + Send + Sync>;
+
 /// Events on their way to the program.
 struct Batch {
-    events: VecDeque<Event>,
+    events: EventIter,
     /// Answered when the program asks for the next event after this batch. If it is dropped earlier, the events do not
     /// count as handled.
     handled: oneshot::Sender<()>,
@@ -101,12 +105,15 @@ impl Events {
             Position::Now => Subscribe::from_now(to),
             Position::Cursor(name) => Subscribe::from_cursor(name, to),
         };
-        let subscribe = subscribe.or_compacted(relay.recipient());
+        let mut subscribe = subscribe.or_compacted(relay.recipient());
+        let (first_request, requested) = oneshot::channel();
+        subscribe.first_request = Some(requested);
         let sent = raft.addr().send(subscribe).await;
         Ok(Self {
             subscribed: sent.unwrap_or(Err(SubscribeError::NodeEnded))?,
             batches,
             current: None,
+            first_request: Some(first_request),
             ending: None,
             end: None,
             told: false,
@@ -145,9 +152,14 @@ impl Events {
         if let Some(end) = self.end {
             return Poll::Ready(Err(end));
         }
+        self.first_request = None;
         loop {
             if let Some(batch) = &mut self.current {
-                if let Some(event) = batch.events.pop_front() {
+                if let Some(event) = batch.events.next() {
+                    if batch.events.len() == 0 {
+                        // The program may not ask again for a long time.
+                        batch.events = Box::new(empty());
+                    }
                     return Poll::Ready(Ok(event));
                 }
                 // The program has handled the last event of this batch.
@@ -219,7 +231,7 @@ impl Actor for Relay {
 
 impl Relay {
     /// Passes a batch on. The future ends when the batch is handled, and never if it is dropped.
-    fn hand_on(&self, events: VecDeque<Event>) -> ResponseActFuture<Self, ()> {
+    fn hand_on(&self, events: EventIter) -> ResponseActFuture<Self, ()> {
         let (handled, wait) = oneshot::channel();
         let to = self.0.clone();
         let handing =
@@ -247,8 +259,13 @@ impl Handler<DeliveredBatch> for Relay {
         DeliveredBatch(events): DeliveredBatch,
         _: &mut Self::Context,
     ) -> Self::Result {
-        let events = Arc::unwrap_or_clone(events);
-        self.hand_on(events.into_iter().map(Event::Delivered).collect())
+        self.hand_on(match Arc::try_unwrap(events) {
+            Ok(events) => Box::new(events.into_iter().map(Event::Delivered)),
+            // A copy of the list for each subscriber would need more memory than short commands do.
+            Err(shared) => {
+                Box::new((0..shared.len()).map(move |at| Event::Delivered(shared[at].clone())))
+            }
+        })
     }
 }
 
@@ -260,6 +277,6 @@ impl Handler<Compacted> for Relay {
             Compacted::Snapshot(snapshot) => Event::Snapshot(snapshot),
             Compacted::Gap { from, first } => Event::Gap { from, first },
         };
-        self.hand_on(VecDeque::from([event]))
+        self.hand_on(Box::new(once(event)))
     }
 }
