@@ -14,6 +14,7 @@ use std::time::{Duration, Instant};
 use actix::dev::{MessageResponse, OneshotSender};
 use actix::prelude::*;
 
+use crate::api::unconfirmed::Unconfirmed;
 use crate::delivery::{Delivery, ReadJob};
 use crate::group::Ending;
 use crate::group::observer::Observed;
@@ -42,6 +43,7 @@ pub struct RaftActor {
     pub(crate) delivery: Addr<Delivery>,
     pub(crate) queue: Rc<ProposalQueue>,
     pub(crate) reading: Reading,
+    pub(crate) unconfirmed: Unconfirmed,
     pub(crate) parts: Parts,
     /// The status to report when the node's actor has died.
     pub(crate) last_status: NodeStatus,
@@ -227,11 +229,19 @@ impl Handler<Leave> for RaftActor {
     type Result = ResponseFuture<<Leave as Message>::Result>;
 
     fn handle(&mut self, message: Leave, ctx: &mut Self::Context) -> Self::Result {
-        let (sent, front) = (self.node.send(message), ctx.address());
+        let (node, unconfirmed, front) =
+            (self.node.clone(), self.unconfirmed.clone(), ctx.address());
         Box::pin(async move {
-            let left = sent.await.unwrap_or(Err(MembershipError::NodeEnded));
-            if left.is_ok() {
-                front.do_send(Gone);
+            let left = match unconfirmed.drain().await {
+                Ok(()) => node
+                    .send(message)
+                    .await
+                    .unwrap_or(Err(MembershipError::NodeEnded)),
+                late => late,
+            };
+            match &left {
+                Ok(()) => front.do_send(Gone),
+                Err(error) => unconfirmed.reopen_after(error),
             }
             left
         })
@@ -242,7 +252,13 @@ impl Handler<LeaveAndTell> for RaftActor {
     type Result = ();
 
     fn handle(&mut self, message: LeaveAndTell, _: &mut Self::Context) {
-        self.node.do_send(message);
+        let (node, unconfirmed) = (self.node.clone(), self.unconfirmed.clone());
+        actix_rt::spawn(async move {
+            match unconfirmed.drain().await {
+                Ok(()) => node.do_send(message),
+                late => drop(message.0.send(late)),
+            }
+        });
     }
 }
 
@@ -294,8 +310,11 @@ impl Handler<WaitForEnd> for RaftActor {
     type Result = ResponseFuture<Ending>;
 
     fn handle(&mut self, message: WaitForEnd, _: &mut Self::Context) -> Self::Result {
-        let sent = self.node.send(message);
-        Box::pin(async move { sent.await.unwrap_or_else(|_| died()) })
+        let (sent, unconfirmed) = (self.node.send(message), self.unconfirmed.clone());
+        Box::pin(async move {
+            sent.await.unwrap_or_else(|_| died())?;
+            unconfirmed.check()
+        })
     }
 }
 
@@ -303,11 +322,16 @@ impl Handler<Shutdown> for RaftActor {
     type Result = ResponseFuture<Ending>;
 
     fn handle(&mut self, message: Shutdown, ctx: &mut Self::Context) -> Self::Result {
-        self.queue.shut();
-        let (sent, parts, front) = (self.node.send(message), self.parts.clone(), ctx.address());
+        let unconfirmed = self.unconfirmed.clone();
+        if !unconfirmed.close() {
+            self.queue.shut();
+        }
+        let (node, parts, front) = (self.node.clone(), self.parts.clone(), ctx.address());
         Box::pin(async move {
-            let ending = match sent.await {
-                Ok(ending) => ending,
+            // Commands that are still pending are reported below.
+            let _ = unconfirmed.drain().await;
+            let ending = match node.send(message).await {
+                Ok(ending) => ending.and_then(|()| unconfirmed.check()),
                 // If the actor has died, its parts must end here, unless they have ended already.
                 Err(_) => parts.release().await.and_then(|()| died()),
             };

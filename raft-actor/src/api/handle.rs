@@ -31,6 +31,7 @@ use system::Running;
 pub use typed::{TypedEvent, TypedEvents, TypedRaft};
 
 use crate::api::metrics::GetRegistry;
+use crate::api::unconfirmed::{GetUnconfirmed, Unconfirmed};
 use crate::machine::Known;
 use crate::message::Naming;
 use crate::metrics::Registry;
@@ -82,6 +83,7 @@ pub struct Raft {
     propose_timeout: Duration,
     max_command_bytes: usize,
     machine: Known,
+    unconfirmed: Unconfirmed,
     /// `None` if the node ended as soon as it was started.
     pub(crate) metrics: Option<Registry>,
 }
@@ -235,6 +237,7 @@ impl Raft {
         let running = Running::start(move || spawn(config)).await?;
         let metrics = running.node.send(GetRegistry).await.ok();
         Ok(Self {
+            unconfirmed: running.node.send(GetUnconfirmed).await.unwrap_or_default(),
             running: Arc::new(running),
             propose_timeout,
             max_command_bytes,
@@ -496,7 +499,8 @@ impl Raft {
     }
 
     /// Stops the node and waits until its data folder and address can be used again; see [`Shutdown`](crate::Shutdown).
-    /// This also affects all other handles to the node. If the future is dropped, the shutdown continues.
+    /// This also affects all other handles to the node. If the future is dropped, the shutdown continues. Commands
+    /// that a [`CommandSender`] has accepted are committed first, or this returns an error.
     ///
     /// # Errors
     /// The reason, if the node had failed or could not stop cleanly. The node is stopped even if this returns an error,

@@ -6,6 +6,7 @@ use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use raft_core::{Commit, Entry, LogIndex};
 
 use super::waiting::SharedProposals;
+use crate::snapshots::sizes::{LogSizes, MIB};
 
 /// Shared by the node, which hands over entries, and the [`Applier`](crate::delivery::Applier), which applies them.
 pub(crate) struct Lag {
@@ -14,6 +15,7 @@ pub(crate) struct Lag {
     bytes_max: usize,
     /// The bytes of entries that were applied since the start.
     applied: AtomicU64,
+    pub(crate) sizes: LogSizes,
 }
 
 fn bytes(entries: &[Entry]) -> usize {
@@ -27,6 +29,7 @@ impl Lag {
             bytes: AtomicUsize::new(0),
             bytes_max,
             applied: AtomicU64::new(0),
+            sizes: LogSizes::default(),
         }
     }
 
@@ -47,7 +50,10 @@ impl Lag {
     pub(crate) fn applied(&self, entries: &[Entry]) {
         let bytes = bytes(entries);
         self.bytes.fetch_sub(bytes, Ordering::AcqRel);
-        self.applied.fetch_add(bytes as u64, Ordering::AcqRel);
+        let before = self.applied.fetch_add(bytes as u64, Ordering::AcqRel);
+        if before % MIB + bytes as u64 >= MIB {
+            self.sizes.add(before, entries);
+        }
     }
 
     /// The bytes of entries that were applied since the start.
@@ -87,6 +93,10 @@ impl Backlog {
     /// Whether too many committed entries wait to be applied.
     pub(crate) fn is_full(&self, applied: LogIndex) -> bool {
         self.lag.is_full() || self.from_log > applied
+    }
+
+    pub(crate) fn sizes(&self) -> &LogSizes {
+        &self.lag.sizes
     }
 
     /// The bytes that wait in memory.

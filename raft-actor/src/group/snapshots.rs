@@ -58,6 +58,9 @@ impl<P: Ports> Group<P> {
         let last = meta.last;
         self.observer.snapshot_taken(took);
         self.snapshots.written(last, info.bytes, took, now);
+        let (sizes, view) = (self.backlog.sizes(), &mut self.view);
+        self.snapshots
+            .limit_log(last.index, info.bytes, sizes, view);
         self.step(Input::SnapshotTaken(meta));
         if !self.snapshots.is_recording(last) {
             self.snapshots.not_recorded();
@@ -75,6 +78,7 @@ impl<P: Ports> Group<P> {
     /// All writes up to `through` are durable.
     pub(super) fn snapshots_recorded(&mut self, through: WriteId) {
         while let Some(begins) = self.snapshots.next_recorded(through) {
+            self.backlog.sizes().forget(begins.first.prev());
             self.ports.deliver(ToDelivery::LogBegins(begins));
         }
     }

@@ -49,6 +49,9 @@ pub struct TakeSnapshot;
 
 /// Stops the node.
 ///
+/// If [channels](crate::Raft::channels) have accepted commands, the node first waits for them, for the timeout of a
+/// proposal but at most ten seconds. It is an error if any of them may be missing from the log.
+///
 /// The node refuses new proposals, and waits up to one second for those that are being committed. If it is the leader,
 /// it then transfers its leadership, which takes at most another second. Requests that are still waiting receive an
 /// error. Finally, the node saves the positions of named cursors and closes its log.

@@ -15,6 +15,7 @@ use raft_storage::{LogReads, LogStorage, LogStore, MetadataUpdate, OpenedStore};
 use tokio::sync::watch;
 
 use crate::api::actor::RaftActor;
+use crate::api::unconfirmed::Unconfirmed;
 use crate::clocks::boot_time;
 use crate::config::Store;
 use crate::delivery::lag::Lag;
@@ -286,6 +287,13 @@ fn assemble(ctx: &mut Context<RaftActor>, start: Start) -> RaftActor {
         lag: Arc::new(Lag::new(config.max_unapplied_bytes)),
         expected: Arc::default(),
     };
+    if replica.has_machine() {
+        // These entries are not applied again, but can be part of the margin of the next snapshot.
+        let last = replica.applied().index;
+        let first = LogIndex(last.0.saturating_sub(config.snapshots.margin_entries));
+        let (sizes, log) = (&shared.lag.sizes, store.reader());
+        sizes.measure(log.as_ref(), first.max(start.first), last);
+    }
     let (queue, observed) = (Rc::clone(&shared.queue), Rc::clone(&shared.observed));
 
     // The longest frame is the same on every node, whatever its settings: an entry of the log must reach all members.
@@ -421,6 +429,7 @@ fn assemble(ctx: &mut Context<RaftActor>, start: Start) -> RaftActor {
         delivery,
         queue,
         reading: Reading::new(config.propose_timeout),
+        unconfirmed: Unconfirmed::new(config.propose_timeout),
         parts,
         last_status,
         observed,

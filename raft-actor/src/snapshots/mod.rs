@@ -11,6 +11,7 @@
 
 pub(crate) mod file;
 pub(crate) mod retention;
+pub(crate) mod sizes;
 
 use std::collections::VecDeque;
 use std::time::{Duration, Instant};
@@ -21,6 +22,7 @@ use crate::SnapshotError;
 use crate::ledger::ApplyProgress;
 use crate::message::reply::Reply;
 use crate::snapshots::retention::Retention;
+use crate::snapshots::sizes::{LogSizes, MIB};
 use crate::view::{GroupView, Lifecycle};
 use actix::Message;
 
@@ -37,12 +39,18 @@ const AGAIN_AFTER: Duration = Duration::from_secs(10);
 /// The longest such pause. It is long because each attempt writes the whole state, and some read it back.
 const AGAIN_AFTER_MAX: Duration = Duration::from_secs(10 * 60);
 
+/// The margin is limited to a quarter of the bytes between two snapshots, but to no less than this.
+const MARGIN_BYTES_MIN: u64 = 64 * MIB;
+/// A leader keeps up to this many times as much for its followers, or as much as the snapshot that they would need.
+const HELD_MARGINS_MAX: u64 = 16;
+
 const TOO_OLD: &str = "this program does not support the version that the cluster uses";
 
 /// See the [module](self).
 pub(crate) struct SnapshotSchedule {
     every_entries: u64,
     every_bytes: u64,
+    margin_bytes: u64,
     /// Set on a node without a state machine, whose log is kept short.
     retention: Option<Retention>,
     /// The last entry that the latest snapshot covers, and how many bytes had been applied then.
@@ -75,6 +83,7 @@ impl SnapshotSchedule {
         Self {
             every_entries: or_never(policy.every_entries),
             every_bytes: or_never(policy.every_bytes),
+            margin_bytes: (policy.every_bytes / 4).max(MARGIN_BYTES_MIN),
             retention,
             newest,
             newest_bytes: 0,
@@ -214,6 +223,26 @@ impl SnapshotSchedule {
         }
         self.failures = 0;
         self.taking = Taking::Naming(last);
+    }
+
+    /// Converts the limits in bytes for the log behind a new snapshot into entries, and passes them to the protocol.
+    pub(crate) fn limit_log<L>(
+        &self,
+        last: LogIndex,
+        bytes: u64,
+        sizes: &LogSizes,
+        view: &mut GroupView<L>,
+    ) {
+        let mut margin = view.core_config.compaction_margin_entries;
+        // Without a state machine, the log is the data, and its length is what the program has requested.
+        if self.retention.is_none() && margin != u64::MAX {
+            margin = margin.min(sizes.entries_within(last, self.margin_bytes));
+        }
+        let held_bytes = bytes.max(self.margin_bytes.saturating_mul(HELD_MARGINS_MAX));
+        let held = view.core_config.compaction_hold_entries_max;
+        if let Lifecycle::Running(raft) = &mut view.life {
+            raft.set_compaction_limits(margin, held.min(sizes.entries_within(last, held_bytes)));
+        }
     }
 
     /// The protocol does not record the snapshot.

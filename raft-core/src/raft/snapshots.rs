@@ -15,6 +15,14 @@ use crate::{
 };
 
 impl Raft {
+    /// Replaces `compaction_margin_entries` and `compaction_hold_entries_max` for the next snapshots. Only the caller
+    /// knows the sizes of old entries.
+    #[doc(hidden)]
+    pub fn set_compaction_limits(&mut self, margin_entries: u64, hold_entries_max: u64) {
+        self.config.compaction_margin_entries = margin_entries;
+        self.config.compaction_hold_entries_max = hold_entries_max;
+    }
+
     /// Handles a snapshot that the caller has taken. The log keeps a margin before its end.
     pub(super) fn snapshot_taken(&mut self, snapshot: SnapshotMeta) {
         let last = snapshot.last;

@@ -1,8 +1,8 @@
 //! A pair of channels: one for commands, one for delivered commands.
 //!
 //! Invariants:
-//! - An accepted command is proposed until it is in the log, once, or the node ends. When the last sender is dropped,
-//!   the task no longer repeats failed proposals, so it ends.
+//! - An accepted command is proposed until it is in the log, once, or the node ends. [`Unconfirmed`] counts it until
+//!   then.
 //! - At most [`WAITING`] commands wait, and as many are being proposed. Then senders wait.
 
 use actix::Addr;
@@ -10,7 +10,9 @@ use bytes::Bytes;
 use tokio::sync::mpsc;
 
 use super::{Event, Events, Position, RETRY, Raft};
+use crate::api::unconfirmed::Unconfirmed;
 use crate::message::Naming;
+use crate::proposals::queue::TIMEOUT_MAX;
 use crate::{Delivered, Propose, ProposeError, RaftActor, SubscribeError, SubscriptionEnd};
 
 /// The most commands that wait to be proposed.
@@ -34,13 +36,9 @@ pub(super) async fn channels(
 ) -> Result<(CommandSender, CommandReceiver), SubscribeError> {
     let receiver = CommandReceiver(Events::of(raft, from).await?);
     let (commands, waiting) = mpsc::channel(WAITING);
-    // The task keeps the node running until it has proposed the accepted commands.
     let raft = raft.clone();
-    let proposing = raft.clone();
-    raft.running.arbiter.spawn(async move {
-        broadcast(&proposing.running.node, waiting).await;
-        drop(proposing);
-    });
+    let proposing = broadcast(raft.addr().clone(), waiting, raft.unconfirmed.clone());
+    raft.running.arbiter.spawn(proposing);
     Ok((CommandSender { commands, raft }, receiver))
 }
 
@@ -52,23 +50,25 @@ impl CommandSender {
     /// [`Raft::propose`] instead. The commands of one sender keep their order, unless the leader changes or the node is
     /// busy.
     ///
-    /// If a command cannot be applied, the node logs a warning and drops it. This happens if the state machine refuses
-    /// the command, or if the command exceeds the size limit of another member. The node also stops retrying a command
-    /// once all senders have been dropped, or if a retry could apply the command twice. The latter can happen when the
-    /// node's own session, which detects duplicates, has expired. Queued commands are lost if the node stops.
+    /// [`Raft::shutdown`] and [`Raft::leave`] first wait for the queued commands, and so does a node whose last handle
+    /// is dropped. The node logs a warning and gives up a command if it exceeds the size limit of another member, or if
+    /// a retry could apply it twice, because the node's own session has expired. If any command may be missing from the
+    /// log when the node ends, [`Raft::shutdown`] and [`Raft::ended`] return an error.
     ///
     /// # Errors
     /// [`ProposeError::TooLarge`] if the command exceeds
     /// [`Config::max_command_bytes`](crate::Config::max_command_bytes), or [`ProposeError::ShuttingDown`] if the node
-    /// has stopped.
+    /// is stopping or has stopped.
     pub async fn send(&self, command: impl Into<Bytes>) -> Result<(), ProposeError> {
         let command = command.into();
         let (len, max) = (command.len(), self.raft.max_command_bytes);
         if len > max {
             return Err(ProposeError::TooLarge { len, max });
         }
-        let sent = self.commands.send(command).await;
-        sent.map_err(|_| ProposeError::ShuttingDown)
+        let room = self.commands.reserve().await.ok();
+        let room = room.filter(|_| self.raft.unconfirmed.accept());
+        room.ok_or(ProposeError::ShuttingDown)?.send(command);
+        Ok(())
     }
 }
 
@@ -92,10 +92,16 @@ impl CommandReceiver {
 }
 
 /// Proposes the waiting commands together, as often as necessary, and then those that have arrived meanwhile.
-async fn broadcast(node: &Addr<RaftActor>, mut waiting: mpsc::Receiver<Bytes>) {
+async fn broadcast(
+    node: Addr<RaftActor>,
+    mut waiting: mpsc::Receiver<Bytes>,
+    unconfirmed: Unconfirmed,
+) {
     let mut gathered = Vec::new();
     while waiting.recv_many(&mut gathered, WAITING).await > 0 {
-        let mut proposals: Vec<_> = gathered.drain(..).map(Propose::new).collect();
+        // After a timeout, a copy would be sent over a connection that may only be slow.
+        let propose = |command| Propose::new(command).timeout(TIMEOUT_MAX);
+        let mut proposals: Vec<_> = gathered.drain(..).map(propose).collect();
         loop {
             // Each message has its own address. Otherwise, an address that has filled the mailbox would wait before the
             // rest is sent.
@@ -104,18 +110,19 @@ async fn broadcast(node: &Addr<RaftActor>, mut waiting: mpsc::Receiver<Bytes>) {
             let mut again = Vec::new();
             for (mut propose, sent) in proposals.into_iter().zip(sent) {
                 let outcome = sent.await.unwrap_or(Err(ProposeError::ShuttingDown));
-                let Err(error) = outcome else { continue };
-                match next_try(&mut propose, &error) {
-                    NextTry::Done => {}
-                    NextTry::Again if waiting.is_closed() => {
-                        tracing::warn!(
-                            "dropped a broadcast command, because its sender is gone: {error}"
-                        );
+                match outcome {
+                    // Receivers also get the commands that the state machine has refused.
+                    Ok(_)
+                    | Err(ProposeError::Refused { .. } | ProposeError::ResponseForgotten { .. }) => {
+                        unconfirmed.finish(true)
                     }
-                    NextTry::Again => again.push(propose),
-                    NextTry::Ended => {
-                        tracing::warn!("dropped broadcast commands: {error}");
-                        return;
+                    Err(error) if prepare_retry(&mut propose, &error) => again.push(propose),
+                    Err(error) => {
+                        tracing::warn!("a broadcast command failed and is not retried: {error}");
+                        unconfirmed.finish(false);
+                        if let ProposeError::ShuttingDown | ProposeError::Failed(_) = error {
+                            waiting.close();
+                        }
                     }
                 }
             }
@@ -128,30 +135,17 @@ async fn broadcast(node: &Addr<RaftActor>, mut waiting: mpsc::Receiver<Bytes>) {
     }
 }
 
-enum NextTry {
-    Done,
-    Again,
-    Ended,
-}
-
-/// What to do after an error. Changes the id of the proposal if necessary.
-fn next_try(propose: &mut Propose, error: &ProposeError) -> NextTry {
+/// Returns whether a proposal can be repeated after this error. Changes its id if necessary.
+fn prepare_retry(propose: &mut Propose, error: &ProposeError) -> bool {
     match error {
-        ProposeError::Busy | ProposeError::NoLeader { .. } | ProposeError::Superseded => {
-            NextTry::Again
-        }
+        ProposeError::Busy | ProposeError::NoLeader { .. } | ProposeError::Superseded => true,
         ProposeError::Unknown { id: Some(id), .. } => {
             propose.naming = Naming::Client {
                 id: *id,
                 done_below: 0,
             };
-            NextTry::Again
+            true
         }
-        ProposeError::ShuttingDown | ProposeError::Failed(_) => NextTry::Ended,
-        // The state machine has refused the command, or the session of its id has expired.
-        error => {
-            tracing::warn!("a broadcast command failed and is not retried: {error}");
-            NextTry::Done
-        }
+        _ => false,
     }
 }

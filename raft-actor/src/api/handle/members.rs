@@ -106,7 +106,8 @@ impl Raft {
         // the response of an actor.
         let (teller, told) = oneshot::channel();
         self.addr().do_send(LeaveAndTell(teller));
-        told.await.unwrap_or(Err(MembershipError::NodeEnded))
+        let left = told.await.unwrap_or(Err(MembershipError::NodeEnded));
+        left.inspect_err(|error| self.unconfirmed.reopen_after(error))
     }
 
     /// Returns the members of the cluster, as the leader sees them, and how many of them can fail; see [`GetMembers`].

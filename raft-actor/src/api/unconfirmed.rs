@@ -1,0 +1,100 @@
+//! The commands that [`CommandSender`](crate::CommandSender)s have accepted. No caller waits for their outcomes.
+//!
+//! Invariant: such a command is committed before the node ends, or the end of the node is reported as a failure.
+
+use std::time::Duration;
+
+use actix::prelude::*;
+use tokio::sync::watch;
+
+use crate::group::Ending;
+use crate::{MembershipError, NodeFailure, RaftActor};
+
+/// The longest wait for the commands, which leaves time for the rest of a shutdown.
+const WAIT_MAX: Duration = Duration::from_secs(10);
+
+/// See the [module](self). Clones share the counts.
+#[derive(Clone, Default)]
+pub(crate) struct Unconfirmed {
+    counts: watch::Sender<Counts>,
+    wait: Duration,
+}
+
+#[derive(Default)]
+struct Counts {
+    pending: usize,
+    failed: usize,
+    is_closed: bool,
+}
+
+impl Unconfirmed {
+    pub(crate) fn new(propose_timeout: Duration) -> Self {
+        let (counts, wait) = (watch::Sender::default(), propose_timeout.min(WAIT_MAX));
+        Self { counts, wait }
+    }
+
+    /// Counts a new command, or returns `false` if the node is about to end.
+    pub(crate) fn accept(&self) -> bool {
+        self.counts.send_if_modified(|counts| {
+            counts.pending += usize::from(!counts.is_closed);
+            !counts.is_closed
+        })
+    }
+
+    /// A command is no longer proposed.
+    pub(crate) fn finish(&self, is_committed: bool) {
+        self.counts.send_modify(|counts| {
+            counts.pending -= 1;
+            counts.failed += usize::from(!is_committed);
+        });
+    }
+
+    /// Refuses further commands. Returns whether earlier ones are pending.
+    pub(crate) fn close(&self) -> bool {
+        self.counts.send_modify(|counts| counts.is_closed = true);
+        self.counts.borrow().pending > 0
+    }
+
+    /// Accepts commands again if `error` means that the node stays in its cluster.
+    pub(crate) fn reopen_after(&self, error: &MembershipError) {
+        let has_ended = *error == MembershipError::NodeEnded;
+        self.counts
+            .send_modify(|counts| counts.is_closed = has_ended);
+    }
+
+    /// Refuses further commands, and waits for the pending ones.
+    pub(crate) async fn drain(&self) -> Result<(), MembershipError> {
+        self.close();
+        let (mut counts, waited) = (self.counts.subscribe(), self.wait);
+        let drained = counts.wait_for(|counts| counts.pending == 0);
+        let drained = tokio::time::timeout(waited, drained).await;
+        drained
+            .map(drop)
+            .map_err(|_| MembershipError::TimedOut { waited })
+    }
+
+    /// Fails if a command may be missing from the log. Called when the node has ended.
+    pub(crate) fn check(&self) -> Ending {
+        let counts = self.counts.borrow();
+        match counts.pending + counts.failed {
+            0 => Ok(()),
+            count => Err(NodeFailure::Storage(format!(
+                "{count} of the commands that were sent through channels may be missing from the log: no majority \
+                 committed them before the node ended, or an earlier warning names the reason"
+            ))),
+        }
+    }
+}
+
+/// Asks for the [`Unconfirmed`] of a node.
+#[derive(Message)]
+#[rtype(result = "Unconfirmed")]
+pub(crate) struct GetUnconfirmed;
+
+impl Handler<GetUnconfirmed> for RaftActor {
+    type Result = MessageResult<GetUnconfirmed>;
+
+    fn handle(&mut self, _: GetUnconfirmed, _: &mut Self::Context) -> Self::Result {
+        MessageResult(self.unconfirmed.clone())
+    }
+}
