@@ -303,7 +303,8 @@ impl Actor for LogStorage {
     }
 
     fn stopped(&mut self, _: &mut Self::Context) {
-        if self.store.is_some() && self.pending.through.is_some() {
+        // Without a `Close`, writes may remain in the mailbox.
+        if self.store.is_some() && self.failed.is_none() {
             self.report(Err(StorageError::Ended));
         }
         let _ = self.close();
