@@ -157,7 +157,8 @@ impl Upgrade {
         let switches = self
             .written
             .is_some_and(|(of, to)| of == term && to.library > applied);
-        (progress.term == term && !switches).then_some(applied)
+        let is_final = progress.term == term && !switches && self.next(view, progress).is_none();
+        is_final.then_some(applied)
     }
 
     /// The switch is in this leader's log.

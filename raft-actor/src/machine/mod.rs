@@ -424,6 +424,9 @@ pub struct EntryContext {
     pub term: Term,
     /// The log time of the entry: how long the cluster has had a leader in total, in milliseconds. It never decreases,
     /// and a wrong system clock does not affect it. Use it instead of the time of day, which differs between nodes.
+    ///
+    /// It never runs faster than real time. It loses about one election with each change of leader and, if all nodes
+    /// restart, the time since the last command.
     pub log_time_ms: u64,
 }
 

@@ -116,3 +116,35 @@ impl LogClock {
         self.since = self.since.map(|since| (since + paused).min(now));
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_clock_counts_under_a_leader_and_follows_the_latest_term() {
+        let start = Instant::now();
+        let at = |ms| start + Duration::from_millis(ms);
+        let time = |term, ms| LogTime {
+            term: Term(term),
+            ms,
+        };
+        let mut clock = LogClock {
+            time: time(1, 50),
+            since: None,
+            first_timed: None,
+        };
+        clock.leader_changed(true, None, at(100));
+        assert_eq!(clock.read(at(130)), time(1, 80));
+        clock.correct(time(1, 70), false, at(130));
+        assert_eq!(clock.read(at(130)), time(1, 80));
+        clock.correct(time(1, 70), true, at(130));
+        clock.skip(Duration::from_millis(500), at(640));
+        clock.leader_changed(false, None, at(640));
+        assert_eq!(clock.read(at(9000)), time(1, 80));
+        clock.correct(time(2, 60), false, at(9000));
+        clock.correct(time(1, 999), true, at(9000));
+        clock.leader_changed(true, Some(Term(3)), at(9000));
+        assert_eq!(clock.read(at(9005)), time(3, 65));
+    }
+}

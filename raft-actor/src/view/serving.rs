@@ -8,7 +8,7 @@
 //! Invariants:
 //! - Safety does not depend on anything here.
 //! - Entries from before the start of a process are due at once, because their age is not known.
-//! - A peer whose program sends no reports can serve unless this program is too old.
+//! - A peer whose program sends no reports can serve unless that program is too old.
 
 use std::collections::VecDeque;
 use std::time::{Duration, Instant};
@@ -208,5 +208,31 @@ impl<L> GroupView<L> {
         let commit = self.raft().map(|raft| raft.commit().max(self.serving.due));
         let applied = own.or_else(reported).unwrap_or_default();
         commit.map_or(0, |commit| commit.0.saturating_sub(applied.0))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use raft_core::Term;
+
+    use super::*;
+
+    #[test]
+    fn the_encoding_of_a_report_is_fixed_and_can_grow() {
+        let (term, ms) = (Term(3), 4);
+        let report = Report {
+            serves: true,
+            applied: LogIndex(9),
+            due: LogIndex(8),
+            time: LogTime { term, ms },
+            library: Some(2),
+        };
+        let bytes = [1, 6, 0x95, 0xc3, 9, 8, 0x92, 3, 4, 2];
+        assert_eq!(report.encode().unwrap(), bytes[..]);
+        assert_eq!(
+            Report::decode(&[&bytes[..], b"more"].concat()),
+            Some(report)
+        );
+        assert_eq!(Report::decode(&bytes[..9]), None);
     }
 }
