@@ -1,6 +1,6 @@
 //! When a certificate chain is valid.
 //!
-//! A file can contain several versions of an intermediate certificate, of which one valid one is enough. So the chain is
+//! A file can contain several versions of an intermediate certificate, and one valid version is enough. The chain is
 //! verified just outside the dates of each certificate. The library does not return these dates, but names them in its
 //! error if a certificate is not valid at a given time.
 
