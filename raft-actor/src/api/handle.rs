@@ -32,7 +32,7 @@ pub use typed::{TypedEvent, TypedEvents, TypedRaft};
 
 use crate::api::metrics::GetRegistry;
 use crate::api::unconfirmed::{GetUnconfirmed, Unconfirmed};
-use crate::machine::Known;
+use crate::machine::{Known, codec};
 use crate::message::Naming;
 use crate::metrics::Registry;
 use crate::{
@@ -313,7 +313,7 @@ impl Raft {
         command: &M::Command,
     ) -> Result<M::Response, CommandError> {
         self.machine.takes::<M>()?;
-        let committed = self.propose(Propose::of(command)?).await?;
+        let committed = self.propose(codec::proposal(command)?).await?;
         Ok(committed.response_as()?)
     }
 

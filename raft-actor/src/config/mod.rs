@@ -116,8 +116,11 @@ pub struct SnapshotPolicy {
     /// and the log grows until then.
     pub every_bytes: u64,
     /// How many of the entries that the latest snapshot covers stay in the log. A node that was offline for a short
-    /// time receives these entries instead of the whole snapshot. The default is 10,000. A leader also keeps the
-    /// entries that a connected follower still needs, up to one million.
+    /// time receives these entries instead of the whole snapshot. The default is 10,000. They are also limited to
+    /// about a quarter of `every_bytes`, or 64 MiB if that is more.
+    ///
+    /// A leader also keeps the entries that a connected follower still needs: up to one million, and up to 16 times
+    /// that limit in bytes or the size of the snapshot, whichever is more.
     pub margin_entries: u64,
 }
 
@@ -463,7 +466,7 @@ impl Config {
     ///
     /// Older entries are removed when the log exceeds this length by 10 % or 100 entries, whichever is more. New
     /// subscribers and nodes that were offline can no longer receive them. A leader also keeps the entries that a
-    /// connected follower still needs, up to one million.
+    /// connected follower still needs, [up to a limit](SnapshotPolicy::margin_entries).
     #[must_use]
     pub fn retention(mut self, entries: impl Into<Option<u64>>) -> Self {
         self.retention = entries.into();

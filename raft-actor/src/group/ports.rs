@@ -75,7 +75,7 @@ pub(crate) trait Ports: Sized + 'static {
     /// How far commands are applied.
     fn applied(&self) -> ApplyProgress;
 
-    /// Requests an event, which is handled after those that are waiting.
+    /// Requests an event, which is handled after this one. It can overtake others if many are waiting.
     fn wake(&mut self, wake: Wake);
     /// Requests [`Event::Gathered`](crate::group::event::Event::Gathered) after this time, instead of an earlier
     /// request. `None` only cancels the earlier request.

@@ -106,7 +106,8 @@ pub struct MembershipChanged {
     /// The members after the change.
     pub configuration: Configuration,
     /// The [promoted](ChangeMembership::promote) learners that are not voters yet. Each becomes a voter as soon as its
-    /// log is up to date.
+    /// log is up to date and it is [ready](crate::Health::ready). After an interruption, it must first be ready for six
+    /// seconds with the default timeouts, and longer if it has failed as the leader several times.
     pub catching_up: Vec<NodeId>,
 }
 

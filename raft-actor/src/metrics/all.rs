@@ -239,7 +239,7 @@ pub const ALL: &[Metric] = &[
         Kind::Gauge,
         Unit::Count,
         &["peer"],
-        "1 if the leader considers the peer healthy: it has answered recently, needs no snapshot and is nearly up to date, else 0; NaN on a node that is not the leader",
+        "1 if the leader considers the peer healthy: it has answered recently, is nearly up to date and applies its log in time, else 0; NaN on a node that is not the leader",
     ),
     metric(
         "raft_changes_total",

@@ -43,7 +43,7 @@
 //! | `raft_failure_tolerance_possible` | gauge | | | how many voters can fail when all are healthy; NaN on a node that is not the leader |
 //! | `raft_voters` | gauge | | | voters in the latest configuration in the node's log |
 //! | `raft_learners` | gauge | | | members that do not vote, in the same configuration |
-//! | `raft_member_healthy` | gauge | | `peer` | 1 if the leader considers the peer healthy: it has answered recently, needs no snapshot and is nearly up to date, else 0; NaN on a node that is not the leader |
+//! | `raft_member_healthy` | gauge | | `peer` | 1 if the leader considers the peer healthy: it has answered recently, is nearly up to date and applies its log in time, else 0; NaN on a node that is not the leader |
 //! | `raft_changes_total` | counter | | `outcome` | requested membership changes on the leader, by their result: `committed`, `unneeded` (already the case), `refused`, `timed_out` (before they could start), `deposed` (the node is no longer the leader, and the next one knows the result) |
 //! | `raft_refused_total` | counter | | `what`, `reason` | rejected input from other hosts; `what` is `connection` (refused, or broken during the handshake), `frame` (invalid), `message` (one that only a faulty node sends), `snapshot`, or `refusal` (the other host refused this node with an invalid reply) |
 //! | `raft_peer_connected` | gauge | | `peer` | 1 if there is a connection to the peer, else 0 |

@@ -47,7 +47,7 @@ pub(crate) struct Node {
 #[rtype(result = "()")]
 pub(crate) struct QueueRead(pub(crate) ReadJob);
 
-/// Reads have been queued. The node sends this to itself, behind what is in its mailbox.
+/// Reads have been queued. The node sends this to itself, behind up to 256 messages in its mailbox.
 #[derive(Message)]
 #[rtype(result = "()")]
 struct ReadsQueued;

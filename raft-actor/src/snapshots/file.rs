@@ -135,6 +135,17 @@ pub(crate) struct Reading {
     source: Box<dyn SnapshotSource>,
     next: u64,
     piece: Bytes,
+    /// How many bytes at the end of the next chunk are unread, if the chunk was loaded before.
+    unread: Option<usize>,
+}
+
+impl Reading {
+    /// Frees the current chunk until the next read, because a subscriber may never read.
+    fn unloaded(mut self) -> Self {
+        self.unread = Some(std::mem::take(&mut self.piece).len()).filter(|unread| *unread > 0);
+        self.next -= u64::from(self.unread.is_some());
+        self
+    }
 }
 
 impl Read for Reading {
@@ -148,6 +159,9 @@ impl Read for Reading {
                 .read_chunk(self.next)
                 .map_err(io::Error::other)?;
             self.next += 1;
+            if let Some(unread) = self.unread.take() {
+                self.piece.advance(self.piece.len() - unread);
+            }
         }
         let len = buffer.len().min(self.piece.len());
         self.piece.copy_to_slice(&mut buffer[..len]);
@@ -173,6 +187,7 @@ pub(crate) fn open(snapshots: &dyn Snapshots, last: LogId) -> Result<Opened, Str
         source,
         next: 0,
         piece: Bytes::new(),
+        unread: None,
     };
     let ledger = |reading: &mut Reading| -> io::Result<(Vec<u8>, bool, u128)> {
         let mut header = [0; HEADER_LEN];
@@ -200,7 +215,7 @@ pub(crate) fn open(snapshots: &dyn Snapshots, last: LogId) -> Result<Opened, Str
     Ok(Opened {
         cluster: (cluster != 0).then_some(ClusterId(cluster)),
         ledger,
-        machine: has_machine.then_some(reading),
+        machine: has_machine.then(|| reading.unloaded()),
     })
 }
 

@@ -150,6 +150,7 @@ async fn a_patch_arrives_as_it_was_sent_or_is_refused() {
     let session = raft.open_session(OpenSession::new()).await.unwrap();
     let error = session.apply::<All>(&unchanged).await.unwrap_err();
     assert!(error.to_string().contains("skip_serializing_if"), "{error}");
+    assert_eq!(raft.apply::<All>(&unchanged).await, Err(error));
     let raft = restart(raft, &config).await;
     raft.take_snapshot().await.unwrap();
     restart(raft, &config).await.shutdown().await.unwrap();
