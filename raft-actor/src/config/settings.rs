@@ -302,15 +302,14 @@ pub(super) const SWITCH: &str = "on|off";
 pub(super) fn similar(key: &str) -> Option<&'static str> {
     let key = key.to_lowercase().replace('-', "_");
     let key = key.trim_start_matches('_').trim_start_matches("raft_");
-    let mut best = (0.8, None);
+    let mut best = (0.85, None);
     for setting in SETTINGS {
         for name in setting.names() {
-            // Words in another order, or with others around them, as in `node_id`.
-            let has_words = name
-                .split('_')
-                .all(|word| key.split('_').any(|w| w == word));
-            let at_least = if has_words { 0.85 } else { 0.0 };
-            let score = strsim::jaro_winkler(key, name).max(at_least);
+            // Words in another order or with others around them, as in `node_id`, or the same topic, as in `lease_reads`.
+            let has_word = |word| key.split('_').any(|own| own == word);
+            let is_related =
+                name.split('_').all(has_word) || name.split('_').next() == key.split('_').next();
+            let score = strsim::jaro_winkler(key, name) + if is_related { 1.0 } else { 0.0 };
             if score > best.0 {
                 best = (score, Some(setting.name));
             }

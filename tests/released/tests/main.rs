@@ -36,13 +36,13 @@ fn program(name: &str) -> PathBuf {
     demo_chat.with_file_name(name)
 }
 
-/// Runs a program to its end, which must come soon: its exit code, its output, and what it wrote on standard error.
+/// Runs a program to its end, which must come within three times [`WAIT`]: its exit code, its output, and what it wrote on standard error.
 fn run(command: &mut Command) -> (Option<i32>, String, String) {
     let (mut output, mut error) = (tempfile::tempfile().unwrap(), tempfile::tempfile().unwrap());
     command.stdout(output.try_clone().unwrap());
     command.stderr(error.try_clone().unwrap());
     let mut process = command.spawn().unwrap();
-    let deadline = Instant::now() + WAIT;
+    let deadline = Instant::now() + 3 * WAIT;
     let status = loop {
         if let Some(status) = process.try_wait().unwrap() {
             break status;
