@@ -73,7 +73,9 @@ impl ChangeMembership {
     }
 
     /// Sets the leadership priority of a node. The default is 0. A leader transfers its leadership to a voter with a
-    /// higher priority when that voter is at most 2,048 entries behind.
+    /// higher priority when that voter is at most 2,048 entries behind and [ready](crate::Health::ready). After an
+    /// interruption, the voter must first be ready for six seconds with the default timeouts, and longer if it has
+    /// failed as the leader several times.
     #[must_use]
     pub fn priority(self, node: NodeId, priority: u32) -> Self {
         self.and(MemberChange::SetPriority(node, priority))
@@ -106,8 +108,7 @@ pub struct MembershipChanged {
     /// The members after the change.
     pub configuration: Configuration,
     /// The [promoted](ChangeMembership::promote) learners that are not voters yet. Each becomes a voter as soon as its
-    /// log is up to date and it is [ready](crate::Health::ready). After an interruption, it must first be ready for six
-    /// seconds with the default timeouts, and longer if it has failed as the leader several times.
+    /// log is up to date.
     pub catching_up: Vec<NodeId>,
 }
 
