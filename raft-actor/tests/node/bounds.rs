@@ -404,12 +404,12 @@ mod folders {
                 let stalled = stall(kind, len, count, positions, step);
                 return tokio::time::timeout(5 * LONG, stalled).await.unwrap();
             }
-            for case in 0..cases.len() {
+            for (number, case) in cases.iter().enumerate() {
                 let mut test = std::process::Command::new(std::env::current_exe().unwrap());
                 test.args(["--nocapture", "stalled_subscribers_need_little_memory"]);
-                let output = test.env(CASE, case.to_string()).output().unwrap();
+                let output = test.env(CASE, number.to_string()).output().unwrap();
                 eprint!("{}", String::from_utf8_lossy(&output.stderr));
-                assert!(output.status.success(), "{:?}", cases[case]);
+                assert!(output.status.success(), "{case:?}");
             }
         }
     }
