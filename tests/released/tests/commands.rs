@@ -1,6 +1,7 @@
 //! The flags, the variables and the exit codes of the programs.
 
 use std::collections::BTreeSet;
+use std::fs;
 use std::process::{Command, Stdio};
 
 use harness::chat::node::{Node, Spec};
@@ -61,7 +62,7 @@ fn every_setting_is_known_in_a_file() {
     let folder = tempfile::tempdir().unwrap();
     let file = folder.path().join("raft.toml");
     let refused = |setting: &str| {
-        std::fs::write(&file, format!("{setting} = \"?\"\n")).unwrap();
+        fs::write(&file, format!("{setting} = \"?\"\n")).unwrap();
         let mut command = Command::new(program("demo-chat"));
         command.args(["node", "--plain", "--data=/dev/null/1", "--config"]);
         let (code, _, error) = run(command.arg(&file).stdin(Stdio::null()));
@@ -123,6 +124,23 @@ fn raftctl_ends_as_documented() {
     assert_eq!(ends(&["recover", "node1", "--voters=1"]), Some(2));
     assert_eq!(ends(&["cert", "ca", "--out=certs"]), Some(0));
     assert_eq!(ends(&["cert", "ca", "--out=certs"]), Some(2));
-    std::fs::write(folder.path().join("node1/mark"), [0; 8192]).unwrap();
+    fs::write(folder.path().join("node1/mark"), [0; 8192]).unwrap();
     assert_eq!(ends(&["log", "status", "node1"]), Some(1));
+}
+
+/// The released programs did not expand `~`, so their data can be in a folder of this name.
+#[test]
+fn a_data_folder_below_a_literal_tilde_is_still_used() {
+    let (folder, home) = (unpack("folders/lead"), tempfile::tempdir().unwrap());
+    let path = |name: &str| folder.path().join(name);
+    fs::create_dir(path("~")).unwrap();
+    fs::rename(path("node1"), path("~/chat")).unwrap();
+    fs::write(path("input"), "/quit\n").unwrap();
+    let at = format!("--at=127.0.0.1:{}", processes::free_ports(1).unwrap()[0]);
+    let mut command = Command::new(program("demo-chat"));
+    command.args(["lead", "--plain", "--data=~/chat", &at]);
+    command.current_dir(&folder).env("HOME", home.path());
+    let (code, _, error) = run(command.stdin(fs::File::open(path("input")).unwrap()));
+    assert_eq!(code, Some(0), "{error}");
+    assert!(!home.path().join("chat").exists());
 }
