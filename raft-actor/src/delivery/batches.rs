@@ -40,6 +40,12 @@ impl AsRef<[u8]> for LongCommand {
     }
 }
 
+impl Default for BatchMemory {
+    fn default() -> Self {
+        Self::new()
+    }
+}
+
 impl BatchMemory {
     pub(crate) fn new() -> Self {
         Self {

@@ -12,6 +12,7 @@
 mod disk;
 pub mod joining;
 mod ports;
+mod subscribers;
 pub(crate) mod tape;
 mod thread;
 mod work;
@@ -53,11 +54,13 @@ use crate::{
     Term, VersionStatus,
 };
 
+pub use subscribers::Received;
 pub use tape::Tape;
 
 use disk::Disk;
 use joining::Reach;
 use ports::{AboveGroup, OfApplier, World};
+use subscribers::Subscribers;
 
 /// The limit of committed entries that wait in memory, in bytes. Further ones are read from the log when they are
 /// applied. The limit of a real node is at least a megabyte, which no simulation reaches.
@@ -159,6 +162,8 @@ pub enum Bug {
     SentTwice,
     /// Reads are answered as soon as the leader has confirmed them, however little is applied.
     EarlyRead,
+    /// Reads are answered although the lease on which they rely has ended.
+    LateRead,
 }
 
 /// See the [module](self).
@@ -249,8 +254,9 @@ impl Node {
         replica.supported().tell(&mut abilities);
         let world = World::new(local_node(&start, abilities), Rc::clone(&above));
         let observed = Rc::clone(&shared.observed);
-        let of_applier = OfApplier::new(above, now);
         let replica = Rc::new(RefCell::new(replica));
+        let subscribers = Subscribers::new(&start, store.as_ref(), &replica);
+        let of_applier = OfApplier::new(above, now, subscribers);
         Ok(Self {
             applier: Applier::new(
                 id,

@@ -11,6 +11,7 @@ use raft_core::{ClusterId, Entry, LogId, LogIndex, NodeId, Persist, Term};
 use raft_net::{Abilities, Claim, DiskState, Frame, KnownMember, LocalNode, PeerStats, TlsStats};
 use raft_storage::ReadEntries;
 
+use super::subscribers::Subscribers;
 use super::{Bug, Output, SPENT};
 use crate::NodeFailure;
 use crate::delivery::{ApplierPorts, FromDelivery};
@@ -194,8 +195,10 @@ impl Ports for World {
     }
 
     fn deliver(&mut self, mut message: ToDelivery) {
-        if let (Some(Bug::EarlyRead), ToDelivery::Reads(reads)) = (self.bug, &mut message) {
-            reads.index = LogIndex::ZERO;
+        match (self.bug, &mut message) {
+            (Some(Bug::EarlyRead), ToDelivery::Reads(reads)) => reads.index = LogIndex::ZERO,
+            (Some(Bug::LateRead), ToDelivery::Reads(reads)) => reads.until = None,
+            _ => {}
         }
         self.delivery.push_back(Delivered::Message(message));
     }
@@ -252,6 +255,7 @@ impl Ports for World {
 /// The ports of the applier.
 pub(crate) struct OfApplier {
     above: Rc<AboveGroup>,
+    pub(super) subscribers: Subscribers,
     pub(super) now: Now,
     pub(super) read: Option<ReadEntries>,
     pub(super) goes_on: bool,
@@ -271,9 +275,10 @@ enum Effect {
 }
 
 impl OfApplier {
-    pub(super) fn new(above: Rc<AboveGroup>, now: Now) -> Self {
+    pub(super) fn new(above: Rc<AboveGroup>, now: Now, subscribers: Subscribers) -> Self {
         Self {
             above,
+            subscribers,
             now,
             read: None,
             goes_on: false,
@@ -347,15 +352,20 @@ impl ApplierPorts for OfApplier {
         self.tries_later = true;
     }
 
-    fn applied(&mut self, _: &Arc<[Entry]>, _: Range<usize>) {}
+    fn applied(&mut self, run: &Arc<[Entry]>, part: Range<usize>) {
+        self.subscribers.log.recent.borrow_mut().extend(run, part);
+    }
 
-    fn replaced(&mut self) {}
+    fn replaced(&mut self) {
+        self.subscribers.log.recent.borrow_mut().clear();
+    }
 
-    fn log_begins(&mut self, first: LogIndex, _: LogId) -> LogIndex {
-        first
+    fn log_begins(&mut self, first: LogIndex, snapshot: LogId) -> LogIndex {
+        self.subscribers.log.begin_at(first, snapshot)
     }
 
     fn show(&mut self, progress: ApplyProgress) {
+        self.subscribers.progress.send_replace(progress);
         self.effects.push(Effect::Progress(progress));
     }
 }

@@ -19,7 +19,7 @@ impl World {
 
     pub(crate) fn fault(&mut self) {
         let (at, now) = (self.victim(), self.queue.now());
-        match self.random.below(20) {
+        match self.random.below(21) {
             0 | 1 => self.crash(at),
             2 => {
                 let stall = Duration::from_millis(self.random.between(20, 1_200));
@@ -77,6 +77,11 @@ impl World {
             }
             10 | 11 => self.shut_down(at),
             12 | 13 if self.history.get().len() > 0 => self.change_program(at),
+            14 => {
+                let stall = Duration::from_millis(self.random.between(100, 1_500));
+                trace!(self, "the subscribers of n{at} stall for {stall:?}");
+                self.hosts[at].stalled_subscribers = now + stall;
+            }
             _ => self.operate(at),
         }
     }
@@ -111,7 +116,11 @@ impl World {
         host.paused_until = host.paused_until.max(until);
         host.excused_until = host.excused_until.max(until);
         // A read can be the first thing that the node handles, before it has noticed how much time has passed.
+        let leads = self.leader == Some(at);
         self.at(until, move |world| {
+            if leads {
+                world.history.get().log_time.leader_paused(ms);
+            }
             if !world.is_paused(at) {
                 world.read(at);
                 world.with(at, |node, now| node.run(Work::Event, now));

@@ -13,7 +13,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use raft_actor::EntryContext;
+use raft_actor::{EntryContext, LogIndex};
 
 use crate::log_time::LogTime;
 
@@ -80,6 +80,17 @@ impl History {
     /// The first command that was applied.
     pub(crate) fn first(&self) -> Option<Applied> {
         self.log.first().copied()
+    }
+
+    /// The number of commands up to this entry.
+    pub(crate) fn count_through(&self, index: LogIndex) -> u64 {
+        self.log
+            .partition_point(|applied| applied.at.index <= index) as u64
+    }
+
+    /// The first command after this entry.
+    pub(crate) fn after(&self, index: LogIndex) -> Option<Applied> {
+        self.log.get(self.count_through(index) as usize).copied()
     }
 
     /// Returns a new command, which is proposed now.

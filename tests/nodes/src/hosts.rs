@@ -11,6 +11,7 @@ use raft_actor::{
 use crate::callers::Waiting;
 use crate::events::Event;
 use crate::machine::{Machine, Pace};
+use crate::subscribers::Subscriber;
 use crate::world::{Happening, TIMEOUT, World, address_of, host_at, trace};
 
 const TICK: Duration = Duration::from_millis(10);
@@ -26,6 +27,7 @@ pub(crate) struct Host {
     number: u64,
     pub(crate) node: Option<Node>,
     pub(crate) waiting: Vec<Waiting>,
+    pub(crate) subscribers: [Subscriber; 2],
     /// The number of processes so far, which identifies the current one.
     pub(crate) run: u64,
     /// The kinds of work that are already planned.
@@ -45,6 +47,8 @@ pub(crate) struct Host {
     pub(crate) paused_until: Duration,
     /// The disk syncs nothing until then.
     pub(crate) stalled_until: Duration,
+    /// Its subscribers do nothing until then.
+    pub(crate) stalled_subscribers: Duration,
     /// No snapshot arrives until then.
     pub(crate) throttled_until: Duration,
     /// No process is started until then.
@@ -141,6 +145,9 @@ impl World {
         };
         host.disk.crash();
         host.paused_until = Duration::ZERO;
+        for subscriber in &mut host.subscribers {
+            subscriber.events = None;
+        }
         drop(node);
         if self.leader == Some(at) {
             self.leader = None;
@@ -220,6 +227,7 @@ impl World {
         self.with(at, |node, now| node.tick(now, sweeps));
         if sweeps {
             self.break_closed(at);
+            self.deliver(at);
             self.look_for_late(at);
         }
     }

@@ -4,7 +4,7 @@
 //! again, how callers are answered, when reads are confirmed, and how a node starts, fails and ends.
 //!
 //! Read the modules in this order: `world` and `hosts` (a run and its nodes); `faults`, `members`, `recovery` and
-//! `trials` (what happens); `callers`, `sessions`, `history` and `log_time` (what is checked); `connections`, `links`
+//! `trials` (what happens); `callers`, `sessions`, `subscribers`, `history` and `log_time` (what is checked); `connections`, `links`
 //! and `queue` (the network and the time); `events` (what must occur).
 
 mod callers;
@@ -20,6 +20,7 @@ mod members;
 mod queue;
 mod recovery;
 mod sessions;
+mod subscribers;
 mod trials;
 mod world;
 

@@ -29,6 +29,11 @@ impl LogTime {
         self.is_calm = true;
     }
 
+    /// A cluster whose leader is paused has none, so this time need not count.
+    pub(crate) fn leader_paused(&mut self, ms: u64) {
+        self.least = self.least.map(|least| least - ms as i64);
+    }
+
     pub(crate) fn elected(&mut self) {
         self.elections = self.elections.map(|count| count + 1);
     }

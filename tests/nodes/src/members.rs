@@ -63,9 +63,6 @@ impl World {
                 self.members
             ));
         }
-        if self.lost.is_some_and(|id| self.members.has_departed(id)) {
-            self.counts.add(Event::Replaced);
-        }
         self.hosts[at].id = Some(id);
         self.start(at);
     }

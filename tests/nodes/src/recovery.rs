@@ -103,6 +103,12 @@ impl World {
             member.role.is_some() && (member.healthy == Some(false) || !member.connected)
         }) {
             format!("does not call node {} healthy", member.id)
+        } else if host
+            .subscribers
+            .iter()
+            .any(|one| self.history.get().after(one.through).is_some())
+        {
+            "has a subscriber that is behind".to_owned()
         } else if !host.waiting.is_empty() || now < host.paused_until.max(host.stalled_until) {
             "has callers that wait".to_owned()
         } else {

@@ -29,6 +29,11 @@ fn a_read_that_is_answered_too_early_is_found() {
 }
 
 #[test]
+fn a_read_that_is_answered_after_its_lease_is_found() {
+    finds(Bug::LateRead, "read-fresh:");
+}
+
+#[test]
 fn the_same_seed_is_the_same_run() {
     for seed in 0..5 {
         let [one, other] = [seed; 2].map(|seed| run(seed, &Options::default()));

@@ -37,7 +37,13 @@ const TRIALS: [Event; 9] = [
 impl World {
     /// Runs one trial. Then the cluster must recover again.
     pub(crate) fn trial(&mut self) {
-        let (trial, bad) = (self.random.pick(&TRIALS), self.victim());
+        let (trial, mut bad) = (self.random.pick(&TRIALS), self.victim());
+        if trial == Event::TrialLostEntries {
+            bad = self
+                .used()
+                .find(|at| self.leader != Some(*at))
+                .unwrap_or(bad);
+        }
         trace!(self, "=== n{bad}: {}", trial.words());
         self.counts.add(trial);
         self.history.get().log_time.calm();
@@ -190,8 +196,7 @@ impl World {
     /// A follower restarts without the last entry that it has acknowledged.
     fn lose_entries(&mut self, bad: usize) {
         let status = self.hosts[bad].node.as_ref().map(|node| node.status());
-        let status = status.filter(|status| status.snapshot < status.durable);
-        let Some(status) = status.filter(|_| self.leader != Some(bad)) else {
+        let Some(status) = status.filter(|status| status.snapshot < status.durable) else {
             return;
         };
         self.crash(bad);

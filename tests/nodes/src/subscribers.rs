@@ -1,0 +1,96 @@
+//! Subscribers, which must receive every applied command once and in order, or a snapshot that covers it.
+
+use std::sync::mpsc::Receiver;
+use std::time::Duration;
+
+use raft_actor::simulation::Received;
+use raft_actor::{Compacted, LogIndex};
+
+use crate::events::Event;
+use crate::history::History;
+use crate::machine::numbers;
+use crate::world::World;
+
+/// A subscriber that is behind and receives nothing for this long subscribes again, because the timers with which a
+/// subscription waits for a snapshot do not fire here.
+const PATIENCE: Duration = Duration::from_secs(2);
+
+/// A subscriber on one host. It keeps its position when the node restarts.
+#[derive(Default)]
+pub(crate) struct Subscriber {
+    /// It has everything up to this entry.
+    pub(crate) through: LogIndex,
+    pub(crate) events: Option<Receiver<Received>>,
+    heard: Duration,
+}
+
+impl Subscriber {
+    fn check(&mut self, received: Received, history: &mut History) -> Result<Event, String> {
+        let through = self.through;
+        match received {
+            Received::Command(event) => {
+                let expected = history
+                    .after(through)
+                    .map(|next| (next.at.index, next.command));
+                let command = numbers(&mut &event.command[..]).unwrap_or_default()[0];
+                if expected != Some((event.index, command)) {
+                    return Err(format!(
+                        "{event:?} follows entry {through}, instead of {expected:?}"
+                    ));
+                }
+                self.through = event.index;
+                Ok(Event::Delivered)
+            }
+            Received::Compacted(Compacted::Snapshot(mut snapshot)) => {
+                let [count, digest] = numbers(&mut snapshot).map_err(|error| error.to_string())?;
+                history.restore(count, digest);
+                self.through = snapshot.last().index;
+                if self.through <= through || count != history.count_through(self.through) {
+                    return Err(format!(
+                        "{snapshot:?} with {count} commands follows entry {through}"
+                    ));
+                }
+                Ok(Event::SnapshotDelivered)
+            }
+            other => Err(format!("{other:?} follows entry {through}")),
+        }
+    }
+}
+
+impl World {
+    /// Lets the subscribers of a node continue, and checks what they receive.
+    pub(crate) fn deliver(&mut self, at: usize) {
+        let (host, now) = (&mut self.hosts[at], self.queue.now());
+        let Some(node) = host
+            .node
+            .as_mut()
+            .filter(|_| host.stalled_subscribers <= now)
+        else {
+            return;
+        };
+        node.run_subscriptions(self.random.permille(500));
+        let mut history = self.history.get();
+        for subscriber in &mut host.subscribers {
+            while let Some(Ok(received)) = subscriber.events.as_ref().map(Receiver::try_recv) {
+                subscriber.heard = now;
+                match subscriber.check(received, &mut history) {
+                    Ok(event) => self.counts.add(event),
+                    Err(what) => history.break_off(format!("delivered: on n{at}, {what}")),
+                }
+            }
+            if history.after(subscriber.through).is_none() {
+                subscriber.heard = now;
+            }
+            // Sometimes it goes back, so that commands are replayed.
+            if !self.is_healed && self.random.permille(10) {
+                subscriber.through.0 = subscriber.through.0.saturating_sub(self.random.below(100));
+                subscriber.events = None;
+            }
+            if subscriber.events.is_none() || subscriber.heard + PATIENCE < now {
+                let is_batched = self.random.permille(700);
+                subscriber.events = Some(node.subscribe(subscriber.through.next(), is_batched));
+                subscriber.heard = now;
+            }
+        }
+    }
+}
