@@ -109,8 +109,10 @@ impl<P: Ports> Group<P> {
         // Followers do not correct each other while they have a leader, or the fastest clock would prevail.
         let is_leader = view.leader() == Some(from);
         if is_leader || view.leader().is_none() && is_member {
-            view.log_clock
-                .correct(report.time, is_leader, view.now.instant);
+            // A leader that has restarted no longer leads, and its clock has gone back to its last entry. This node may
+            // not know that yet, but only a leader reports a library version.
+            let exact = is_leader && report.library.is_some();
+            view.log_clock.correct(report.time, exact, view.now.instant);
         }
     }
 

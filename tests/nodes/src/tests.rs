@@ -33,6 +33,12 @@ fn a_read_that_is_answered_after_its_lease_is_found() {
     finds(Bug::LateRead, "read-fresh:");
 }
 
+/// In this run, the leader of an idle cluster restarts before its followers have noticed its end.
+#[test]
+fn a_restarted_leader_does_not_set_the_log_time_back() {
+    assert_eq!(run(156, &Options::default()).broken, None);
+}
+
 #[test]
 fn the_same_seed_is_the_same_run() {
     for seed in 0..5 {
