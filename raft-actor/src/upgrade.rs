@@ -17,6 +17,7 @@ use raft_core::{Entry, EntryKind, Message, NodeId, OpenMessage, Term};
 use raft_net::Abilities;
 
 use crate::ledger::{ApplyProgress, Versions};
+use crate::machine::codec::NESTED;
 use crate::view::GroupView;
 
 /// Asks which versions the cluster uses, and which members prevent a switch to newer ones. Each node responds for
@@ -139,15 +140,16 @@ impl Upgrade {
         (to != progress.versions && self.written != Some((raft.term(), to))).then_some(to)
     }
 
-    /// The library version by whose rules a command that is proposed now will be decoded. `None` while a switch may
-    /// precede the command that this node has not applied.
+    /// The library version for which to encode a command that is proposed now. `None` while the log may contain a
+    /// switch that changes the encoding, and that this node has not applied.
     pub(crate) fn library_of_new_entries<L>(
         &self,
         view: &GroupView<L>,
         progress: &ApplyProgress,
     ) -> Option<u32> {
-        let (applied, supported) = (progress.versions.library, progress.supported.library);
-        if applied >= supported {
+        let applied = progress.versions.library;
+        // Later versions encode commands in the same way.
+        if applied >= NESTED {
             return Some(applied);
         }
         let (term, leader) = (view.raft()?.term(), view.leader()?);

@@ -253,10 +253,17 @@ impl Handler<LeaveAndTell> for RaftActor {
 
     fn handle(&mut self, message: LeaveAndTell, _: &mut Self::Context) {
         let (node, unconfirmed) = (self.node.clone(), self.unconfirmed.clone());
+        let mut views = self.observed.subscribe();
         actix_rt::spawn(async move {
             match unconfirmed.drain().await {
-                Ok(()) => node.do_send(message),
+                Ok(()) => drop(node.send(message).await),
                 late => drop(message.0.send(late)),
+            }
+            // The caller may have stopped waiting, so it cannot be relied on for this.
+            let after = views.wait_for(|view| view.phase != Phase::Leaving).await;
+            if after.is_ok_and(|view| matches!(view.phase, Phase::Running | Phase::Forming { .. }))
+            {
+                unconfirmed.reopen();
             }
         });
     }

@@ -57,9 +57,13 @@ impl Unconfirmed {
 
     /// Accepts commands again if `error` means that the node stays in its cluster.
     pub(crate) fn reopen_after(&self, error: &MembershipError) {
-        let has_ended = *error == MembershipError::NodeEnded;
-        self.counts
-            .send_modify(|counts| counts.is_closed = has_ended);
+        if *error != MembershipError::NodeEnded {
+            self.reopen();
+        }
+    }
+
+    pub(crate) fn reopen(&self) {
+        self.counts.send_modify(|counts| counts.is_closed = false);
     }
 
     /// Refuses further commands, and waits for the pending ones.

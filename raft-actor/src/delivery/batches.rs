@@ -95,7 +95,7 @@ impl BatchMemory {
     fn share(&mut self, event: &Delivered) -> Bytes {
         self.long_commands.retain(|_, long| long.strong_count() > 0);
         let known = self.long_commands.get(&event.index).and_then(Weak::upgrade);
-        let long = known.unwrap_or_else(|| Arc::new(event.command.clone()));
+        let long = known.unwrap_or_else(|| Arc::new(Bytes::copy_from_slice(&event.command)));
         self.long_commands
             .insert(event.index, Arc::downgrade(&long));
         Bytes::from_owner(LongCommand(long))

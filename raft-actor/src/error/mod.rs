@@ -393,6 +393,9 @@ pub enum SubscribeError {
 pub enum NodeFailure {
     /// The disk failed, for example because it is full. The string is the error message. Nothing was written after the
     /// failure.
+    ///
+    /// A shutdown also returns this if commands that a [`CommandSender`](crate::CommandSender) has accepted may be
+    /// missing from the log. The disk is fine then.
     #[error("storage: {0}")]
     Storage(String),
     /// A safety rule of Raft was violated, because a disk, another node or this program is faulty.

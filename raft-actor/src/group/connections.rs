@@ -71,6 +71,10 @@ impl<P: Ports> Group<P> {
                 // Answers on its previous connection may be lost.
                 self.router.send_again(|to| to == peer);
                 self.accepted(peer);
+                // This node may be unable to connect to the peer, but must still understand its reports.
+                if let Some(known) = self.view.peers.get_mut(&peer) {
+                    known.abilities = self.ports.abilities_of(peer).unwrap_or_default();
+                }
                 self.departs(peer, Departure::accepted);
             }
             PeerEvent::Closed { peer, reason } => {

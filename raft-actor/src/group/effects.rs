@@ -55,7 +55,7 @@ impl<P: Ports> Group<P> {
                 Effect::Persist(persist) => {
                     self.snapshots
                         .is_named_by(&persist, self.backlog.applied_bytes());
-                    self.follow_log_time(&persist);
+                    self.follow_write(&persist);
                     self.turn.writes.push(persist);
                 }
                 // No caller waits for this message.
@@ -245,10 +245,15 @@ impl<P: Ports> Group<P> {
         clock.read(now).ms
     }
 
-    /// Corrects the log clock of a follower with the entries that it appends. They may be old, so they set the clock
-    /// back only if the leader sends no reports.
-    fn follow_log_time(&mut self, write: &Persist) {
+    /// Updates what the view knows about the log.
+    fn follow_write(&mut self, write: &Persist) {
         let view = &mut self.view;
+        let replaced = write.snapshot.as_ref().filter(|new| new.replaces_log);
+        let replaced = replaced.map(|new| new.log_start.index.next());
+        if let Some(first) = write.truncate_from.or(replaced) {
+            view.serving.truncated(first);
+        }
+        // The entries may be old, so they set the clock of a follower back only if its leader sends no reports.
         if let Some(time) = view.log_clock.written(write)
             && let Some(leader) = view.leader().and_then(|id| view.peers.get(&id))
         {

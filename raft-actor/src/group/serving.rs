@@ -80,6 +80,7 @@ impl<P: Ports> Group<P> {
         let view = &self.view;
         Report {
             serves: view.can_serve(view.id),
+            leads: view.leading().is_some(),
             applied: view.serving.progress.index,
             due: view.serving.own_due,
             time: view.log_clock.read(view.now.instant),
@@ -109,9 +110,8 @@ impl<P: Ports> Group<P> {
         // Followers do not correct each other while they have a leader, or the fastest clock would prevail.
         let is_leader = view.leader() == Some(from);
         if is_leader || view.leader().is_none() && is_member {
-            // A leader that has restarted no longer leads, and its clock has gone back to its last entry. This node may
-            // not know that yet, but only a leader reports a library version.
-            let exact = is_leader && report.library.is_some();
+            // This node may not know yet that its leader has restarted, which sets that node's clock back.
+            let exact = is_leader && report.leads;
             view.log_clock.correct(report.time, exact, view.now.instant);
         }
     }
@@ -189,7 +189,7 @@ impl<P: Ports> Group<P> {
         };
         let limit = TICK * view.core_config.election_timeout_ticks_max * IGNORED_ELECTIONS;
         let voters = &raft.configuration().voters;
-        let is_up = |id: &NodeId| view.peers.get(id).is_none_or(|peer| peer.connected);
+        let is_up = |id: &NodeId| *id == view.id || view.has_reported(*id);
         let able = voters.iter().filter(|id| is_up(id) && view.can_serve(**id));
         !vote.transfer
             && raft.configuration().votes(from)

@@ -35,7 +35,7 @@ mod retry;
 mod source;
 
 /// The first version of the library that distinguishes `Some(None)` from `None`.
-const NESTED: u32 = 1;
+pub(crate) const NESTED: u32 = 1;
 /// The first version of the library that limits the nesting of commands and responses, and accepts commands with fields
 /// that add a `Some` themselves.
 const LIMITED: u32 = 2;

@@ -32,8 +32,8 @@ fn remaining() -> usize {
     stacker::remaining_stack().unwrap_or(0)
 }
 
-/// Runs code of the program with enough stack for the deepest value so far.
-pub(super) fn for_machine<R>(call: impl FnOnce() -> R) -> R {
+/// Runs code of the program with enough stack for the deepest value so far. Calls within it need no further stack.
+pub(crate) fn for_machine<R>(call: impl FnOnce() -> R) -> R {
     reserve(DEEPEST.load(Ordering::Relaxed) * MACHINE_LEVEL_BYTES, call)
 }
 

@@ -42,7 +42,8 @@ pub(crate) struct LogClock {
     time: LogTime,
     /// When the clock showed `time`. `None` while it stands still.
     since: Option<Instant>,
-    /// The log contains a log time unless it is truncated here or before. `None` if it contains none.
+    /// The first entry with a log time, so that its truncation is noticed. 0 if it is in a snapshot or from before this
+    /// start, and `None` if there is none.
     first_timed: Option<LogIndex>,
 }
 

@@ -95,7 +95,7 @@ pub(crate) struct Peer<L> {
     pub(crate) connected: bool,
     /// Whether its program does not support switches of versions.
     pub(crate) is_first_release: bool,
-    /// What its program supports, as of the last time that this node connected to it.
+    /// What its program supports, according to the last handshake.
     pub(crate) abilities: Abilities,
     pub(crate) reported: Option<Reported>,
     /// The last turn in which this node sent it entries.

@@ -26,7 +26,7 @@ use crate::view::{GroupView, Peer};
 /// How often a node reports to its peers.
 pub(crate) const REPORT_INTERVAL: Duration = Duration::from_millis(100);
 /// The lower limit of [`GroupView::lag_max`].
-const LAG_MAX: Duration = Duration::from_secs(2);
+const DEFAULT_LAG_MAX: Duration = Duration::from_secs(2);
 /// The first bytes of a report: a version and a kind, as in the requests that share its frame.
 const REPORT_TAG: [u8; 2] = [1, 6];
 /// How often the time is doubled for which a node must serve before its priority counts again.
@@ -38,6 +38,7 @@ const FAILURES_EXPIRE: Duration = Duration::from_secs(600);
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Report {
     pub(crate) serves: bool,
+    pub(crate) leads: bool,
     pub(crate) applied: LogIndex,
     /// Every node should have applied the log up to here, according to the sender's own commit index.
     pub(crate) due: LogIndex,
@@ -65,8 +66,6 @@ pub(crate) struct Reported {
     at: Instant,
     /// When the peer counts as reliable if it serves without interruption until then. `None` before it first serves.
     reliable_from: Option<Instant>,
-    /// Whether it was the leader when the last report arrived, and could serve.
-    led: bool,
     /// How often it was interrupted while it led.
     failures: u32,
 }
@@ -75,7 +74,7 @@ pub(crate) struct Reported {
 #[derive(Default)]
 pub(crate) struct Serving {
     pub(crate) progress: ApplyProgress,
-    /// The end of the log when this process started.
+    /// The last entry that was in the log when this process started, and still is.
     last_at_start: LogIndex,
     /// The commit indexes that are not due yet, with the time at which this node learned each.
     commits: VecDeque<(Instant, LogIndex)>,
@@ -92,6 +91,11 @@ impl Serving {
             last_at_start,
             ..Self::default()
         }
+    }
+
+    /// The entries from `first` on were removed from the log.
+    pub(crate) fn truncated(&mut self, first: LogIndex) {
+        self.last_at_start = self.last_at_start.min(first.prev());
     }
 }
 
@@ -111,7 +115,7 @@ impl<L> Peer<L> {
 impl<L> GroupView<L> {
     /// How long after its commit an entry must be applied.
     pub(crate) fn lag_max(&self) -> Duration {
-        LAG_MAX.max(2 * self.silence_max())
+        DEFAULT_LAG_MAX.max(2 * self.silence_max())
     }
 
     /// A longer time without a report is an interruption: a leader would have been replaced.
@@ -134,14 +138,15 @@ impl<L> GroupView<L> {
             serving.commits.pop_front();
         }
         serving.own_due = serving.own_due.max(commit.min(serving.last_at_start));
-        let members = self.peers.values().filter(|peer| !peer.is_provisional);
-        let reported = members.filter_map(|peer| Some(peer.report()?.due));
+        let peers = self.peers.iter();
+        let members =
+            peers.filter(|(id, peer)| !peer.is_provisional || raft.leader() == Some(**id));
+        let reported = members.filter_map(|(_, peer)| Some(peer.report()?.due));
         serving.due = reported.fold(serving.own_due, Ord::max);
     }
 
     pub(crate) fn record_report(&mut self, from: NodeId, report: Report) {
         let (now, gap_max, wait) = (self.now.instant, self.report_gap_max(), 3 * self.lag_max());
-        let leads = self.leader() == Some(from);
         let Some(peer) = self.peers.get_mut(&from) else {
             return;
         };
@@ -149,7 +154,6 @@ impl<L> GroupView<L> {
             report,
             at: now,
             reliable_from: None,
-            led: false,
             failures: 0,
         });
         match last.reliable_from {
@@ -158,13 +162,13 @@ impl<L> GroupView<L> {
                 if last.at > from + FAILURES_EXPIRE {
                     last.failures = 0;
                 }
-                last.failures += u32::from(last.led);
+                last.failures += u32::from(last.report.leads && last.report.serves);
                 let doublings = last.failures.saturating_sub(1).min(DOUBLINGS_MAX);
                 last.reliable_from = Some(now + wait * (1 << doublings));
             }
             Some(_) => {}
         }
-        (last.report, last.at, last.led) = (report, now, leads && report.serves);
+        (last.report, last.at) = (report, now);
         self.update_due();
     }
 
@@ -186,8 +190,15 @@ impl<L> GroupView<L> {
             let at = peer.reported.as_ref().map(|reported| reported.at);
             at.is_some_and(|at| self.now.instant < at + self.lag_max())
         });
-        let old = self.serving.last_at_start.min(raft.last().index);
-        is_informed && !progress.waits_for_program && progress.index >= old.max(*due)
+        let required = self.serving.last_at_start.max(*due);
+        is_informed && !progress.waits_for_program && progress.index >= required
+    }
+
+    /// Whether a peer has just reported, so that its process is not paused.
+    pub(crate) fn has_reported(&self, id: NodeId) -> bool {
+        let peer = self.peers.get(&id).filter(|peer| peer.connected);
+        let reported = peer.and_then(|peer| peer.reported.as_ref());
+        reported.is_some_and(|last| self.now.instant <= last.at + self.report_gap_max())
     }
 
     /// Whether a peer can serve, and has not been interrupted recently.
@@ -196,9 +207,7 @@ impl<L> GroupView<L> {
         let peer = self.peers.get(&id).filter(|peer| peer.reports());
         let reported = peer.and_then(|peer| peer.reported.as_ref());
         self.can_serve(id)
-            && reported.is_none_or(|last| {
-                last.reliable_from <= Some(now) && now <= last.at + self.report_gap_max()
-            })
+            && reported.is_none_or(|last| last.reliable_from <= Some(now) && self.has_reported(id))
     }
 
     /// How many committed entries this node or a peer has not applied, as far as is known.
@@ -222,12 +231,13 @@ mod tests {
         let (term, ms) = (Term(3), 4);
         let report = Report {
             serves: true,
+            leads: false,
             applied: LogIndex(9),
             due: LogIndex(8),
             time: LogTime { term, ms },
             library: Some(2),
         };
-        let bytes = [1, 6, 0x95, 0xc3, 9, 8, 0x92, 3, 4, 2];
+        let bytes = [1, 6, 0x96, 0xc3, 0xc2, 9, 8, 0x92, 3, 4, 2];
         assert_eq!(report.encode().unwrap(), bytes[..]);
         assert_eq!(
             Report::decode(&[&bytes[..], b"more"].concat()),

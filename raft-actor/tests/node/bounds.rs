@@ -224,6 +224,19 @@ async fn a_shutdown_reports_commands_of_a_channel_that_were_not_committed() {
 }
 
 #[actix::test]
+async fn channels_stay_open_if_a_cancelled_leave_fails() {
+    let (config, _) = configs(1).remove(0);
+    let raft = Raft::start(config).await.unwrap();
+    let (sender, _) = raft.channels(Position::Start).await.unwrap();
+    raft.read_index().await.unwrap();
+    // The only voter cannot leave.
+    assert!(futures_util::FutureExt::now_or_never(raft.leave()).is_none_or(|left| left.is_err()));
+    tokio::time::sleep(Duration::from_millis(500)).await;
+    crate::support::until("an open channel", async || sender.send("x").await.ok()).await;
+    raft.shutdown().await.unwrap();
+}
+
+#[actix::test]
 async fn the_first_proposals_of_a_node_are_sent_before_a_shutdown() {
     let nodes = three_nodes(1000).await;
     // This needs no session of the node, and shows that the leader is connected.

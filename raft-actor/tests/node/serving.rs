@@ -5,9 +5,11 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::SeqCst};
 use std::time::{Duration, Instant};
 
+use futures_util::future::join_all;
 use raft_actor::{
-    ApplyError, CommandError, Config, EntryContext, MemoryDisk, NodeId, NotReady, ProposeError,
-    Raft, ReadError, SnapshotPolicy, SnapshotWriter, StateMachine, read_snapshot, write_snapshot,
+    ApplyError, CommandError, Config, EntryContext, MemoryDisk, NodeId, NotReady, Propose,
+    ProposeError, Raft, ReadError, SnapshotPolicy, SnapshotWriter, StateMachine, read_snapshot,
+    write_snapshot,
 };
 use serde_bytes::ByteBuf;
 use tokio::time::sleep;
@@ -295,6 +297,34 @@ async fn a_node_that_waits_for_a_snapshot_is_not_ready() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn entries_that_were_truncated_after_a_restart_do_not_make_others_due() {
+    let mut cluster = Cluster::start(3, |config| {
+        let config = config.election_timeout(Duration::from_secs(2), Duration::from_secs(3));
+        config.propose_timeout(Duration::from_secs(30))
+    })
+    .await;
+    let old = cluster.settle().await;
+    let others: Vec<usize> = (0..3).filter(|n| *n != old).collect();
+    for n in &others {
+        cluster.stop(*n).await;
+    }
+    let lost = (0..50).map(|_| Propose::new("lost").timeout(Duration::from_millis(100)));
+    join_all(lost.map(|lost| cluster.nodes[old].propose(lost))).await;
+    cluster.stop(old).await;
+    for n in &others {
+        cluster.nodes[*n] = cluster.spawn(*n, 1).await;
+    }
+    cluster.apply(others[0]).await;
+    cluster.nodes[old] = cluster.spawn(old, 1).await;
+    let leader = cluster.settle().await;
+    cluster.block(old, true);
+    cluster.apply(leader).await;
+    sleep(Duration::from_millis(500)).await;
+    assert_eq!(cluster.why_not_ready(old).await, None);
+    cluster.end().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_priority_counts_again_only_after_a_while() {
     let mut cluster = Cluster::start(3, |config| config).await;
     cluster.settle().await;
@@ -369,7 +399,7 @@ async fn the_first_commands_after_a_start_have_the_newest_versions() {
         let mut cluster = Cluster::start(size, |config| config).await;
         for _ in 0..2 {
             let first = (0..size).map(|n| cluster.apply(n));
-            for (version, _, command) in futures_util::future::join_all(first).await {
+            for (version, _, command) in join_all(first).await {
                 assert_eq!((version, command), (1, Some(None)));
             }
             for n in 0..size {

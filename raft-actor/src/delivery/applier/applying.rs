@@ -9,6 +9,7 @@ use raft_storage::{ReadEntries, StorageError};
 use crate::delivery::applier::{Applier, ApplierPorts, LOOK_AT_CLOCK, READ_BYTES};
 use crate::delivery::message::FromDelivery;
 use crate::ledger::{Lookup, Settlement};
+use crate::machine::stack;
 use crate::proposals::Settled;
 use crate::{NodeFailure, UnknownCause};
 
@@ -33,7 +34,9 @@ impl<P: ApplierPorts> Applier<P> {
                 self.read_log(next, first.prev());
                 break;
             }
-            if let Err(failure) = self.apply(&run, next, began, &mut settled) {
+            // If the commands need a larger stack, they share one.
+            let applied = stack::for_machine(|| self.apply(&run, next, began, &mut settled));
+            if let Err(failure) = applied {
                 self.fail(failure);
                 break;
             }

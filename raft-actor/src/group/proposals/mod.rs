@@ -100,11 +100,11 @@ impl<P: Ports> Group<P> {
         }
     }
 
-    /// Answers the proposals in this node's log whose time is up. If the node has stopped leading and cannot serve, the
-    /// next leader answers the others sooner than this node's state machine.
+    /// Answers the proposals in this node's log whose time is up. If the node has stopped leading and cannot serve,
+    /// sends the others to the next leader, which answers sooner than this node's state machine.
     fn expire_appended(&mut self) {
         let now = self.view.now.instant;
-        let is_stuck = !self.view.leads() && !self.view.can_serve(self.view.id);
+        let is_stuck = self.view.leading().is_none() && !self.view.can_serve(self.view.id);
         let Some(mut waiting) = self.backlog.proposals().try_lock() else {
             return;
         };

@@ -98,7 +98,7 @@ impl Search {
     }
 }
 
-/// Whether this node leads, or is connected to its leader. A learner remembers a leader that is gone.
+/// Whether this node leads, or is connected to its leader.
 fn reaches_leader<L>(view: &GroupView<L>) -> bool {
     let is_connected = |id| view.peers.get(&id).is_some_and(|peer| peer.connected);
     let leader = view.raft().and_then(|raft| raft.leader());
