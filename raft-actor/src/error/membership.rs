@@ -46,7 +46,9 @@ pub enum MembershipError {
     #[error("node {0} cannot be replaced while it is running: stop it, or remove it first")]
     Alive(NodeId),
     /// No other voter is healthy, or the chosen node is not a voter.
-    #[error("there is no voter that could take over the leadership")]
+    #[error(
+        "cannot transfer the leadership: the chosen node is not a voter, or no other voter is healthy"
+    )]
     NoCandidate,
     /// The chosen node did not take over the leadership within an election timeout, or is not
     /// [ready](crate::Health::ready) because it is behind. The old leader continues.

@@ -425,8 +425,8 @@ pub struct EntryContext {
     /// The log time of the entry: how long the cluster has had a leader in total, in milliseconds. It never decreases,
     /// and a wrong system clock does not affect it. Use it instead of the time of day, which differs between nodes.
     ///
-    /// It never runs faster than real time. It loses about one election with each change of leader and, if all nodes
-    /// restart, the time since the last command.
+    /// It never runs faster than real time. It stands still during elections. If all nodes restart, it continues from
+    /// the time of the last command.
     pub log_time_ms: u64,
 }
 

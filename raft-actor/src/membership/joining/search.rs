@@ -13,7 +13,7 @@ use crate::Config;
 use crate::view::GroupView;
 
 /// How often it asks.
-const PAUSE: Duration = Duration::from_secs(5);
+const PAUSE: Duration = Duration::from_secs(2);
 /// The most peers that are asked at the same time, and the most unknown nodes that are dialled.
 const ASKED_MAX: usize = 16;
 
@@ -58,7 +58,7 @@ impl Search {
             self.asked = None;
             return Vec::new();
         }
-        // An election or a restart takes less time than this.
+        // An election usually takes less time than this.
         let now = view.now.instant;
         let asked = self.asked.get_or_insert(now);
         if now - *asked < PAUSE {
