@@ -227,6 +227,32 @@ mod tests {
     use super::*;
 
     #[test]
+    fn a_member_that_is_offline_counts_only_for_the_first_switch() {
+        let [mut leader, ..] = crate::view::testing::cluster();
+        let supported = Versions {
+            library: 2,
+            machine: 5,
+        };
+        for peer in leader.peers.values_mut() {
+            supported.tell(&mut peer.abilities);
+        }
+        let mut progress = ApplyProgress {
+            supported,
+            ..ApplyProgress::default()
+        };
+        let upgrade = Upgrade::new(&crate::Config::new(leader.id));
+        assert_eq!(upgrade.next(&leader, &progress), Some(supported));
+        // Once the leader has applied an entry of its term, commands may precede the switch.
+        progress.term = leader.raft().unwrap().term();
+        assert_eq!(upgrade.next(&leader, &progress), None);
+        leader
+            .peers
+            .values_mut()
+            .for_each(|peer| peer.connected = true);
+        assert_eq!(upgrade.next(&leader, &progress), Some(supported));
+    }
+
+    #[test]
     fn a_switch_is_found_anywhere_in_a_message() {
         let switch = Versions {
             library: 1,

@@ -9,3 +9,6 @@ pub(crate) mod joining;
 pub(crate) mod leaving;
 pub(crate) mod requests;
 pub(crate) mod tolerance;
+
+#[cfg(test)]
+mod tests;

@@ -414,3 +414,6 @@ fn unknown() -> ProposeError {
         id: None,
     }
 }
+
+#[cfg(test)]
+mod tests;

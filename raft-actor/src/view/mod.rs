@@ -10,6 +10,8 @@ pub(crate) mod log_clock;
 pub(crate) mod members;
 mod now;
 pub(crate) mod serving;
+#[cfg(test)]
+pub(crate) mod testing;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
