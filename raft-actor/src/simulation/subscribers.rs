@@ -149,6 +149,9 @@ impl Node {
     /// Runs the subscriptions, unless the state machine keeps their thread busy. With `reads`, they first receive what
     /// they have requested from the log.
     pub fn run_subscriptions(&mut self, reads: bool) {
+        if self.group.ports.silent {
+            return; // A node that ends stops its subscriptions before it closes its store.
+        }
         let ports = self.applier_ports_mut();
         if reads {
             ports.subscribers.reader.run();

@@ -263,6 +263,14 @@ impl World {
             }
         }
         host.has_formed |= role.is_some();
+        // Nodes do not store what their peers support. So a leader that has restarted since the cluster formed cannot
+        // switch before it has met them again, and does not wait for that. The manual states this exception.
+        if matches!(role, Some((Role::Leader, term)) if term.0 > self.term) && node.starts() > 1 {
+            let mut peers = (1..=self.listed as u64)
+                .map(NodeId)
+                .filter(|peer| *peer != id);
+            self.is_first_checked |= peers.any(|peer| node.local().abilities_of(peer).is_none());
+        }
         if !host.has_formed {
             host.excused_until = host.excused_until.max(now + TIMEOUT);
         }
