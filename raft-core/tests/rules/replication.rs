@@ -49,6 +49,22 @@ fn a_heartbeat_contains_the_lower_of_commit_and_match_index() {
 }
 
 #[test]
+fn a_probe_is_repeated_with_its_entries_only_if_they_are_short() {
+    for (len, repeated) in [(900, 1), (1100, 0)] {
+        let mut config = config(3);
+        config.append_bytes_idle_max = 32_000;
+        let mut node = Node::leader(config, 1, &[1]);
+        commit(&mut node, &[2, 3]);
+        node.step(Input::PeerUnreachable(NodeId(2)));
+        node.step(Input::Propose(vec![vec![0; len].into()]));
+        node.persisted();
+        let heartbeats = ticks(&mut node, 2);
+        let effects = answer_heartbeat(&mut node, 2, &heartbeats);
+        assert_eq!(appends(&effects, 2), [(id(2, 2), repeated)]);
+    }
+}
+
+#[test]
 fn a_late_message_does_not_lower_the_commit_index() {
     let mut node = Node::new(1, None, &[]);
     node.append(2, 1, LogId::ZERO, &[entry(1, 1), entry(1, 2)], 2);

@@ -54,6 +54,15 @@ fn take_snapshot(node: &mut Node, through: u64) {
     assert_eq!(node.raft.log_start().index, index(through));
 }
 
+#[test]
+fn the_caller_can_lower_the_limits_of_compaction() {
+    let mut node = Node::leader(config(3), 1, &[1]);
+    node.acknowledge(3, 1);
+    commit(&mut node, &[2]);
+    node.raft.set_compaction_limits(0, 0);
+    take_snapshot(&mut node, 2);
+}
+
 /// Like every message of a leader, InstallSnapshot contains the leader's term (paper §5.1).
 #[test]
 fn a_snapshot_of_a_new_leader_is_followed() {

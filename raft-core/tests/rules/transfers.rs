@@ -119,6 +119,8 @@ fn a_leader_transfers_to_a_higher_priority_at_a_quorum_check() {
     assert_eq!(offered(1, 3, &|_| {}), None, "it leads");
     assert_eq!(offered(2, 3, &propose), Some(2));
     assert_eq!(offered(2, 2, &propose), None, "it is too far behind");
+    let unreliable = |node: &mut Node| node.raft.set_unreliable([NodeId(2)].into());
+    assert_eq!(offered(2, 3, &unreliable), None, "it is unreliable");
     let change = |node: &mut Node| {
         let add = Change::Auto(vec![MemberChange::AddLearner(NodeId(8))]);
         node.step(Input::ChangeMembership(add));
