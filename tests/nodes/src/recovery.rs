@@ -117,6 +117,21 @@ impl World {
         Err(format!("n{at} {missing}"))
     }
 
+    /// Every node must answer a read. Then the run is over.
+    pub(crate) fn finish(&mut self) {
+        let failed = self.counts.of(Event::ReadFailed);
+        for at in self.used().collect::<Vec<_>>() {
+            self.read(at);
+        }
+        self.every(10, move |world| {
+            if world.counts.of(Event::ReadFailed) > failed {
+                world.fail("recovers: a read has failed".to_owned());
+            }
+            world.is_over = world.hosts.iter().all(|host| host.waiting.is_empty());
+            true
+        });
+    }
+
     /// Every node must commit a proposal.
     fn probe(&mut self, then: fn(&mut Self)) {
         trace!(self, "=== the cluster has recovered: {}", self.members);

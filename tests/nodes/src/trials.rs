@@ -79,7 +79,7 @@ impl World {
     }
 
     fn end_trial(&mut self) {
-        self.heal(|world| world.is_over = true);
+        self.heal(Self::finish);
     }
 
     /// Gives the node with the fault a chance to lead. It still votes, so the others keep their majority.
