@@ -7,14 +7,22 @@ use std::time::{Duration, Instant};
 
 use futures_util::future::join_all;
 use raft_actor::{
-    ApplyError, CommandError, Config, EntryContext, MemoryDisk, NodeId, NotReady, Propose,
+    ApplyError, CommandError, Config, EntryContext, MemoryDisk, NodeId, NotReady, Phase, Propose,
     ProposeError, Raft, ReadError, SnapshotPolicy, SnapshotWriter, StateMachine, read_snapshot,
     write_snapshot,
 };
 use serde_bytes::ByteBuf;
 use tokio::time::sleep;
 
+use crate::support::proxy::Proxy;
 use crate::support::{free_port, until};
+
+/// Snapshots only on request, and nothing of the log is kept behind them.
+const NO_MARGIN: SnapshotPolicy = SnapshotPolicy {
+    every_entries: 0,
+    every_bytes: 0,
+    margin_entries: 0,
+};
 
 /// What a test can change about the state machine of one node.
 #[derive(Default)]
@@ -81,8 +89,13 @@ impl Cluster {
         let peers: Vec<_> = (0..size).map(address).collect();
         let config = |n| Config::new(id(n)).peers(peers.clone());
         let config = |n| tweak(config(n).memory(MemoryDisk::new()));
+        Self::with((0..size).map(config).collect()).await
+    }
+
+    async fn with(configs: Vec<Config>) -> Self {
+        let size = configs.len();
         let mut cluster = Self {
-            configs: (0..size).map(config).collect(),
+            configs,
             controls: (0..size).map(|_| Arc::default()).collect(),
             nodes: Vec::new(),
         };
@@ -268,12 +281,7 @@ async fn a_node_with_an_old_program_does_not_keep_the_leadership() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_node_that_waits_for_a_snapshot_is_not_ready() {
     let mut cluster = Cluster::start(3, |config| {
-        let snapshots = SnapshotPolicy {
-            every_entries: 0,
-            every_bytes: 0,
-            margin_entries: 0,
-        };
-        let config = config.snapshots(snapshots);
+        let config = config.snapshots(NO_MARGIN);
         config.max_snapshot_bytes_per_second(Some(64 << 10))
     })
     .await;
@@ -293,6 +301,54 @@ async fn a_node_that_waits_for_a_snapshot_is_not_ready() {
     assert_eq!(cluster.apply(behind).await.2, Some(None));
     let why = cluster.why_not_ready(behind).await;
     assert!(matches!(why, Some(NotReady::Lagging { .. })), "{why:?}");
+    cluster.end().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_snapshot_is_restored_although_a_newer_one_arrives() {
+    let listen = [(); 3].map(|()| format!("127.0.0.1:{}", free_port()));
+    let (proxy, address) = Proxy::start(listen[2].clone());
+    let peers = (0..3)
+        .map(id)
+        .zip([listen[0].clone(), listen[1].clone(), address]);
+    let config = |n: usize| {
+        let config = Config::new(id(n)).peers(peers.clone()).listen(&listen[n]);
+        config.memory(MemoryDisk::new()).snapshots(NO_MARGIN)
+    };
+    let cluster = Cluster::with((0..3).map(config).collect()).await;
+    cluster.settle().await;
+    cluster.nodes[0].demote(id(2)).await.unwrap();
+    cluster.block(2, true);
+    cluster.apply(0).await;
+    let has_begun = async || (cluster.controls[2].calls.load(SeqCst) == 2).then_some(());
+    until("the blocked command", has_begun).await;
+    let mut first = None;
+    for _ in 0..2 {
+        proxy.is_paused.store(true, SeqCst);
+        // The leader keeps the entries for a follower that has answered recently.
+        sleep(Duration::from_millis(2500)).await;
+        cluster.apply(0).await;
+        for node in &cluster.nodes[..2] {
+            node.read_index().await.unwrap();
+            first.get_or_insert(node.take_snapshot().await.unwrap().index);
+        }
+        proxy.generation.fetch_add(1, SeqCst);
+        proxy.is_paused.store(false, SeqCst);
+        until("the first snapshot", async || {
+            let installed = cluster.nodes[2].status().await.unwrap().snapshot;
+            (Some(installed) >= first).then_some(())
+        })
+        .await;
+    }
+    sleep(Duration::from_secs(3)).await;
+    cluster.block(2, false);
+    let last = cluster.nodes[0].read_index().await.unwrap();
+    until("both snapshots", async || {
+        let status = cluster.nodes[2].status().await.unwrap();
+        assert_eq!(status.phase, Phase::Running);
+        (status.applied >= last).then_some(())
+    })
+    .await;
     cluster.end().await;
 }
 

@@ -6,6 +6,7 @@
 pub(crate) mod hosts;
 pub(crate) mod lines;
 mod ports;
+pub(crate) mod proxy;
 
 use std::io;
 use std::path::PathBuf;

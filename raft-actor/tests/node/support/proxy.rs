@@ -1,0 +1,57 @@
+//! A link to a node that a test can slow down, pause and break.
+
+use std::io::{Read, Write};
+use std::net::{Shutdown as Direction, TcpListener, TcpStream};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::SeqCst};
+use std::thread;
+use std::time::Duration;
+
+/// Forwards the connections to one node.
+#[derive(Default)]
+pub(crate) struct Proxy {
+    /// Limits each connection to 8 Mbit/s.
+    pub(crate) is_slow: AtomicBool,
+    pub(crate) is_paused: AtomicBool,
+    /// A change closes all connections, and discards the data that they have not delivered.
+    pub(crate) generation: AtomicU64,
+}
+
+impl Proxy {
+    /// Returns the proxy and its address.
+    pub(crate) fn start(to: String) -> (Arc<Self>, String) {
+        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+        let address = listener.local_addr().unwrap().to_string();
+        let proxy = Arc::new(Self::default());
+        let shared = Arc::clone(&proxy);
+        thread::spawn(move || {
+            for near in listener.incoming().flatten() {
+                let Ok(far) = TcpStream::connect(&to) else {
+                    continue;
+                };
+                let back = (far.try_clone().unwrap(), near.try_clone().unwrap());
+                for (from, to) in [(near, far), back] {
+                    let proxy = Arc::clone(&shared);
+                    thread::spawn(move || proxy.copy(from, to));
+                }
+            }
+        });
+        (proxy, address)
+    }
+
+    fn copy(&self, mut from: TcpStream, mut to: TcpStream) {
+        let (generation, mut buffer) = (self.generation.load(SeqCst), vec![0; 64 << 10]);
+        while let Ok(len @ 1..) = from.read(&mut buffer) {
+            while self.is_paused.load(SeqCst) {
+                thread::sleep(Duration::from_millis(5));
+            }
+            if self.is_slow.load(SeqCst) {
+                thread::sleep(Duration::from_micros(len as u64));
+            }
+            if generation != self.generation.load(SeqCst) || to.write_all(&buffer[..len]).is_err() {
+                break;
+            }
+        }
+        let _ = (from.shutdown(Direction::Both), to.shutdown(Direction::Both));
+    }
+}
