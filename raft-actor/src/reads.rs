@@ -254,3 +254,69 @@ impl PendingReads {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use std::sync::mpsc::{Receiver, channel};
+
+    use super::*;
+    use crate::NodeFailure;
+    use crate::delivery::ReadsReady;
+
+    const TIMEOUT: Duration = Duration::from_secs(10);
+
+    /// One read, and the error with which it is answered.
+    fn read(now: Instant) -> (Vec<ReadJob>, Receiver<Option<ReadError>>) {
+        let (sender, caller) = channel();
+        let run = move |replica: Result<&Replica, ReadError>| drop(sender.send(replica.err()));
+        let job = Reading::new(TIMEOUT).job(Consistency::Linearizable, None, run, now);
+        (vec![job.unwrap()], caller)
+    }
+
+    #[test]
+    fn a_read_is_not_confirmed_by_a_round_that_began_before_it() {
+        let (mut reads, now) = (PendingReads::default(), Instant::now());
+        let first = reads.ask(read(now).0);
+        reads.ask(read(now + TIMEOUT).0);
+        let confirmed = reads.confirmed(vec![first]);
+        let since: Vec<_> = confirmed.iter().map(|job| job.since).collect();
+        assert_eq!(since, [now]);
+    }
+
+    #[test]
+    fn reads_are_tried_again_until_their_time_is_up() {
+        let (mut reads, now) = (PendingReads::default(), Instant::now());
+        let [waiting, failed, asked, applying] = [now; 4].map(read);
+        reads.wait(waiting.0);
+        let id = reads.ask(failed.0);
+        reads.failed(vec![id], &Rejection::ReadTimedOut);
+        reads.ask(asked.0);
+        let ready = ReadsReady::new(LogIndex(1), None, applying.0);
+        reads.applying.push(ready.timeouts());
+
+        let again = reads.expire(now, false);
+        assert_eq!(again.len(), 2);
+        reads.wait(again);
+        assert!(reads.expire(now + TIMEOUT, false).is_empty());
+        for (caller, why) in [
+            (waiting.1, ReadTimeoutReason::NoLeader),
+            (failed.1, ReadTimeoutReason::NotConfirmed),
+            (asked.1, ReadTimeoutReason::NoLeader),
+            (applying.1, ReadTimeoutReason::Behind),
+        ] {
+            let waited = TIMEOUT;
+            let timed_out = ReadError::TimedOut { waited, why };
+            assert_eq!(caller.try_recv(), Ok(Some(timed_out)));
+        }
+    }
+
+    #[test]
+    fn a_failure_ends_the_reads_that_wait() {
+        let mut reads = PendingReads::default();
+        let (jobs, caller) = read(Instant::now());
+        reads.ask(jobs);
+        let error = ReadError::Failed(NodeFailure::Storage("the disk is full".to_owned()));
+        reads.end(&error);
+        assert_eq!(caller.try_recv(), Ok(Some(error)));
+    }
+}

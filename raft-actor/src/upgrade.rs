@@ -222,9 +222,85 @@ impl Versions {
 #[cfg(test)]
 mod tests {
     use bytes::Bytes;
-    use raft_core::{AppendEntries, LogId, LogIndex};
+    use raft_core::membership::{Change, MemberChange};
+    use raft_core::{AppendEntries, Input, LogId, LogIndex};
 
     use super::*;
+    use crate::view::log_clock::LogClock;
+    use crate::view::testing::View;
+
+    const NEWER: Versions = Versions {
+        library: 2,
+        machine: 5,
+    };
+
+    /// The leader of a cluster that has had commands, and whose members are connected and support [`NEWER`]. It has
+    /// applied an entry of its term.
+    fn ready_to_switch() -> (View, ApplyProgress, Upgrade) {
+        let [mut leader, ..] = crate::view::testing::cluster();
+        for peer in leader.peers.values_mut() {
+            NEWER.tell(&mut peer.abilities);
+        }
+        connect(&mut leader, true);
+        let progress = ApplyProgress {
+            index: LogIndex(1),
+            term: leader.raft().unwrap().term(),
+            supported: NEWER,
+            ..ApplyProgress::default()
+        };
+        let opened = crate::MemoryDisk::new().open(Some(leader.id)).unwrap();
+        let log = opened.store.reader();
+        leader.log_clock = LogClock::recover(&*log, &progress, progress.index).unwrap();
+        let upgrade = Upgrade::new(&crate::Config::new(leader.id));
+        assert_eq!(upgrade.next(&leader, &progress), Some(NEWER));
+        (leader, progress, upgrade)
+    }
+
+    fn connect(view: &mut View, connected: bool) {
+        for peer in view.peers.values_mut() {
+            peer.connected = connected;
+        }
+    }
+
+    #[test]
+    fn a_new_leader_applies_earlier_entries_before_it_switches_or_encodes() {
+        let (leader, mut progress, upgrade) = ready_to_switch();
+        progress.term = Term(0);
+        assert_eq!(upgrade.next(&leader, &progress), None);
+        assert_eq!(upgrade.library_of_new_entries(&leader, &progress), None);
+    }
+
+    #[test]
+    fn there_is_no_switch_until_a_removal_is_committed() {
+        let (mut leader, progress, upgrade) = ready_to_switch();
+        let removed = MemberChange::Remove(*leader.peers.keys().next().unwrap());
+        leader.step(Input::ChangeMembership(Change::Simple(vec![removed])));
+        assert_eq!(upgrade.next(&leader, &progress), None);
+    }
+
+    #[test]
+    fn commands_are_not_encoded_while_a_switch_is_due_or_under_way() {
+        let (mut leader, mut progress, mut upgrade) = ready_to_switch();
+        assert_eq!(upgrade.library_of_new_entries(&leader, &progress), None);
+        // A switch that this node wrote in an earlier term was lost, and now a member is missing.
+        upgrade.written(Term(0), NEWER);
+        connect(&mut leader, false);
+        assert_eq!(upgrade.library_of_new_entries(&leader, &progress), Some(0));
+
+        connect(&mut leader, true);
+        upgrade.written(progress.term, NEWER);
+        assert_eq!(upgrade.next(&leader, &progress), None);
+        assert_eq!(upgrade.library_of_new_entries(&leader, &progress), None);
+        progress.versions = NEWER;
+        assert_eq!(upgrade.library_of_new_entries(&leader, &progress), Some(2));
+    }
+
+    #[test]
+    fn the_first_release_is_too_old_only_after_a_switch() {
+        let mut upgrade = Upgrade::new(&crate::Config::new(NodeId(1)));
+        assert!(!upgrade.uses(Versions::default()) && !upgrade.has_switched());
+        assert!(upgrade.uses(NEWER) && upgrade.has_switched());
+    }
 
     #[test]
     fn a_member_that_is_offline_counts_only_for_the_first_switch() {

@@ -134,3 +134,49 @@ impl Reads {
         (again, self.0.iter().any(is_due))
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use raft_core::membership::Configuration;
+    use raft_core::{Entry, EntryKind, NodeId, SnapshotMeta, Term};
+
+    use super::*;
+    use crate::MemoryDisk;
+    use crate::ledger::Versions;
+    use crate::proposals::Budget;
+
+    #[test]
+    fn a_program_that_is_too_old_for_its_snapshot_runs_no_reads() {
+        let mut newer = Replica::new(None);
+        let (library, machine) = (0, 1);
+        let switch = Versions { library, machine }.switch(0);
+        let entry = Entry::new(Term(1), LogIndex(1), EntryKind::Command, switch);
+        newer.apply(&entry).unwrap();
+        let last = newer.applied();
+        let meta = SnapshotMeta {
+            last,
+            configuration: Arc::new(Configuration::of([NodeId(1)])),
+        };
+        let opened = MemoryDisk::new().open(Some(NodeId(1))).unwrap();
+        let snapshots = opened.store.snapshots();
+        let captured = newer.capture().unwrap();
+        captured.write(snapshots.as_ref(), &meta).unwrap();
+        let mut replica = Replica::new(None);
+        assert!(replica.recover(snapshots.as_ref(), Some(last)).is_ok());
+
+        let now = Instant::now();
+        let job = ReadJob {
+            waits_for_birth: false,
+            consistency: Consistency::Linearizable,
+            since: now,
+            deadline: now,
+            obstacle: ReadTimeoutReason::Behind,
+            run: Box::new(|_| panic!("the state was not restored")),
+            _permit: Budget::new(1, 0).take(0).unwrap(),
+        };
+        let mut reads = Reads::default();
+        reads.add(ReadsReady::new(last.index, None, vec![job]));
+        let (again, are_left) = reads.answer(&replica, Duration::default);
+        assert!(again.is_empty() && !are_left);
+    }
+}

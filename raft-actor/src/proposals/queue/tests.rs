@@ -1,9 +1,10 @@
-//! What callers are told when a proposal was sent more than once.
+//! What becomes of a proposal between the queue and the log, and what its caller is told.
 
 use std::rc::Rc;
+use std::time::Duration;
 
 use raft_core::{LogId, NodeId};
-use raft_net::{Answer, ForwardOutcome};
+use raft_net::{Answer, ForwardOutcome, Frame};
 use tokio::sync::oneshot::{self, Receiver};
 
 use super::ProposalQueue;
@@ -11,26 +12,75 @@ use crate::ledger::Settlement;
 use crate::metrics::Registry;
 use crate::proposals::router::ProposalRouter;
 use crate::proposals::{Proposal, Settled};
+use crate::view::Lifecycle;
 use crate::view::testing::{View, view};
-use crate::{Committed, Config, Propose, ProposeError, SessionId};
+use crate::{
+    Committed, Config, NodeFailure, ProposalId, Propose, ProposeBatch, ProposeError, SessionId,
+    UnknownCause,
+};
 
 const SESSION: SessionId = SessionId(7);
+/// The first id of that session.
+const ID: ProposalId = ProposalId {
+    session: SESSION,
+    sequence: 1,
+};
+const LEADER: NodeId = NodeId(2);
+const OTHER: NodeId = NodeId(3);
+/// Longer than any timeout or pause.
+const HOUR: Duration = Duration::from_secs(60 * 60);
 
 type Caller = Receiver<Result<Committed, ProposeError>>;
 
+fn node() -> (View, ProposalRouter, Rc<ProposalQueue>) {
+    let view = view(NodeId(1));
+    let config = Config::new(view.id);
+    let queue = ProposalQueue::new(&config, &Registry::new(view.id), view.now.instant);
+    (view, ProposalRouter::new(&config, 0), Rc::new(queue))
+}
+
+fn propose(view: &View, queue: &Rc<ProposalQueue>, message: Propose) -> Caller {
+    let (sender, caller) = oneshot::channel();
+    let (reply, _) = queue.propose(message, || view.now.instant);
+    reply.of(Some(sender));
+    caller
+}
+
 /// A proposal with an id from the node's own session, of which so many copies may be in a log.
 fn proposed(copies: u32) -> (View, ProposalRouter, Proposal, Caller) {
-    let view = view(NodeId(1));
-    let (config, now) = (Config::new(view.id), view.now.instant);
-    let queue = Rc::new(ProposalQueue::new(&config, &Registry::new(view.id), now));
-    let (sender, caller) = oneshot::channel();
-    queue.propose(Propose::new("x"), || now).0.of(Some(sender));
-    let (mut router, mut gathered) = (ProposalRouter::new(&config, 0), queue.take());
+    proposed_as(Propose::new("x"), copies)
+}
+
+fn proposed_as(message: Propose, copies: u32) -> (View, ProposalRouter, Proposal, Caller) {
+    let (view, mut router, queue) = node();
+    let caller = propose(&view, &queue, message);
+    let (mut gathered, now) = (queue.take(), view.now.instant);
     router.own_session_opened(Ok(SESSION), now);
     router.assign_ids(&mut gathered, Some(0), now);
     let mut proposal = gathered.remove(0);
     proposal.copies = copies;
     (view, router, proposal, caller)
+}
+
+/// A proposal that was sent to [`LEADER`] as request 1.
+fn forwarded(message: Propose) -> (View, ProposalRouter, Caller) {
+    let (view, mut router, proposal, caller) = proposed_as(message, 0);
+    router.wait(proposal);
+    router.were_forwarded(LEADER, 1);
+    (view, router, caller)
+}
+
+fn without_id() -> Propose {
+    Propose::new("x").without_session()
+}
+
+fn unknown(cause: UnknownCause, id: Option<ProposalId>) -> ProposeError {
+    ProposeError::Unknown { cause, id }
+}
+
+/// The error that the caller has received so far.
+fn error_of(caller: &mut Caller) -> Option<ProposeError> {
+    caller.try_recv().ok().map(Result::unwrap_err)
 }
 
 #[test]
@@ -76,4 +126,174 @@ fn a_proposal_is_not_refused_for_good_while_another_copy_can_be_applied() {
     router.settled(proposal, Settled { at, settlement }, &view);
     let error = caller.try_recv().unwrap().unwrap_err();
     assert!(!error.is_certainly_not_applied(), "{error}");
+}
+
+#[test]
+fn a_broken_connection_repeats_only_proposals_with_an_id() {
+    let lost = unknown(UnknownCause::ConnectionLost(LEADER), None);
+    for (message, expected) in [(Propose::new("x"), None), (without_id(), Some(lost))] {
+        let (view, mut router, mut caller) = forwarded(message);
+        router.connection_lost(OTHER, &view);
+        assert!(caller.is_empty() && !router.has_work());
+        router.connection_lost(LEADER, &view);
+        assert_eq!(router.has_work(), expected.is_none());
+        assert_eq!(error_of(&mut caller), expected);
+    }
+}
+
+#[test]
+fn a_new_leader_receives_only_proposals_with_an_id() {
+    for (message, is_repeated) in [(Propose::new("x"), true), (without_id(), false)] {
+        let (_, mut router, caller) = forwarded(message);
+        router.leader_changed(Some(LEADER));
+        assert!(!router.has_work());
+        router.leader_changed(Some(OTHER));
+        assert_eq!(router.has_work(), is_repeated);
+        assert!(caller.is_empty());
+    }
+}
+
+#[test]
+fn a_proposal_is_superseded_only_if_it_has_no_other_copy_and_is_not_repeated() {
+    let ended = unknown(UnknownCause::NodeEnded, Some(ID));
+    for (message, copies, is_closing, expected) in [
+        (without_id(), 1, false, Some(ProposeError::Superseded)),
+        (Propose::new("x"), 1, false, None),
+        (Propose::new("x"), 1, true, Some(ProposeError::Superseded)),
+        (Propose::new("x"), 2, true, Some(ended)),
+    ] {
+        let (mut view, mut router, proposal, mut caller) = proposed_as(message, copies);
+        if is_closing {
+            view.life = Lifecycle::Closing;
+        }
+        router.superseded(proposal, &view);
+        assert_eq!(router.has_work(), expected.is_none());
+        assert_eq!(error_of(&mut caller), expected);
+    }
+}
+
+#[test]
+fn a_timeout_leaves_the_outcome_unknown_if_a_copy_was_sent() {
+    let timed_out = unknown(UnknownCause::TimedOut, Some(ID));
+    let no_leader = ProposeError::NoLeader { waited: HOUR };
+    for (copies, expected) in [(0, no_leader), (1, timed_out.clone())] {
+        let (view, mut router, proposal, mut caller) = proposed(copies);
+        router.wait(proposal);
+        router.expire(view.now.instant + HOUR, false);
+        assert_eq!(error_of(&mut caller), Some(expected));
+    }
+    let (view, mut router, mut caller) = forwarded(Propose::new("x"));
+    router.expire(view.now.instant + HOUR, false);
+    assert_eq!(error_of(&mut caller), Some(timed_out));
+}
+
+#[test]
+fn a_shutdown_leaves_the_outcome_unknown_if_a_copy_was_sent() {
+    let ended = unknown(UnknownCause::NodeEnded, Some(ID));
+    for (copies, expected) in [(0, ProposeError::ShuttingDown), (1, ended.clone())] {
+        let (view, mut router, proposal, mut caller) = proposed(copies);
+        router.wait(proposal);
+        router.refuse_waiting(view.now.instant);
+        assert_eq!(error_of(&mut caller), Some(expected));
+    }
+    let (view, mut router, mut caller) = forwarded(Propose::new("x"));
+    router.end(&ProposeError::ShuttingDown, view.now.instant);
+    assert_eq!(error_of(&mut caller), Some(ended));
+}
+
+#[test]
+fn an_unknown_outcome_is_not_acknowledged_so_that_it_can_be_resolved() {
+    let timed_out = unknown(UnknownCause::TimedOut, Some(ID));
+    for (error, low) in [(timed_out, 1), (ProposeError::Busy, 2)] {
+        let (view, mut router, proposal, _) = proposed(1);
+        proposal.answer(Err(error), view.now.instant);
+        let mut names = router.own_session.names(view.now.instant, 1).unwrap();
+        assert_eq!(names.next().unwrap().ticket.low(), low);
+    }
+}
+
+#[test]
+fn proposals_wait_for_one_session_unless_the_cluster_has_no_room_for_it() {
+    let (view, mut router, queue) = node();
+    let _caller = propose(&view, &queue, Propose::new("x"));
+    let (mut gathered, now) = (queue.take(), view.now.instant);
+    router.assign_ids(&mut gathered, Some(0), now);
+    assert!(gathered.is_empty());
+    assert!(router.must_open_session());
+    assert!(!router.must_open_session());
+    router.own_session_opened(Err(ProposeError::TooManySessions), now);
+    router.assign_ids(&mut gathered, Some(0), now);
+    assert_eq!(gathered.len(), 1);
+}
+
+#[test]
+fn forwarding_continues_however_much_a_leader_has_refused_or_lost() {
+    let (mut view, mut router, mut caller) = forwarded(Propose::new(vec![0; 1 << 20]));
+    for request in 1..20 {
+        if request % 2 == 0 {
+            router.connection_lost(LEADER, &view);
+        } else {
+            let outcome = ForwardOutcome::NotLeader { leader: None };
+            router.answered(LEADER, vec![Answer { request, outcome }], &view);
+        }
+        view.now.instant += HOUR;
+        assert!(router.may_forward(LEADER, view.now.instant), "{request}");
+        router.were_forwarded(LEADER, 1);
+    }
+    assert_eq!(error_of(&mut caller), None);
+}
+
+#[test]
+fn long_commands_are_forwarded_in_separate_frames() {
+    let (_, mut router, _) = node();
+    for _ in 0..2 {
+        router.wait(proposed_as(Propose::new(vec![0; 1 << 20]), 0).2);
+    }
+    assert_eq!(router.next_forward().0, 1);
+}
+
+#[test]
+fn the_proposal_of_a_peer_is_returned_to_it_instead_of_being_passed_on() {
+    let (view, mut peer, proposal, _) = proposed(0);
+    peer.wait(proposal);
+    let (_, Frame::Forward(sent)) = peer.next_forward() else {
+        panic!("proposals are forwarded");
+    };
+    let (_, mut router, _) = node();
+    let (mut gathered, now) = (Vec::new(), view.now.instant);
+    router.add_peer(OTHER);
+    assert_eq!(router.receive(OTHER, sent, None, now), []);
+    router.add_from_peers(&mut gathered);
+    assert!(!gathered[0].may_be_sent_again());
+    assert!(gathered[0].waiter.deadline > now + HOUR);
+    let leader = Some(LEADER);
+    let (request, outcome) = (1, ForwardOutcome::NotLeader { leader });
+    let answer = Answer { request, outcome };
+    assert_eq!(router.keep(gathered, leader), [(OTHER, answer)]);
+}
+
+#[test]
+fn a_batch_wakes_the_node_and_has_all_outcomes_even_if_it_is_dropped() {
+    let (view, _, queue) = node();
+    let batch = ProposeBatch(vec![without_id(), without_id()]);
+    let (reply, must_notify) = queue.propose_batch(batch, || view.now.instant);
+    assert!(must_notify);
+    let (sender, mut caller) = oneshot::channel();
+    reply.answer(sender);
+    drop(queue.take());
+    let ended = Err(unknown(UnknownCause::NodeEnded, None));
+    assert_eq!(caller.try_recv(), Ok(vec![ended; 2]));
+}
+
+#[test]
+fn a_node_that_ends_refuses_proposals_at_once() {
+    let (view, _, queue) = node();
+    let refusal = || error_of(&mut propose(&view, &queue, Propose::new("x").with_id(ID)));
+    assert_eq!((queue.is_open(), refusal()), (true, None));
+    queue.shut();
+    assert!(!queue.is_open());
+    assert_eq!(refusal(), Some(ProposeError::ShuttingDown));
+    let failure = NodeFailure::Storage("the disk is full".to_owned());
+    queue.fail(failure.clone());
+    assert_eq!(refusal(), Some(ProposeError::Failed(failure)));
 }

@@ -147,3 +147,66 @@ fn without_response(mut answers: Vec<PeerAnswer>) -> Vec<PeerAnswer> {
     }
     answers
 }
+
+#[cfg(test)]
+mod tests {
+    use raft_core::{LogIndex, Term};
+
+    use super::*;
+
+    const PEER: NodeId = NodeId(2);
+    const FRAME_MAX: usize = 1 << 20;
+
+    fn committed(request: u64, len: usize) -> PeerAnswer {
+        let outcome = ForwardOutcome::Committed {
+            index: LogIndex(request),
+            term: Term(1),
+            response: vec![0; len].into(),
+        };
+        PeerAnswer { request, outcome }
+    }
+
+    /// What the peer receives if its queue has room.
+    fn received(sender: &mut AnswerSender, answers: Vec<PeerAnswer>) -> Vec<PeerAnswer> {
+        let mut received = Vec::new();
+        sender.send([(PEER, answers)].into(), |_, frame| {
+            if let Frame::Answers(answers) = frame {
+                let len = |answer: &PeerAnswer| match &answer.outcome {
+                    ForwardOutcome::Committed { response, .. } => response.len(),
+                    _ => 0,
+                };
+                if answers.iter().map(len).sum::<usize>() > FRAME_MAX {
+                    return Err(NotSent::TooLarge);
+                }
+                received.extend(answers);
+            }
+            Ok(())
+        });
+        received
+    }
+
+    #[test]
+    fn a_response_that_fits_no_frame_is_the_only_one_left_out() {
+        let mut answers = vec![
+            committed(1, 1),
+            committed(2, FRAME_MAX + 1),
+            committed(3, 1),
+        ];
+        let received = received(&mut AnswerSender::default(), answers.clone());
+        let (index, term) = (LogIndex(2), Term(1));
+        let why = NotApplied::AnswerForgotten { index, term };
+        answers[1].outcome = ForwardOutcome::NotApplied { why };
+        assert_eq!(received, answers);
+    }
+
+    #[test]
+    fn a_peer_learns_once_which_answers_were_dropped() {
+        let mut sender = AnswerSender::default();
+        let answers = [(PEER, vec![committed(1, 1)])].into();
+        sender.send(answers, |_, _| Err(NotSent::Full));
+        let (request, outcome) = (1, ForwardOutcome::Unknown);
+        let unknown = PeerAnswer { request, outcome };
+        assert_eq!(received(&mut sender, Vec::new()), [unknown]);
+        assert_eq!(received(&mut sender, Vec::new()), []);
+    }
+}
