@@ -1,19 +1,71 @@
 //! Cases that a running cluster meets too rarely for its tests.
 
+use std::io::Write;
 use std::net::Ipv4Addr;
 
-use raft_core::membership::{Configuration, MemberChange};
-use raft_core::{Effect, Incarnation, NodeId};
-use raft_net::Refusal;
+use raft_core::membership::{Change, Configuration, Member, MemberChange};
+use raft_core::{Effect, Incarnation, Input, NodeId};
+use raft_net::{Abilities, Limits, Listener, PeerCertificate, Refusal, Tls, TlsFiles, inquire};
+use rcgen::{BasicConstraints, CertificateParams, IsCa, Issuer, KeyPair};
+use tempfile::NamedTempFile;
+use tokio::sync::{mpsc, oneshot};
 
 use super::changes::{ChangeAction, Changes, Origin, PATIENCE, Plan, Undone, Wanted};
-use super::joining::{Admissions, JoinRequest};
+use super::joining::{Admissions, Invitation, Invitations, JoinRequest, Search, VisitAnswer};
 use super::leaving::{LeaveAction, Leaving};
-use super::requests::Done;
+use super::requests::{Done, LeaderAnswer, Op, RequestAction, Requester, Requests};
+use super::tolerance::UnhealthyReason;
 use crate::message::reply::Reply;
 use crate::proposals::Proposed;
-use crate::view::testing::{VOTERS, cluster, run, view};
-use crate::{Config, Leave, MembershipChanged};
+use crate::view::Peer;
+use crate::view::testing::{VOTERS, View, cluster, run, view};
+use crate::{Config, Leave, MembershipChanged, MembershipError};
+
+/// Commits a change. The first of the `views` is the leader.
+fn commit(views: &mut [View], steps: Vec<MemberChange>) {
+    for effect in views[0].step(Input::ChangeMembership(Change::Auto(steps))) {
+        assert!(!matches!(effect, Effect::Rejected(_)), "{effect:?}");
+        if let Effect::Persist(persist) = effect {
+            let through = persist.write;
+            views[0].step(Input::Persisted { through });
+        }
+    }
+    run(views);
+    assert!(!views[0].leading().unwrap().change_is_under_way());
+}
+
+/// Gives a member a data folder with the number of its id, and an address and a TLS name with this host.
+fn describe(id: NodeId, host: &str) -> MemberChange {
+    let member = Member {
+        incarnation: Some(Incarnation(id.0.into())),
+        address: format!("{host}:7001"),
+        tls_name: host.to_owned(),
+    };
+    MemberChange::Describe(id, member)
+}
+
+/// Makes the leader old enough to know which members are offline.
+fn lead_for_a_while(leader: &mut View) {
+    leader.leads_since = Some(leader.now.instant);
+    leader.now.instant += leader.silence_max();
+}
+
+/// Ends a turn, and returns the first action.
+fn end_turn(changes: &mut Changes, view: &View) -> Option<ChangeAction> {
+    changes.settle(view);
+    changes.next(view, |_, _| unreachable!())
+}
+
+/// Ends a turn in which a request must fail.
+fn error_of(changes: &mut Changes, view: &View) -> MembershipError {
+    let Some(ChangeAction::Tell(ended)) = end_turn(changes, view) else {
+        panic!("the request has not ended");
+    };
+    match ended.result {
+        Err(Undone::Error(error)) => error,
+        other => panic!("{other:?}"),
+    }
+}
 
 #[test]
 fn a_change_that_another_leader_has_overwritten_does_not_succeed() {
@@ -38,7 +90,7 @@ fn a_change_that_another_leader_has_overwritten_does_not_succeed() {
             }
             Effect::Persist(persist) => {
                 let through = persist.write;
-                views[0].step(raft_core::Input::Persisted { through });
+                views[0].step(Input::Persisted { through });
             }
             _ => {}
         }
@@ -79,4 +131,401 @@ fn a_new_node_cannot_replace_the_leader() {
     let from = Ipv4Addr::LOCALHOST.into();
     let answer = admissions.may_join(&request, None, from, &leader, |_| Vec::new());
     assert_eq!(answer, Err(Box::new(Err(Refusal::Alive { node }))));
+}
+
+#[test]
+fn a_follower_that_answers_but_stores_nothing_is_not_healthy() {
+    let mut views = cluster();
+    let (id, answering) = (views[2].id, views[0].raft().unwrap().status());
+    let reason = |leader: &View, missing: u64| {
+        let mut status = answering.clone();
+        status.last.index.0 += missing;
+        leader.unhealthy_reason(id, &status)
+    };
+    assert_eq!(reason(&views[0], 1), None);
+    let far_behind = Some(UnhealthyReason::Behind(20_000));
+    assert_eq!(reason(&views[0], 20_000), far_behind);
+    // Its acknowledgement becomes overdue.
+    run(&mut views[..2]);
+    assert_eq!(reason(&views[0], 0), None);
+    assert_eq!(reason(&views[0], 1), Some(UnhealthyReason::Behind(1)));
+}
+
+#[test]
+fn only_a_healthy_voter_succeeds_the_leader() {
+    let successor = |leader: &View, only| leader.successor(leader.raft().unwrap(), |id| id == only);
+    let mut views = cluster();
+    let (second, third) = (views[1].id, views[2].id);
+    for id in [second, third] {
+        assert_eq!(successor(&views[0], id), Some(id));
+    }
+    run(&mut views[..2]);
+    assert_eq!(successor(&views[0], third), None);
+
+    let mut views = cluster();
+    let learner = views[2].id;
+    commit(&mut views, vec![MemberChange::AddLearner(learner)]);
+    assert_eq!(successor(&views[0], learner), None);
+}
+
+#[test]
+fn a_healthy_voter_is_not_removed_while_the_other_is_silent() {
+    let (mut views, mut changes) = (cluster(), Changes::default());
+    run(&mut views[..2]);
+    lead_for_a_while(&mut views[0]);
+    let wanted = Wanted {
+        origin: Origin::Own(1),
+        plan: Plan::Members(vec![MemberChange::Remove(views[1].id)]),
+        forced: false,
+        deadline: views[0].now.instant + PATIENCE,
+    };
+    changes.change(wanted, &views[0]);
+    let error = error_of(&mut changes, &views[0]);
+    assert!(matches!(error, MembershipError::NoHealthyQuorum { .. }));
+}
+
+#[test]
+fn a_failed_transfer_does_not_block_later_requests() {
+    let ([mut leader, follower, _], mut changes) = (cluster(), Changes::default());
+    let to = follower.id;
+    changes.transfer(Origin::Own(1), Some(to), &leader);
+    let begins = end_turn(&mut changes, &leader);
+    assert!(matches!(begins, Some(ChangeAction::Step(_))));
+    changes.answered(None, &leader);
+    changes.transfer_ended(to, true);
+    let error = error_of(&mut changes, &leader);
+    assert_eq!(error, MembershipError::NotTransferred { to });
+
+    changes.transfer(Origin::Own(2), Some(to), &leader);
+    leader.now.instant += PATIENCE;
+    let error = error_of(&mut changes, &leader);
+    assert_eq!(error, MembershipError::TimedOut { waited: PATIENCE });
+}
+
+#[test]
+fn the_leadership_is_not_transferred_to_a_node_that_cannot_serve() {
+    let ([mut leader, follower, _], mut changes) = (cluster(), Changes::default());
+    let to = follower.id;
+    // It has not reported yet that it serves.
+    let peer = leader.peers.get_mut(&to).unwrap();
+    (peer.connected, peer.abilities.features) = (true, Abilities::PROGRESS_REPORTS);
+    changes.transfer(Origin::Own(1), Some(to), &leader);
+    assert!(end_turn(&mut changes, &leader).is_none());
+    leader.now.instant += leader.silence_max();
+    let error = error_of(&mut changes, &leader);
+    assert_eq!(error, MembershipError::NotTransferred { to });
+}
+
+#[test]
+fn a_node_departs_when_its_log_commits_its_removal() {
+    let (mut views, mut leaving) = (cluster(), Leaving::default());
+    let id = views[2].id;
+    assert!(leaving.next(&views[2], || false).is_none());
+    commit(&mut views, vec![MemberChange::Remove(id)]);
+    let next = leaving.next(&views[2], || false);
+    assert!(matches!(next, Some(LeaveAction::Depart(without)) if without.has_departed(id)));
+}
+
+#[test]
+fn a_node_departs_when_a_majority_says_that_it_was_removed() {
+    let node = NodeId(3);
+    let (mut view, mut leaving) = (view(node), Leaving::default());
+    let refusal = Refusal::Removed { node };
+    for peer in [NodeId(1), NodeId(2)] {
+        assert!(leaving.refused(&refusal, &view).is_none());
+        view.peers.get_mut(&peer).unwrap().says_removed = true;
+    }
+    let next = leaving.refused(&refusal, &view);
+    assert!(matches!(next, Some(LeaveAction::Depart(without)) if without.has_departed(node)));
+}
+
+#[test]
+fn a_leave_succeeds_with_the_answer_of_the_leader_and_a_later_error_is_ignored() {
+    let (view, mut leaving) = (view(NodeId(1)), Leaving::default());
+    let (caller, mut answer) = oneshot::channel();
+    let reply = Reply::to(Some(caller), || Err(MembershipError::NodeEnded));
+    leaving.begin(&Leave::default(), reply, &view);
+    leaving.next(&view, || false);
+    let changed = MembershipChanged {
+        index: None,
+        configuration: Configuration::of([NodeId(2), NodeId(3)]),
+        catching_up: Vec::new(),
+    };
+    let next = leaving.answered(Ok(Done::Changed(changed)), &view);
+    assert!(matches!(next, Some(LeaveAction::Depart(_))));
+    let next = leaving.answered(Err(MembershipError::Busy), &view);
+    assert!(next.is_none() && leaving.is_wanted());
+    leaving.tell(&Ok(()));
+    assert_eq!(answer.try_recv(), Ok(Ok(())));
+}
+
+/// One request with the number 1, which was sent to these nodes.
+fn sent_request(op: Op, to: &[NodeId], view: &View) -> Requests {
+    let mut requests = Requests::new(0);
+    requests.add(op, PATIENCE, Requester::Leaving, view);
+    for id in to {
+        requests.asked(1, *id, view.now.instant);
+    }
+    requests
+}
+
+fn removal() -> Op {
+    Op::Change {
+        steps: vec![MemberChange::Remove(NodeId(1))],
+        forced: false,
+    }
+}
+
+#[test]
+fn a_request_ends_without_effect_only_if_no_leader_can_have_received_it() {
+    let [_, second, third] = VOTERS;
+    let no_effect = MembershipError::NoLeader { waited: PATIENCE };
+    let unknown = MembershipError::TimedOut { waited: PATIENCE };
+    for (asked, not_leader, expected) in [
+        (vec![], None, &no_effect),
+        (vec![second], Some(second), &no_effect),
+        (vec![second], None, &unknown),
+        (vec![second, third], Some(third), &unknown),
+    ] {
+        let mut view = view(NodeId(1));
+        let mut requests = sent_request(removal(), &asked, &view);
+        if let Some(from) = not_leader {
+            requests.answered(from, 1, LeaderAnswer::NotLeader, view.now.instant);
+        }
+        view.now.instant += PATIENCE;
+        let Some(RequestAction::Tell(ended)) = requests.due(&view).pop() else {
+            panic!("the request has not ended");
+        };
+        assert_eq!(ended.result.as_ref(), Err(expected), "{asked:?}");
+    }
+}
+
+#[test]
+fn a_refusal_does_not_count_after_another_leader_was_asked() {
+    let view = view(NodeId(1));
+    let mut requests = sent_request(removal(), &[NodeId(2), NodeId(3)], &view);
+    for (from, ends) in [(NodeId(2), false), (NodeId(3), true)] {
+        let refusal = LeaderAnswer::Error(MembershipError::Busy);
+        let ended = requests.answered(from, 1, refusal, view.now.instant);
+        assert_eq!(ended.is_some(), ends);
+    }
+}
+
+#[test]
+fn a_new_leader_fulfils_only_a_transfer_to_any_node() {
+    let [leader, former, view] = cluster();
+    let next = |op, asked| sent_request(op, &[asked], &view).due(&view).pop();
+    let transfer = || Op::Transfer { to: None };
+    assert!(next(transfer(), leader.id).is_none());
+    let Some(RequestAction::Tell(ended)) = next(transfer(), former.id) else {
+        panic!("the transfer has not ended");
+    };
+    assert_eq!(ended.result, Ok(Done::Transferred(leader.id)));
+    let repeated = next(removal(), former.id);
+    assert!(matches!(repeated, Some(RequestAction::Ask { .. })));
+}
+
+#[test]
+fn an_invitation_of_a_node_that_never_joins_times_out() {
+    let (mut view, mut invitations) = (view(NodeId(1)), Invitations::default());
+    let (caller, mut answer) = oneshot::channel();
+    let reply = Reply::to(Some(caller), || Err(MembershipError::NodeEnded));
+    let invitation = Invitation::new(PATIENCE, reply, view.now.instant);
+    let here = Ok(VisitAnswer::here(Incarnation(9)));
+    invitations.answered("new:7001".to_owned(), here, invitation);
+    view.now.instant += PATIENCE;
+    invitations.check(&view);
+    let error = MembershipError::TimedOut { waited: PATIENCE };
+    assert_eq!(answer.try_recv(), Ok(Err(error)));
+}
+
+/// A cluster whose followers are on the hosts `online` and `offline`. The latter has stopped.
+fn cluster_with_an_offline_member() -> [View; 3] {
+    let mut views = cluster();
+    let (online, offline) = (views[1].id, views[2].id);
+    let steps = vec![describe(online, "online"), describe(offline, "offline")];
+    commit(&mut views, steps);
+    run(&mut views[..2]);
+    views
+}
+
+/// The member that is removed when a new node with this host and TLS name is admitted.
+fn replaced_by(
+    (host, tls_name): (&str, &str),
+    shown: Option<&PeerCertificate>,
+    admissions: &Admissions,
+    leader: &View,
+) -> Result<Option<NodeId>, MembershipError> {
+    let (address, tls_name) = (format!("{host}:7001"), tls_name.to_owned());
+    let request = JoinRequest::new(Incarnation(9), address, tls_name, false, None);
+    let steps = admissions.steps(&request, shown, leader, |_| Vec::new())?;
+    Ok(steps.into_iter().find_map(|step| match step {
+        MemberChange::Remove(id) => Some(id),
+        _ => None,
+    }))
+}
+
+#[test]
+fn a_new_node_replaces_only_a_member_at_its_address_that_is_known_to_be_offline() {
+    let [mut leader, online, offline] = cluster_with_an_offline_member();
+    let mut admissions = Admissions::new(&Config::new(leader.id), false, leader.now.instant);
+    let waits = Err(MembershipError::Busy);
+    leader.leads_since = Some(leader.now.instant);
+    let replaced = replaced_by(("offline", ""), None, &admissions, &leader);
+    assert_eq!(replaced, waits, "the leader is new");
+
+    lead_for_a_while(&mut leader);
+    let replaced = |host| replaced_by((host, ""), None, &admissions, &leader);
+    assert_eq!(replaced("offline"), Ok(Some(offline.id)));
+    assert_eq!(replaced("online"), waits);
+    assert_eq!(replaced("new"), Ok(None));
+
+    for admitted in [offline, online] {
+        admissions.ended(admitted.incarnation, Ok(()), &leader);
+    }
+    let replaced = replaced_by(("offline", ""), None, &admissions, &leader);
+    assert_eq!(replaced, waits, "the member has had no time to connect");
+}
+
+#[test]
+fn an_admission_records_the_address_of_each_member_that_has_none() {
+    let [mut leader, ..] = cluster();
+    let address_of = |id: NodeId| format!("node-{id}:7001");
+    leader.own_address = address_of(leader.id);
+    let admissions = Admissions::new(&Config::new(leader.id), false, leader.now.instant);
+    let address = address_of(NodeId(4));
+    let request = JoinRequest::new(Incarnation(4), address, String::new(), false, None);
+    let steps = admissions.steps(&request, None, &leader, |id| vec![address_of(id)]);
+    let recorded = steps.unwrap().into_iter().filter_map(|step| match step {
+        MemberChange::Describe(id, member) => Some((id, member.address)),
+        _ => None,
+    });
+    let expected = [4, 1, 2, 3].map(NodeId).map(|id| (id, address_of(id)));
+    assert_eq!(recorded.collect::<Vec<_>>(), expected);
+}
+
+/// A certificate with these names. Only a TLS handshake yields one.
+async fn certificate(names: &[&str]) -> PeerCertificate {
+    let (ca_key, key) = (KeyPair::generate().unwrap(), KeyPair::generate().unwrap());
+    let mut params = CertificateParams::default();
+    params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
+    let ca = params.self_signed(&ca_key).unwrap();
+    let names: Vec<_> = names.iter().map(ToString::to_string).collect();
+    let cert = CertificateParams::new(names).unwrap();
+    let cert = cert.signed_by(&key, &Issuer::new(params, ca_key)).unwrap();
+    let files = [ca.pem(), cert.pem(), key.serialize_pem()].map(|pem| {
+        let mut file = NamedTempFile::new().unwrap();
+        file.write_all(pem.as_bytes()).unwrap();
+        file
+    });
+    let [ca, cert, key] = files.each_ref().map(|file| file.path().to_owned());
+    let tls = Tls::load(TlsFiles { ca, cert, key }, None).unwrap();
+
+    let bound = Listener::bind("127.0.0.1:0").unwrap();
+    let (address, limits) = (bound.local_addr().to_string(), Limits::default());
+    let ((inquiries, mut received), (attempts, _)) = (mpsc::channel(1), mpsc::channel(1));
+    let listener = bound.start_joining(Some(tls.clone()), limits.clone(), inquiries, attempts);
+    let _listener = listener.unwrap();
+    tokio::select! {
+        inquiry = received.recv() => inquiry.unwrap().shown.unwrap(),
+        ended = inquire(&address, "hello".into(), Some(&tls), &limits) => panic!("{ended:?}"),
+    }
+}
+
+#[actix::test]
+async fn with_tls_a_new_node_needs_a_name_that_no_other_member_keeps() {
+    let shown = certificate(&["new", "offline", "node-4", "node-7"]).await;
+    let mut views = cluster_with_an_offline_member();
+    let (id, offline) = (views[0].id, views[2].id);
+    lead_for_a_while(&mut views[0]);
+    let admissions = Admissions::new(&Config::new(id), true, views[0].now.instant);
+    let replaced =
+        |name, leader: &View| replaced_by(("new", name), Some(&shown), &admissions, leader);
+    let refused = |name: &str| {
+        let name = name.to_owned();
+        Err(MembershipError::Refused(Box::new(Refusal::TlsName {
+            name,
+        })))
+    };
+    assert_eq!(replaced("", &views[0]), Ok(None));
+    assert_eq!(replaced("new", &views[0]), Ok(None));
+    assert_eq!(replaced("offline", &views[0]), Ok(Some(offline)));
+    // The first is not in the certificate, and the second is reserved for a later node.
+    for name in ["other", "node-7"] {
+        assert_eq!(replaced(name, &views[0]), refused(name));
+    }
+    commit(&mut views[..2], vec![describe(id, "new")]);
+    assert_eq!(replaced("new", &views[0]), refused("new"));
+
+    // Members with default names have no name in the configuration, like a new node that has none.
+    let mut views = cluster();
+    let unnamed = Member {
+        address: "offline:7001".to_owned(),
+        ..Member::default()
+    };
+    let step = MemberChange::Describe(views[2].id, unnamed);
+    commit(&mut views[..2], vec![step]);
+    lead_for_a_while(&mut views[0]);
+    assert_eq!(replaced("", &views[0]), Ok(None));
+}
+
+#[test]
+fn a_leader_removes_only_new_members_that_have_not_connected_in_time() {
+    let (came, absent) = (NodeId(4), NodeId(5));
+    let mut views = Vec::from(cluster());
+    views.push(view(came));
+    let config = Config::new(views[0].id);
+    let mut admissions = Admissions::new(&config, false, views[0].now.instant);
+    for (id, host) in [(came, "came"), (absent, "absent")] {
+        commit(&mut views, vec![MemberChange::Join(id), describe(id, host)]);
+        admissions.ended(Incarnation(id.0.into()), Ok(()), &views[0]);
+    }
+    let leader = &mut views[0];
+    // Its address must not be recorded for the other members.
+    leader.own_address = "leader:7001".to_owned();
+    assert!(admissions.upkeep(leader).is_empty());
+    leader.now.instant += config.pending_member_timeout;
+    let plan = admissions.upkeep(leader).pop().map(|wanted| wanted.plan);
+    assert!(matches!(plan, Some(Plan::Upkeep(steps)) if steps == [MemberChange::Remove(absent)]));
+}
+
+#[test]
+fn a_node_that_reaches_no_leader_asks_its_peers_and_dials_new_nodes() {
+    // One is not connected to its leader. The other is connected to all nodes that it knows, and none of them leads.
+    let [_, cut_off, _] = cluster();
+    let mut leaderless = view(NodeId(1));
+    for peer in leaderless.peers.values_mut() {
+        peer.connected = true;
+    }
+    for mut view in [cut_off, leaderless] {
+        let mut search = Search::new(&Config::new(view.id));
+        let address_of = |id: NodeId| Some(format!("node-{id}:7001"));
+        assert!(search.due(&view, address_of).is_empty());
+        view.now.instant += PATIENCE;
+        assert_eq!(search.due(&view, address_of).len(), 2);
+        assert_eq!(search.found(NodeId(4), "new:7001", &view), Some(true));
+        for (id, peer) in &view.peers {
+            let is_tried = search.found(*id, "moved:7001", &view).is_some();
+            assert_eq!(is_tried, !peer.connected);
+        }
+    }
+}
+
+#[test]
+fn a_search_forgets_only_unreached_strangers_and_only_when_there_is_a_leader() {
+    let ([mut leader, ..], mut leaderless) = (cluster(), view(NodeId(1)));
+    let mut search = Search::new(&Config::new(NodeId(1)));
+    for (id, is_provisional, connected) in [(4, true, true), (5, false, false), (6, true, false)] {
+        search.found(NodeId(id), "new:7001", &leaderless);
+        for view in [&mut leader, &mut leaderless] {
+            let peer = Peer {
+                is_provisional,
+                connected,
+                ..Peer::new(())
+            };
+            view.peers.insert(NodeId(id), peer);
+        }
+    }
+    assert!(search.take_useless(&leaderless).is_empty());
+    assert_eq!(search.take_useless(&leader), [NodeId(6)]);
 }
