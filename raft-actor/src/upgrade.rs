@@ -227,7 +227,7 @@ mod tests {
 
     use super::*;
     use crate::view::log_clock::LogClock;
-    use crate::view::testing::View;
+    use crate::view::tests::View;
 
     const NEWER: Versions = Versions {
         library: 2,
@@ -237,7 +237,7 @@ mod tests {
     /// The leader of a cluster that has had commands, and whose members are connected and support [`NEWER`]. It has
     /// applied an entry of its term.
     fn ready_to_switch() -> (View, ApplyProgress, Upgrade) {
-        let [mut leader, ..] = crate::view::testing::cluster();
+        let [mut leader, ..] = crate::view::tests::cluster();
         for peer in leader.peers.values_mut() {
             NEWER.tell(&mut peer.abilities);
         }
@@ -304,7 +304,7 @@ mod tests {
 
     #[test]
     fn a_member_that_is_offline_counts_only_for_the_first_switch() {
-        let [mut leader, ..] = crate::view::testing::cluster();
+        let [mut leader, ..] = crate::view::tests::cluster();
         let supported = Versions {
             library: 2,
             machine: 5,

@@ -18,7 +18,7 @@ use super::tolerance::UnhealthyReason;
 use crate::message::reply::Reply;
 use crate::proposals::Proposed;
 use crate::view::Peer;
-use crate::view::testing::{VOTERS, View, cluster, run, view};
+use crate::view::tests::{VOTERS, View, cluster, run, view};
 use crate::{Config, Leave, MembershipChanged, MembershipError};
 
 /// Commits a change. The first of the `views` is the leader.

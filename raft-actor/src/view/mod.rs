@@ -11,7 +11,7 @@ pub(crate) mod members;
 mod now;
 pub(crate) mod serving;
 #[cfg(test)]
-pub(crate) mod testing;
+pub(crate) mod tests;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

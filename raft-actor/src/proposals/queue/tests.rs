@@ -13,7 +13,7 @@ use crate::metrics::Registry;
 use crate::proposals::router::ProposalRouter;
 use crate::proposals::{Proposal, Settled};
 use crate::view::Lifecycle;
-use crate::view::testing::{View, view};
+use crate::view::tests::{View, view};
 use crate::{
     Committed, Config, NodeFailure, ProposalId, Propose, ProposeBatch, ProposeError, SessionId,
     UnknownCause,
