@@ -66,7 +66,8 @@ impl<P: Ports> Group<P> {
     /// Keeps a long pause of this process out of the log time. The only voter leads even while it is paused.
     fn skip_pause(&mut self, now: Now) {
         let view = &mut self.view;
-        let election = TICK * view.core_config.election_timeout_ticks_max;
+        // A follower with a low priority keeps counting for up to this long, and must not get ahead of its leader.
+        let election = 2 * TICK * view.core_config.election_timeout_ticks_max;
         let replaced_at = view.now.instant + election;
         if now.instant > replaced_at && !view.raft().is_some_and(Raft::is_only_voter) {
             view.log_clock.skip(now.instant - replaced_at, now.instant);

@@ -333,7 +333,12 @@ impl ApplierPorts for OfApplier {
         if self.above.loses_answers.get() && matches!(told, FromDelivery::Returned(_)) {
             return;
         }
-        self.effects.push(Effect::Event(Event::Delivery(told)));
+        match told {
+            // A real applier takes proposals only after the commands, so the node can end them while it is blocked.
+            // Here they are taken at once, and must not be out of the node's reach for that time.
+            FromDelivery::Returned(_) => self.above.push(Event::Delivery(told)),
+            _ => self.effects.push(Effect::Event(Event::Delivery(told))),
+        }
     }
 
     fn fail(&mut self, failure: NodeFailure) {
