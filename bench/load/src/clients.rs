@@ -18,9 +18,9 @@ use std::time::{Duration, Instant};
 
 use actix::Addr;
 use anyhow::{Result, anyhow};
-use bytes::Bytes;
 use futures_util::FutureExt as _;
 use futures_util::future::Either;
+use processes::Commands;
 use raft_actor::{Propose, RaftActor, ReadIndex};
 
 use crate::protocol::{Load, Measured, Operation};
@@ -46,13 +46,13 @@ pub(crate) fn measure(
     opened: impl FnOnce(),
     closed: impl FnOnce(),
 ) -> Result<Measured> {
-    let command = Bytes::from(vec![b'x'; load.payload]);
+    let commands = Commands::new(load.payload, load.compressible);
     let (window, length) = window(load);
     let threads = match load.rate {
-        None => closed_loop(raft, load, &command, window)?,
+        None => closed_loop(raft, load, &commands, window)?,
         Some(rate) => {
             let (raft, in_flight) = (raft.clone(), load.in_flight);
-            let ask = move || ask(&raft, load.operation, &command);
+            let ask = move || ask(&raft, load.operation, &commands);
             vec![spawn("clients", move || {
                 open::run(ask, rate, in_flight, window)
             })?]
@@ -79,9 +79,9 @@ pub(crate) async fn measure_here(
     opened: impl FnOnce(),
     closed: impl FnOnce(),
 ) -> Result<Measured> {
-    let command = Bytes::from(vec![b'x'; load.payload]);
+    let commands = Commands::new(load.payload, load.compressible);
     let (window, length) = window(load);
-    let ask = || ask(raft, load.operation, &command);
+    let ask = || ask(raft, load.operation, &commands);
     let bounds = async {
         tokio::time::sleep_until(window.opens.into()).await;
         opened();
@@ -106,7 +106,7 @@ type Clients = thread::JoinHandle<Result<Seen>>;
 fn closed_loop(
     raft: &Addr<RaftActor>,
     load: Load,
-    command: &Bytes,
+    commands: &Commands,
     window: Window,
 ) -> Result<Vec<Clients>> {
     // A client with several proposals on its way is to the node as several clients with one.
@@ -118,9 +118,9 @@ fn closed_loop(
     (0..count)
         .map(|number| {
             let of_thread = clients / count + usize::from(number < clients % count);
-            let (raft, command) = (raft.clone(), command.clone());
+            let (raft, commands) = (raft.clone(), commands.clone());
             spawn(&format!("clients-{number}"), move || {
-                closed::run(|| ask(&raft, load.operation, &command), of_thread, window)
+                closed::run(|| ask(&raft, load.operation, &commands), of_thread, window)
             })
         })
         .collect()
@@ -135,11 +135,11 @@ fn spawn(name: &str, run: impl FnOnce() -> Result<Seen> + Send + 'static) -> Res
 fn ask(
     raft: &Addr<RaftActor>,
     operation: Operation,
-    command: &Bytes,
+    commands: &Commands,
 ) -> impl Future<Output = Result<(), String>> + Send + use<> {
     match operation {
         Operation::Propose => {
-            let asked = raft.send(Propose::new(command.clone()));
+            let asked = raft.send(Propose::new(commands.next()));
             Either::Left(asked.map(|answer| flat(answer.map(|answer| answer.map(drop)))))
         }
         Operation::Read => {

@@ -279,6 +279,7 @@ impl Cluster {
             in_flight: 1,
             rate: None,
             payload: 16 << 10,
+            compressible: false,
             warm_up_ms: 0,
             window_ms: 250,
         };

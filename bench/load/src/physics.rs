@@ -1,9 +1,10 @@
 //! The hardware's lower bound on the latency of a proposal: concurrent syncs of three logs and a round trip to a peer.
 //! Also measures a minimal leader with two followers that do nothing else.
 
-use std::fs::{self, File};
+use std::fs::File;
 use std::io::{Read as _, Write as _};
 use std::net::{TcpListener, TcpStream};
+use std::os::unix::fs::FileExt as _;
 use std::path::Path;
 use std::thread;
 use std::time::{Duration, Instant};
@@ -22,7 +23,7 @@ const PATIENCE: Duration = Duration::from_secs(10);
 /// Medians, in microseconds.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
 pub(crate) struct Physics {
-    /// `fdatasync` of one appended message, with three writers at once.
+    /// `fdatasync` of one message that overwrites zeros, with three writers at once.
     pub(crate) fdatasync_us: f64,
     /// A message to another thread over loopback TCP, and back.
     pub(crate) round_trip_us: f64,
@@ -49,21 +50,46 @@ impl Physics {
     }
 }
 
+/// The fastest durable log: it overwrites zeros, so a sync has no length and no new block to record.
+struct Log {
+    file: File,
+    position: u64,
+}
+
+impl Log {
+    const BYTES: u64 = 2 << 20;
+
+    fn create(path: &Path) -> Result<Self> {
+        let mut file = File::create(path)?;
+        // Page by page: after larger writes, the kernel caches the file in larger units, which are slower to sync.
+        for _ in 0..Self::BYTES / 4096 {
+            file.write_all(&[0; 4096])?;
+        }
+        file.sync_all()?;
+        Ok(Self { file, position: 0 })
+    }
+
+    fn append(&mut self, message: &[u8; MESSAGE]) -> std::io::Result<()> {
+        self.file.write_all_at(message, self.position)?;
+        self.position = (self.position + MESSAGE as u64) % Self::BYTES;
+        self.file.sync_data()
+    }
+}
+
 fn fdatasync_us(folder: &Path, time: Duration) -> Result<f64> {
+    let logs = (0..WRITERS).map(|number| Log::create(&folder.join(number.to_string())));
+    let logs = logs.collect::<Result<Vec<_>>>()?;
     let end = Instant::now() + time;
-    let writers: Vec<_> = (0..WRITERS)
-        .map(|number| {
-            let path = folder.join(number.to_string());
+    let writers: Vec<_> = logs
+        .into_iter()
+        .map(|mut log| {
             thread::spawn(move || -> Result<Vec<u64>> {
-                let mut file = File::create(&path)?;
                 let mut times = Vec::new();
                 while Instant::now() < end {
                     let before = Instant::now();
-                    file.write_all(&[0x5a; MESSAGE])?;
-                    file.sync_data()?;
+                    log.append(&[0x5a; MESSAGE])?;
                     times.push(before.elapsed().as_nanos() as u64);
                 }
-                fs::remove_file(path)?;
                 Ok(times)
             })
         })
@@ -117,18 +143,17 @@ fn round_trip_us(time: Duration) -> Result<f64> {
 
 /// A follower that is behind answers later messages when nobody waits for them, as in a cluster.
 fn quorum_us(folder: &Path, time: Duration) -> Result<f64> {
-    let mut own = File::create(folder.join("leader"))?;
+    let mut own = Log::create(&folder.join("leader"))?;
     let (mut followers, mut ends) = (Vec::new(), Vec::new());
     for number in 1..WRITERS {
         let (near, mut far) = connection()?;
-        let mut file = File::create(folder.join(format!("follower-{number}")))?;
+        let mut log = Log::create(&folder.join(format!("follower-{number}")))?;
         followers.push((near, 0));
         ends.push(thread::spawn(move || -> std::io::Result<()> {
             let mut message = [0; MESSAGE];
             // Ends when the other side is dropped.
             while far.read_exact(&mut message).is_ok() {
-                file.write_all(&message)?;
-                file.sync_data()?;
+                log.append(&message)?;
                 if far.write_all(&[1]).is_err() {
                     break;
                 }
@@ -143,8 +168,7 @@ fn quorum_us(folder: &Path, time: Duration) -> Result<f64> {
         for (follower, _) in &mut followers {
             follower.write_all(&message)?;
         }
-        own.write_all(&message)?;
-        own.sync_data()?;
+        own.append(&message)?;
         while followers
             .iter()
             .all(|(_, answered)| *answered <= times.len())
@@ -202,7 +226,7 @@ mod tests {
         );
         assert!(physics.quorum_us > 0.0, "{physics:?}");
         assert!(physics.bound_us() > physics.round_trip_us);
-        assert_eq!(fs::read_dir(folder.path()).unwrap().count(), 0);
+        assert_eq!(std::fs::read_dir(folder.path()).unwrap().count(), 0);
     }
 
     #[test]

@@ -50,6 +50,8 @@ pub(crate) struct Load {
     pub(crate) rate: Option<u64>,
     /// How many bytes each proposal has.
     pub(crate) payload: usize,
+    /// Whether commands repeat one letter, instead of being random.
+    pub(crate) compressible: bool,
     /// How long the clients run before the window opens.
     pub(crate) warm_up_ms: u64,
     /// How long the window is open.

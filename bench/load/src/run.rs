@@ -37,6 +37,9 @@ pub(crate) struct Options {
     /// The size of each proposal in bytes.
     #[arg(long, value_delimiter = ',', default_value = "256")]
     payload: Vec<usize>,
+    /// Propose commands that repeat one letter, instead of random bytes.
+    #[arg(long)]
+    compressible: bool,
     /// Where the clients run.
     #[arg(long, value_enum, default_value_t = Place::Leader)]
     at: Place,
@@ -104,6 +107,7 @@ impl Options {
             in_flight: self.in_flight.unwrap_or(1),
             rate: None,
             payload: 0,
+            compressible: self.compressible,
             warm_up_ms: (window_ms / 3).max(500),
             window_ms,
         };

@@ -31,7 +31,7 @@ impl Codec {
         }
     }
 
-    /// So many AppendEntries of `size` entries, at most 1,024, each encoded for two followers and decoded by both.
+    /// So many AppendEntries of `size` entries, each encoded for two followers and decoded by both.
     ///
     /// # Errors
     /// A frame was not taken.

@@ -8,7 +8,7 @@
 //! - [`mailbox`] actor messages and other communication between threads
 //!
 //! A part is created, warmed up with one run, and then run for a given number of batches of [`BATCH`] commands of
-//! [`PAYLOAD`] bytes.
+//! [`PAYLOAD`] random bytes.
 
 pub mod codec;
 pub mod mailbox;
@@ -16,7 +16,7 @@ pub mod node;
 pub mod protocol;
 pub mod storage;
 
-use bytes::Bytes;
+use processes::Commands;
 use raft_core::{Entry, EntryKind, LogIndex, Term};
 
 /// Bytes of one command.
@@ -24,25 +24,17 @@ pub const PAYLOAD: usize = 256;
 /// Commands that are proposed at once, unless a part is told otherwise.
 pub const BATCH: usize = 64;
 
-/// The payloads of up to so many entries, as slices of one buffer.
-const PAYLOADS_MAX: usize = 1024;
-
-/// Makes entries as a leader does: consecutive, with payloads that are slices of one buffer. The bytes are always the same,
-/// so that making them costs no part anything.
-struct Entries(Bytes);
+/// Makes entries as a leader does: consecutive, with commands that are slices of one buffer.
+struct Entries(Commands);
 
 impl Entries {
     fn new() -> Self {
-        Self(Bytes::from(vec![7; PAYLOADS_MAX * PAYLOAD]))
+        Self(Commands::new(PAYLOAD, false))
     }
 
-    /// So many from `first` on, at most [`PAYLOADS_MAX`].
+    /// Returns `count` entries from `first` on.
     fn make(&self, first: LogIndex, count: usize) -> Vec<Entry> {
-        let entry = |at: usize| {
-            let index = LogIndex(first.0 + at as u64);
-            let data = self.0.slice(at * PAYLOAD..(at + 1) * PAYLOAD);
-            Entry::new(Term(1), index, EntryKind::Command, data)
-        };
-        (0..count).map(entry).collect()
+        let entry = |index| Entry::new(Term(1), LogIndex(index), EntryKind::Command, self.0.next());
+        (first.0..first.0 + count as u64).map(entry).collect()
     }
 }

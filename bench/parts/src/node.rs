@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use actix::prelude::*;
 use anyhow::{Context as _, Result, ensure};
-use bytes::Bytes;
+use processes::Commands;
 use raft_actor::{
     Config, DeliveredBatch, GetStatus, MemoryDisk, NodeId, Propose, ProposeBatch, RaftActor, Role,
     Shutdown, Subscribe,
@@ -27,7 +27,7 @@ pub struct Nodes {
     leader: Addr<RaftActor>,
     /// What each subscriber was handed.
     delivered: Vec<watch::Receiver<u64>>,
-    command: Bytes,
+    commands: Commands,
     proposed: u64,
 }
 
@@ -76,7 +76,7 @@ impl Nodes {
             nodes,
             leader,
             delivered,
-            command: Bytes::from(vec![7; PAYLOAD]),
+            commands: Commands::new(PAYLOAD, false),
             proposed: 0,
         })
     }
@@ -87,12 +87,13 @@ impl Nodes {
     /// # Errors
     /// A command was not committed, or not delivered in time.
     pub fn run(&mut self, batches: usize, size: usize) -> Result<()> {
-        let (leader, command) = (self.leader.clone(), self.command.clone());
+        let (leader, commands) = (&self.leader, &self.commands);
         self.proposed += (batches * size) as u64;
         let (goal, delivered) = (self.proposed, &mut self.delivered);
         self.system.block_on(async move {
             for _ in 0..batches {
-                let batch = ProposeBatch(vec![Propose::new(command.clone()); size]);
+                let batch =
+                    ProposeBatch((0..size).map(|_| Propose::new(commands.next())).collect());
                 for outcome in leader
                     .send(batch)
                     .await

@@ -4,7 +4,7 @@
 
 use std::collections::VecDeque;
 
-use bytes::Bytes;
+use processes::Commands;
 use raft_core::{Config, Effect, Envelope, Input, Message, NodeId, Raft, Recovered, Role};
 
 use crate::PAYLOAD;
@@ -17,7 +17,7 @@ pub struct Protocol {
     nodes: Vec<Raft>,
     waiting: VecDeque<(NodeId, Input)>,
     handed_out: [u64; 3],
-    payload: Bytes,
+    commands: Commands,
 }
 
 impl Protocol {
@@ -40,7 +40,7 @@ impl Protocol {
             nodes: ids.map(node).into(),
             waiting: VecDeque::new(),
             handed_out: [0; 3],
-            payload: Bytes::from(vec![7; PAYLOAD]),
+            commands: Commands::new(PAYLOAD, false),
         };
         cores.step(NodeId(1), Input::Campaign);
         assert_eq!(cores.nodes[0].role(), Role::Leader);
@@ -55,7 +55,7 @@ impl Protocol {
     pub fn run(&mut self, batches: usize, size: usize) {
         let before = self.handed_out[0];
         for _ in 0..batches {
-            let commands = vec![self.payload.clone(); size];
+            let commands = (0..size).map(|_| self.commands.next()).collect();
             self.step(NodeId(1), Input::Propose(commands));
         }
         let done = self.handed_out[0] - before;

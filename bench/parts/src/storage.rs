@@ -41,7 +41,7 @@ impl Storage {
         }
     }
 
-    /// Writes so many batches of `size` entries, at most 1,024, one after the other.
+    /// Writes so many batches of `size` entries, one after the other.
     ///
     /// # Errors
     /// A write failed.

@@ -14,8 +14,8 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, ensure};
-use bytes::Bytes;
 use hdrhistogram::Histogram;
+use processes::Commands;
 use serde::{Deserialize, Serialize};
 use tokio::task::JoinSet;
 
@@ -30,6 +30,9 @@ pub(crate) struct Load {
     /// The size of each command in bytes.
     #[arg(long)]
     pub(crate) payload: usize,
+    /// Send commands that repeat one letter, instead of random bytes.
+    #[arg(long)]
+    pub(crate) compressible: bool,
     /// How long the clients run before the measurement starts, in milliseconds.
     #[arg(long)]
     pub(crate) warm_up_ms: u64,
@@ -39,9 +42,8 @@ pub(crate) struct Load {
 }
 
 impl Load {
-    /// The bytes of a command.
-    pub(crate) fn command(&self) -> Bytes {
-        Bytes::from(vec![b'x'; self.payload])
+    pub(crate) fn commands(&self) -> Commands {
+        Commands::new(self.payload, self.compressible)
     }
 }
 
@@ -261,6 +263,7 @@ mod tests {
     const LOAD: Load = Load {
         clients: 2,
         payload: 16,
+        compressible: false,
         warm_up_ms: 50,
         window_ms: 200,
     };

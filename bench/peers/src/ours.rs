@@ -51,6 +51,7 @@ pub(crate) struct Asked<'a> {
     pub(crate) mode: Mode,
     pub(crate) clients: &'a [usize],
     pub(crate) payload: usize,
+    pub(crate) compressible: bool,
     pub(crate) secs: u64,
 }
 
@@ -70,6 +71,7 @@ pub(crate) fn measure(asked: &Asked, folder: &Path, interrupted: &Interrupted) -
         .args(asked.mode.arguments())
         .args(["--json", "--clients", &clients.join(",")])
         .args(["--payload", &asked.payload.to_string()])
+        .args(asked.compressible.then_some("--compressible"))
         .args(["--secs", &asked.secs.to_string()])
         .arg("--data")
         .arg(folder)

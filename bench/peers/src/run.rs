@@ -51,6 +51,9 @@ pub(crate) struct Options {
     /// The size of each command in bytes.
     #[arg(long, default_value_t = 256)]
     payload: usize,
+    /// Send commands that repeat one letter, instead of random bytes.
+    #[arg(long)]
+    compressible: bool,
     /// Run one round of short measurements.
     #[arg(long)]
     quick: bool,
@@ -75,6 +78,7 @@ struct Plan {
     /// Beside these, for ours alone.
     ours_alone: Vec<usize>,
     payload: usize,
+    compressible: bool,
     /// Of the programs: what was measured with others is not gone on with.
     programs: Vec<(PathBuf, u64, u128)>,
 }
@@ -104,6 +108,7 @@ impl Plan {
                 vec![OURS_ALONE]
             },
             payload: options.payload,
+            compressible: options.compressible,
             programs: vec![fingerprint(bench)?, fingerprint(&this_program()?)?],
         })
     }
@@ -112,6 +117,7 @@ impl Plan {
         Load {
             clients,
             payload: self.payload,
+            compressible: self.compressible,
             // As `bench` does it.
             warm_up_ms: (self.secs * 1_000 / 3).max(500),
             window_ms: self.secs * 1_000,
@@ -426,6 +432,7 @@ impl Runner<'_> {
             mode,
             clients: &clients,
             payload: self.plan.payload,
+            compressible: self.plan.compressible,
             secs: self.plan.secs,
         };
         let answered = ours::measure(&asked, folder, &self.interrupted)?;
@@ -471,6 +478,7 @@ fn load(peer: &dyn Peer, ground: &Ground, servers: &[Process], load: Load) -> Re
             .args(["--member", &member.to_string()])
             .args(["--clients", &load.clients.to_string()])
             .args(["--payload", &load.payload.to_string()])
+            .args(load.compressible.then_some("--compressible"))
             .args(["--warm-up-ms", &load.warm_up_ms.to_string()])
             .args(["--window-ms", &load.window_ms.to_string()])
             .arg("--folder")
@@ -562,6 +570,7 @@ mod tests {
             clients: vec![1, 1_024],
             ours_alone: vec![4_096],
             payload: 256,
+            compressible: false,
             programs: Vec::new(),
         }
     }

@@ -6,11 +6,13 @@
 //! - [`free_ports`]: ports that are not in use
 //! - [`Proxy`]: the connections from one process to another, which can be cut
 //! - [`Hosts`]: network namespaces, each of which can be cut off from the others
+//! - [`Commands`]: what benchmarks propose
 //! - [`Figures`]: the measurements that decide whether a run passes, in all programs that start processes
 //!
 //! Every wait in this crate has a timeout.
 
 mod capture;
+mod commands;
 mod figures;
 mod hosts;
 mod ports;
@@ -22,6 +24,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 pub use capture::{Capture, tail};
+pub use commands::Commands;
 pub use figures::{Figures, Verdict, figures_folder, write_figures};
 pub use hosts::{Hosts, Silence};
 pub use ports::free_ports;

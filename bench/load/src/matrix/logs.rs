@@ -38,6 +38,7 @@ fn load(clients: usize, warm_up_ms: u64, window_ms: u64) -> Load {
         in_flight: 1,
         rate: None,
         payload: PAYLOAD,
+        compressible: false,
         warm_up_ms,
         window_ms,
     }

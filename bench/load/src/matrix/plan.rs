@@ -83,6 +83,7 @@ impl Cell {
             in_flight: 1,
             rate: None,
             payload: self.payload,
+            compressible: false,
             warm_up_ms: (window_ms / 3).max(500),
             window_ms,
         }

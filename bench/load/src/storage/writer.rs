@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result};
-use bytes::Bytes;
+use processes::Commands;
 use raft_core::membership::Configuration;
 use raft_core::{
     Entry, EntryKind, HardState, LogId, LogIndex, NodeId, SnapshotMeta, SnapshotWrite, Term,
@@ -21,35 +21,6 @@ use super::{PAYLOAD, median};
 pub(crate) const NODE: NodeId = NodeId(1);
 /// In each batch of so many the term changes: far more often than in earnest.
 const TERM_EVERY: u64 = 256;
-
-/// Bytes that no compression makes smaller, and no two entries of a table's block share.
-#[derive(Debug)]
-struct Noise {
-    pool: Bytes,
-    at: usize,
-}
-
-impl Noise {
-    fn new() -> Self {
-        let mut state = 0x9e37_79b9_7f4a_7c15_u64;
-        let words = (0..1 << 20).flat_map(|_| {
-            state ^= state << 13;
-            state ^= state >> 7;
-            state ^= state << 17;
-            state.to_le_bytes()
-        });
-        Self {
-            pool: words.collect(),
-            at: 0,
-        }
-    }
-
-    fn next(&mut self) -> Bytes {
-        // Odd, so that the second time around the pieces are others.
-        self.at = (self.at + PAYLOAD + 1) % (self.pool.len() - PAYLOAD);
-        self.pool.slice(self.at..self.at + PAYLOAD)
-    }
-}
 
 /// What writes batches of so many entries, each synced, and says how long one took.
 pub(crate) trait Writer {
@@ -63,16 +34,11 @@ pub(crate) trait Writer {
 
 /// Writes a snapshot of `bytes` bytes in pieces of a megabyte.
 pub(crate) fn write_snapshot(snapshots: &dyn Snapshots, last: LogId, bytes: usize) -> Result<()> {
-    let noise = Noise::new();
+    let pieces = Commands::new(1 << 20, false);
     let mut sink = snapshots.create(&snapshot_meta(last))?;
-    let mut left = bytes;
-    for piece in noise.pool.chunks(1 << 20).cycle() {
-        let piece = &piece[..piece.len().min(left)];
-        sink.write(piece)?;
-        left -= piece.len();
-        if left == 0 {
-            break;
-        }
+    for written in (0..bytes).step_by(1 << 20) {
+        let piece = pieces.next();
+        sink.write(&piece[..piece.len().min(bytes - written)])?;
     }
     sink.finish()?;
     Ok(())
@@ -91,7 +57,7 @@ pub(crate) struct Store {
     term: Term,
     last: LogIndex,
     batches: u64,
-    noise: Noise,
+    commands: Commands,
 }
 
 impl Store {
@@ -103,7 +69,7 @@ impl Store {
             term: opened.recovered.hard_state.term,
             last: opened.recovered.last.index,
             batches: 0,
-            noise: Noise::new(),
+            commands: Commands::new(PAYLOAD, false),
         })
     }
 
@@ -160,7 +126,7 @@ impl Writer for Store {
         self.batches += 1;
         let indexes = (self.last.0 + 1..).take(entries).map(LogIndex);
         let made: Arc<[Entry]> = indexes
-            .map(|index| Entry::new(self.term, index, EntryKind::Command, self.noise.next()))
+            .map(|index| Entry::new(self.term, index, EntryKind::Command, self.commands.next()))
             .collect();
         self.last = LogIndex(self.last.0 + entries as u64);
         let mut batch = Batch::new();
@@ -175,7 +141,7 @@ impl Writer for Store {
 #[derive(Debug)]
 pub(crate) struct Plain {
     file: File,
-    noise: Noise,
+    commands: Commands,
     buffer: Vec<u8>,
 }
 
@@ -184,7 +150,7 @@ impl Plain {
         let file = File::create_new(path);
         Ok(Self {
             file: file.with_context(|| format!("cannot create {}", path.display()))?,
-            noise: Noise::new(),
+            commands: Commands::new(PAYLOAD, false),
             buffer: Vec::new(),
         })
     }
@@ -194,7 +160,7 @@ impl Writer for Plain {
     fn write(&mut self, entries: usize) -> Result<Duration> {
         self.buffer.clear();
         for _ in 0..entries {
-            self.buffer.extend_from_slice(&self.noise.next());
+            self.buffer.extend_from_slice(&self.commands.next());
         }
         let before = Instant::now();
         self.file.write_all(&self.buffer)?;

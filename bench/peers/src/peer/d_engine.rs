@@ -10,6 +10,7 @@ use std::sync::Arc;
 use anyhow::{Context as _, Result};
 use bytes::Bytes;
 use d_engine::{EmbeddedClient, EmbeddedEngine, FileStateMachine, FileStorageEngine};
+use processes::Commands;
 
 use super::{Ground, Outcome, PATIENCE, Peer, Stage, locked_version};
 use crate::load::{Client, closed_loop};
@@ -73,12 +74,12 @@ impl Peer for DEngine {
                 // It has only to be there, until the runner ends it.
                 std::future::pending::<()>().await;
             }
-            let command = stage.load.command();
+            let commands = stage.load.commands();
             let clients = (0..stage.load.clients)
                 .map(|number| Putter {
                     engine: engine.client(),
                     key: Bytes::from(format!("k{number:06}")),
-                    value: command.clone(),
+                    commands: commands.clone(),
                 })
                 .collect();
             closed_loop(clients, stage.load, &stage.counted).await
@@ -112,12 +113,12 @@ fn configuration(member: usize, ports: &[u16], data: &str) -> String {
 struct Putter {
     engine: Arc<EmbeddedClient>,
     key: Bytes,
-    value: Bytes,
+    commands: Commands,
 }
 
 impl Client for Putter {
     async fn commit(&mut self) -> Result<u64> {
-        self.engine.put(&self.key, &self.value).await?;
+        self.engine.put(&self.key, &self.commands.next()).await?;
         Ok(1)
     }
 }

@@ -1,9 +1,8 @@
 //! etcd: three processes with default settings, which fsync before responding. Clients call `Put` over gRPC.
 
 use anyhow::{Result, bail};
-use bytes::Bytes;
 use etcd_client::KvClient;
-use processes::command;
+use processes::{Commands, command};
 
 use super::{Ground, Outcome, PATIENCE, Peer, Stage, until, version};
 use crate::load::{Client, closed_loop};
@@ -85,7 +84,7 @@ impl Peer for Etcd {
     fn load<'a>(&'a self, stage: &'a Stage) -> Outcome<'a> {
         Box::pin(async move {
             let leader = until("etcd's leader", || leader(&stage.ports[..NODES])).await?;
-            let command = stage.load.command();
+            let commands = stage.load.commands();
             let connections = stage.load.clients.div_ceil(CLIENTS_FOR_EACH_CONNECTION);
             let mut kvs = Vec::new();
             for _ in 0..connections {
@@ -95,7 +94,7 @@ impl Peer for Etcd {
                 .map(|number| Putter {
                     kv: kvs[number % connections].clone(),
                     key: format!("k{number:06}").into_bytes(),
-                    value: command.clone(),
+                    commands: commands.clone(),
                 })
                 .collect();
             closed_loop(clients, stage.load, &stage.counted).await
@@ -122,13 +121,13 @@ async fn leader(ports: &[u16]) -> Result<u16> {
 struct Putter {
     kv: KvClient,
     key: Vec<u8>,
-    value: Bytes,
+    commands: Commands,
 }
 
 impl Client for Putter {
     async fn commit(&mut self) -> Result<u64> {
         self.kv
-            .put(self.key.clone(), self.value.clone(), None)
+            .put(self.key.clone(), self.commands.next(), None)
             .await?;
         Ok(1)
     }

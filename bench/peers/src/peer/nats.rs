@@ -7,8 +7,7 @@ use std::time::Duration;
 use anyhow::{Context as _, Result, bail};
 use async_nats::jetstream;
 use async_nats::jetstream::stream::{Config, StorageType};
-use bytes::Bytes;
-use processes::command;
+use processes::{Commands, command};
 
 use super::{Ground, Outcome, PATIENCE, Peer, Stage, until, version};
 use crate::load::{Client, closed_loop};
@@ -85,7 +84,7 @@ impl Peer for Nats {
         Box::pin(async move {
             let clients = &stage.ports[..NODES];
             let leader = until("the stream's leader", || leader(clients)).await?;
-            let command = stage.load.command();
+            let commands = stage.load.commands();
             let connections = stage.load.clients.div_ceil(CLIENTS_FOR_EACH_CONNECTION);
             let mut contexts = Vec::new();
             for _ in 0..connections {
@@ -94,7 +93,7 @@ impl Peer for Nats {
             let clients = (0..stage.load.clients)
                 .map(|number| Publisher {
                     context: contexts[number % connections].clone(),
-                    payload: command.clone(),
+                    commands: commands.clone(),
                 })
                 .collect();
             closed_loop(clients, stage.load, &stage.counted).await
@@ -164,13 +163,13 @@ async fn leader(ports: &[u16]) -> Result<u16> {
 
 struct Publisher {
     context: jetstream::Context,
-    payload: Bytes,
+    commands: Commands,
 }
 
 impl Client for Publisher {
     async fn commit(&mut self) -> Result<u64> {
         self.context
-            .publish(SUBJECT, self.payload.clone())
+            .publish(SUBJECT, self.commands.next())
             .await?
             .await?;
         Ok(1)

@@ -26,6 +26,7 @@ use openraft::type_config::alias::{
     EntryOf, LogIdOf, SnapshotMetaOf, SnapshotOf, StoredMembershipOf, VoteOf,
 };
 use openraft::{Config, EntryPayload, Raft, RaftLogReader};
+use processes::Commands;
 
 use super::{Ground, Outcome, PATIENCE, Peer, Stage, locked_version};
 use crate::load::{Client, closed_loop};
@@ -66,11 +67,11 @@ impl Peer for Openraft {
     fn load<'a>(&'a self, stage: &'a Stage) -> Outcome<'a> {
         Box::pin(async move {
             let leader = cluster().await?;
-            let command = Command(stage.load.command());
+            let commands = stage.load.commands();
             let clients = (0..stage.load.clients)
                 .map(|_| Writer {
                     raft: leader.clone(),
-                    command: command.clone(),
+                    commands: commands.clone(),
                 })
                 .collect();
             closed_loop(clients, stage.load, &stage.counted).await
@@ -120,12 +121,14 @@ async fn cluster() -> Result<Node> {
 
 struct Writer {
     raft: Node,
-    command: Command,
+    commands: Commands,
 }
 
 impl Client for Writer {
     async fn commit(&mut self) -> Result<u64> {
-        self.raft.client_write(self.command.clone()).await?;
+        self.raft
+            .client_write(Command(self.commands.next()))
+            .await?;
         Ok(1)
     }
 }
@@ -496,7 +499,7 @@ mod tests {
     async fn commit_ten() {
         let mut writer = Writer {
             raft: cluster().await.unwrap(),
-            command: Command(Bytes::from_static(b"x")),
+            commands: Commands::new(1, false),
         };
         for _ in 0..10 {
             assert_eq!(writer.commit().await.unwrap(), 1);

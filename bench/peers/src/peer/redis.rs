@@ -1,8 +1,7 @@
 //! Redis: one process, no replica, `appendfsync always`. Clients send one `SET` per round trip, or a pipeline of them.
 
 use anyhow::Result;
-use bytes::Bytes;
-use processes::command;
+use processes::{Commands, command};
 use redis::aio::MultiplexedConnection;
 use redis::{AsyncConnectionConfig, Pipeline};
 
@@ -72,7 +71,7 @@ impl Peer for Redis {
             let config = AsyncConnectionConfig::new()
                 .set_response_timeout(None)
                 .set_connection_timeout(Some(PATIENCE));
-            let command = stage.load.command();
+            let commands = stage.load.commands();
             let mut clients = Vec::new();
             for number in 0..stage.load.clients {
                 // Each has a connection of its own; on a shared one they would be a pipeline.
@@ -80,7 +79,7 @@ impl Peer for Redis {
                     connection: redis
                         .get_multiplexed_async_connection_with_config(&config)
                         .await?,
-                    pipeline: pipeline(number, &command, self.pipeline),
+                    pipeline: pipeline(number, &commands, self.pipeline),
                     many: self.pipeline as u64,
                 });
             }
@@ -89,13 +88,14 @@ impl Peer for Redis {
     }
 }
 
-fn pipeline(client: usize, command: &Bytes, many: usize) -> Pipeline {
+/// A client sends the same pipeline each time, which saves encoding it. Redis does not compress its log.
+fn pipeline(client: usize, commands: &Commands, many: usize) -> Pipeline {
     let mut pipeline = redis::pipe();
     for _ in 0..many {
         pipeline
             .cmd("SET")
             .arg(format!("k{client:06}"))
-            .arg(&command[..])
+            .arg(&commands.next()[..])
             .ignore();
     }
     pipeline
@@ -120,9 +120,9 @@ mod tests {
 
     #[test]
     fn a_pipeline_has_as_many_commands_as_it_counts() {
-        let command = Bytes::from_static(b"xyz");
+        let commands = Commands::new(3, true);
         for many in [1, 64] {
-            let packed = pipeline(7, &command, many).get_packed_pipeline();
+            let packed = pipeline(7, &commands, many).get_packed_pipeline();
             let sets = String::from_utf8(packed).unwrap().matches("SET").count();
             assert_eq!(sets, many);
         }

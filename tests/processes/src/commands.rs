@@ -1,0 +1,61 @@
+//! The commands that benchmarks propose.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+
+use bytes::Bytes;
+
+/// Bytes repeat only at this distance, which is far more than a compressed block of any measured system.
+const POOL_BYTES: usize = 8 << 20;
+
+/// Commands of one size. They are consecutive slices of one buffer, so that making one costs a client almost nothing.
+/// Clones share their position, so that concurrent clients get different commands.
+#[derive(Clone, Debug)]
+pub struct Commands {
+    pool: Bytes,
+    size: usize,
+    position: Arc<AtomicUsize>,
+}
+
+impl Commands {
+    /// Commands of `size` random bytes, the same in each run. If `compressible`, they repeat one letter instead.
+    #[must_use]
+    pub fn new(size: usize, compressible: bool) -> Self {
+        let mut pool = vec![b'x'; POOL_BYTES + size];
+        if !compressible {
+            fastrand::Rng::with_seed(1).fill(&mut pool);
+        }
+        Self {
+            pool: pool.into(),
+            size,
+            position: Arc::default(),
+        }
+    }
+
+    /// Returns the next command.
+    #[must_use]
+    pub fn next(&self) -> Bytes {
+        let start = self.position.fetch_add(self.size, Ordering::Relaxed) % POOL_BYTES;
+        self.pool.slice(start..start + self.size)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::HashSet;
+
+    use super::*;
+
+    #[test]
+    fn the_commands_of_two_clients_contain_no_repetition_to_compress() {
+        for size in [16, 256, 100_000] {
+            let one = Commands::new(size, false);
+            let clients = [one.clone(), one];
+            let commands = (0..300_000 / size).flat_map(|number| clients[number % 2].next());
+            let log: Vec<u8> = commands.collect();
+            let different: HashSet<_> = log.windows(8).collect();
+            assert_eq!(different.len(), 300_000 / size * size - 7);
+        }
+        assert_eq!(Commands::new(3, true).next(), "xxx");
+    }
+}
