@@ -5,8 +5,8 @@
 //!
 //! - [`LogStorage`] is the actor that writes, usually on a thread of its own. It writes everything that is waiting as
 //!   one [`Batch`] with one sync. [`LogReads`] is the actor that reads old entries, on another thread.
-//! - [`LogStore`] and [`LogReader`] are the traits that a store implements. `open_rocksdb` (feature `rocksdb`, on by
-//!   default) opens the store for production. [`MemoryDisk`] is a store for tests, which can simulate a power failure.
+//! - [`LogStore`] and [`LogReader`] are the traits that a store implements. [`open_folder`] opens a data folder, with
+//!   either [kind of store](StoreKind). [`MemoryDisk`] is a store for tests, which can simulate a power failure.
 //! - [`Snapshots`] replace the beginning of the log. They are stored next to the log, and are written and read in
 //!   chunks.
 //! - [`suite`] contains the tests that every store must pass.
@@ -20,27 +20,20 @@
 //!
 //! `docs/durability.md` describes the guarantees, what disks must guarantee, and which losses cannot be noticed. A
 //! store contains a single Raft group. (Each key has a group number, which is always 0.)
-// With the feature `fuzzing` alone, only the decoders are used, and not the store.
-#![cfg_attr(
-    all(feature = "fuzzing", not(feature = "rocksdb")),
-    allow(dead_code, unreachable_pub)
-)]
 
 mod actors;
 mod batch;
+mod database;
 mod deprecated;
 mod error;
-#[cfg(any(feature = "rocksdb", feature = "fuzzing"))]
 mod folder;
-#[cfg(any(feature = "rocksdb", feature = "fuzzing"))]
 mod format;
 #[cfg(feature = "fuzzing")]
 #[doc(hidden)]
 pub mod fuzz;
 mod memory;
+pub mod offline;
 mod outline;
-#[cfg(feature = "rocksdb")]
-mod rocks;
 mod snapshot;
 mod store;
 pub mod suite;
@@ -53,12 +46,14 @@ pub use actors::{
     WriteListener, WriteResult,
 };
 pub use batch::Batch;
+pub use database::StoreKind;
 #[allow(deprecated)]
 pub use deprecated::{Claim, Durable, Item, Misfit, Opened, Record, Written};
 pub use error::{Cause, Damage, DurableState, InvalidWrite, OpenError, StorageError, StoredItem};
-pub use memory::MemoryDisk;
 #[cfg(feature = "rocksdb")]
-pub use rocks::{offline, open_rocksdb};
+pub use folder::store::open::open_rocksdb;
+pub use folder::store::open::{open_folder, open_small_segments};
+pub use memory::MemoryDisk;
 pub use snapshot::{CHUNK_BYTES, SnapshotInfo, SnapshotSink, SnapshotSource, Snapshots};
 pub use store::{Identity, LogReader, LogStore, MetadataUpdate, OpenedStore};
 

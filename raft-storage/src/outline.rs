@@ -37,7 +37,6 @@ impl LogOutline {
     }
 
     /// Returns the last entry that the snapshot covers.
-    #[cfg(feature = "rocksdb")]
     pub(crate) fn covered(&self) -> LogId {
         self.covered
     }
@@ -64,7 +63,6 @@ impl LogOutline {
     }
 
     /// Returns whether the log contains the entry, or did so before it was compacted.
-    #[cfg(feature = "rocksdb")]
     pub(crate) fn contained(&self, id: LogId) -> bool {
         id.index < self.start.index || self.id_at(id.index) == Some(id)
     }

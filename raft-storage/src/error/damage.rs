@@ -11,7 +11,7 @@ pub enum StoredItem {
     Run(LogIndex),
     /// The log entry with this index.
     Entry(LogIndex),
-    /// A record with other data of the node, such as its identity.
+    /// A record with other data of the node, such as its identity. The name `segment` means a whole segment file.
     Record(&'static str),
     /// The header or the end of a snapshot file.
     Snapshot,
@@ -25,11 +25,16 @@ pub enum StoredItem {
     Key,
 }
 
+impl StoredItem {
+    pub(crate) const SEGMENT: Self = Self::Record("segment");
+}
+
 impl fmt::Display for StoredItem {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Run(first) => write!(f, "the record with the entries from {first} on"),
             Self::Entry(index) => write!(f, "entry {index}"),
+            &Self::SEGMENT => f.write_str("this segment of the log"),
             Self::Record(name) => write!(f, "the record \"{name}\""),
             Self::Snapshot => f.write_str("the header or the end of the snapshot"),
             Self::Chunk(number) => write!(f, "chunk {number} of the snapshot"),

@@ -121,22 +121,19 @@ pub enum StorageError {
 
 impl StorageError {
     /// Returns whether the database reports damaged data, and not that it lacks a resource.
-    #[cfg(feature = "rocksdb")]
     pub(crate) fn is_corruption(&self) -> bool {
-        let Self::Database { cause, .. } = self else {
-            return false;
-        };
-        cause.downcast_ref::<rocksdb::Error>().is_some_and(|error| {
-            use rocksdb::ErrorKind;
-            matches!(
-                error.kind(),
-                ErrorKind::Corruption | ErrorKind::InvalidArgument | ErrorKind::NotFound
-            ) || error.as_ref().contains("No such file")
-        })
+        #[cfg(feature = "rocksdb")]
+        if let Self::Database { cause, .. } = self
+            && let Some(error) = cause.downcast_ref::<rocksdb::Error>()
+        {
+            use rocksdb::ErrorKind::{Corruption, InvalidArgument, NotFound};
+            return matches!(error.kind(), Corruption | InvalidArgument | NotFound)
+                || error.as_ref().contains("No such file");
+        }
+        false
     }
 
     /// For `map_err`: adds what was tried, and with which file.
-    #[cfg(any(feature = "rocksdb", feature = "fuzzing"))]
     pub(crate) fn io(
         action: &'static str,
         path: impl AsRef<std::path::Path>,

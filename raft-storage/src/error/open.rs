@@ -116,6 +116,23 @@ pub enum OpenError {
         /// The highest format version that this program supports.
         known: u8,
     },
+    /// The folder uses RocksDB, or is new and should use it, but the program was built without the feature `rocksdb`.
+    #[error("data folder {} needs the store rocksdb, but this program was built without the feature `rocksdb`: build it \
+             with this feature, or use the store segments. `raftctl convert` converts an existing folder", dir.display())]
+    #[non_exhaustive]
+    NoRocksDb {
+        /// The path that was given as the data folder.
+        dir: PathBuf,
+    },
+    /// The folder was [converted](crate::offline::convert) to the other store, or is the result of a conversion that
+    /// was interrupted.
+    #[error("data folder {} was disabled by a conversion to another store: start the node with the new folder. If `raftctl \
+             convert` was interrupted, run it again with the same arguments", dir.display())]
+    #[non_exhaustive]
+    Converted {
+        /// The path that was given as the data folder.
+        dir: PathBuf,
+    },
     /// The file of the latest snapshot is missing. Without it, the log is incomplete.
     #[error("{} is missing: the log starts after this snapshot and is incomplete without it; {ANEW}", file.display())]
     SnapshotMissing {
@@ -260,7 +277,7 @@ impl fmt::Display for DurableState {
     }
 }
 
-#[cfg(all(test, feature = "rocksdb"))]
+#[cfg(test)]
 mod tests {
     use rustix::io::Errno;
 

@@ -17,10 +17,9 @@ use crate::OpenError;
 /// The number of open files that a node needs: about 30 for its database, 15 for its threads, and up to 6 for each
 /// peer.
 pub(crate) const FILES_MIN: usize = 64;
-/// The number of threads that a node needs: its own, those of its storage and its state machine, and those of RocksDB.
+/// The number of threads that a node needs: its own, those of its storage and its state machine, and those of its
+/// database.
 pub(crate) const THREADS_MIN: usize = 12;
-/// The minimum and the maximum number of table files that RocksDB keeps open.
-const TABLES: (u64, u64) = (20, 128);
 
 /// Checks whether the limits allow a node to start with the folder `dir`.
 ///
@@ -69,15 +68,9 @@ pub(crate) fn files_limit() -> u64 {
     getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX)
 }
 
-/// Returns how many table files RocksDB can keep open: a quarter of all files, so that enough are left for connections.
-pub(crate) fn open_tables_max() -> i32 {
-    let (min, max) = TABLES;
-    (files_limit() / 4).clamp(min, max) as i32
-}
-
 /// Raises the limit of open files as far as the user of this process is allowed to, and returns the new limit.
 ///
-/// This is for programs like `raftctl`, because reading the folder of a running node opens all its table files at once.
+/// This is for programs like `raftctl`, because reading the folder of a running node opens all its files at once.
 /// A library does not change the limits of the program that uses it.
 pub fn raise_files_limit() -> u64 {
     let Rlimit { maximum, .. } = getrlimit(Resource::Nofile);

@@ -1,8 +1,8 @@
 //! The mark file, a small file next to the database that records how much the database must contain.
 //!
-//! If its write-ahead log is damaged, RocksDB opens the database without the lost writes. A mark inside the database
-//! would be lost with them. So it is a separate file, which only this module writes. It contains the node, the id of
-//! the folder, the number of starts, the term and the vote, and a position in the log.
+//! A database that has lost its last writes looks like one that a power failure has interrupted. A mark inside the
+//! database would be lost with them. So it is a separate file, which only this module writes. It contains the node, the
+//! id of the folder, the kind of its store, the number of starts, the term and the vote, and a position in the log.
 //!
 //! There are two slots of 512 bytes, each in a page of its own, with a sequence number and a checksum. The slot with
 //! the higher number counts.
@@ -13,8 +13,9 @@
 //!   folder is created, it is written here first. If the folder gets its owner later, the database is written first,
 //!   and the next start completes a mark without an owner.
 //! - Changes of the term, the vote and the number of starts are synced at once. The position is only written, so it
-//!   survives the end of the process but not a power failure. It is synced after [`SYNC_EVERY`], and when the store is
-//!   closed.
+//!   survives the end of the process but not a power failure. It is synced after [`SYNC_EVERY`], when the store is
+//!   closed, and after the first frame of a segment, so that the loss of the newest segment is always noticed.
+//! - The mark of a RocksDB folder has version 1, so that older programs can open it. All others have version 3.
 //! - Between two syncs, only one slot is written, and never the one that was synced last. So a power failure damages at
 //!   most one slot. If both are damaged, there is another cause.
 
@@ -29,16 +30,17 @@ use std::{
 use raft_core::{HardState, Incarnation, LogId, LogIndex, NodeId, Term};
 
 use crate::{
-    Damage, DurableState, OpenError, StorageError,
+    Damage, DurableState, OpenError, StorageError, StoreKind,
+    database::segments::FrameId,
     folder::sync_folder,
     format::{
-        checksummed::{self, Fields},
+        checksummed::{self, Fields, VERSION_1, VERSION_3},
         records::{put_node, read_node},
     },
 };
 
-/// How long a written position waits for its sync at most, if [`Mark::settle_if_due`] is called as often. This is half
-/// of the documented second.
+/// How long a written position waits for its sync at most, if [`Mark::settle`] is called as often. This is half of the
+/// documented second.
 pub(crate) const SYNC_EVERY: Duration = Duration::from_millis(500);
 
 /// The name of the file within the data folder.
@@ -60,6 +62,31 @@ pub(crate) struct MarkRecord {
     pub(crate) incarnation: Incarnation,
     /// What the database must contain.
     pub(crate) claim: DurableState,
+    pub(crate) store: StoreKind,
+    /// A frame that the segments must contain. Its number never decreases.
+    pub(crate) frame: FrameId,
+    /// If the folder is disabled, the random id of the conversion that has disabled it.
+    pub(crate) conversion: Option<u64>,
+}
+
+impl MarkRecord {
+    /// Returns the content for a new folder, which claims nothing yet.
+    pub(crate) fn new(node: Option<NodeId>, incarnation: Incarnation, store: StoreKind) -> Self {
+        Self {
+            node,
+            incarnation,
+            claim: DurableState::default(),
+            store,
+            frame: FrameId::default(),
+            conversion: None,
+        }
+    }
+
+    /// Returns whether missing parts of the folder can be created, because no start was recorded and nothing was
+    /// claimed. (A backup was never started either, but its mark file claims something.)
+    pub(crate) fn is_fresh(&self) -> bool {
+        self.claim == DurableState::default()
+    }
 }
 
 /// An open mark file.
@@ -72,15 +99,13 @@ pub(crate) struct Mark {
     /// The slot that was not synced last.
     scratch: usize,
     unsynced_since: Option<Instant>,
+    /// The segment of the frame that was claimed at the last sync.
+    synced_segment: u64,
 }
 
 impl Mark {
-    /// Creates the mark file of a new folder, durably and as a whole. It claims nothing yet.
-    pub(crate) fn create(
-        dir: &Path,
-        node: Option<NodeId>,
-        incarnation: Incarnation,
-    ) -> Result<Self, StorageError> {
+    /// Creates the mark file of a new folder, durably and as a whole.
+    pub(crate) fn create(dir: &Path, record: MarkRecord) -> Result<Self, StorageError> {
         let (path, path_new) = (dir.join(FILE), dir.join(FILE_NEW));
         let file = OpenOptions::new()
             .read(true)
@@ -93,14 +118,11 @@ impl Mark {
         let mut mark = Self {
             file,
             path: path_new.clone(),
-            record: MarkRecord {
-                node,
-                incarnation,
-                claim: DurableState::default(),
-            },
+            record,
             sequence: 0,
             scratch: 0,
             unsynced_since: None,
+            synced_segment: 0,
         };
         let length = mark.file.set_len(FILE_LEN);
         length.map_err(StorageError::io("allocate space for", &path_new))?;
@@ -131,6 +153,7 @@ impl Mark {
             record,
             sequence,
             scratch: 1 - slot,
+            synced_segment: record.frame.segment,
             unsynced_since: None,
         }))
     }
@@ -158,23 +181,27 @@ impl Mark {
         self.record
     }
 
+    /// Sets a frame that is synced in the database. The next write of the mark file records it.
+    pub(crate) fn set_frame(&mut self, frame: FrameId) {
+        self.record.frame = frame;
+    }
+
     /// Records a position that is synced in the database.
     pub(crate) fn write_position(&mut self, position: LogId) -> Result<(), StorageError> {
-        if self.record.claim.position == position {
-            return Ok(());
-        }
         self.record.claim.position = position;
-        self.write()?;
-        self.unsynced_since.get_or_insert_with(Instant::now);
-        Ok(())
+        self.write_and_sync_later()
     }
 
     /// Records the number of changes to records that are synced in the database.
     pub(crate) fn write_records(&mut self, records: u64) -> Result<(), StorageError> {
         self.record.claim.records = records;
-        self.write()?;
-        self.unsynced_since.get_or_insert_with(Instant::now);
-        Ok(())
+        self.write_and_sync_later()
+    }
+
+    /// Disables the folder for the conversion with this id or, with `None`, enables it. Both slots are synced.
+    pub(crate) fn write_conversion(&mut self, conversion: Option<u64>) -> Result<(), StorageError> {
+        self.record.conversion = conversion;
+        self.sync_both()
     }
 
     /// Records what is synced in the database, and syncs the mark file.
@@ -205,20 +232,21 @@ impl Mark {
         self.sync_both()
     }
 
-    /// Syncs the position if it has waited for [`SYNC_EVERY`].
-    pub(crate) fn settle_if_due(&mut self) -> Result<(), StorageError> {
-        match self.unsynced_since {
-            Some(since) if since.elapsed() >= SYNC_EVERY => self.sync(),
-            _ => Ok(()),
-        }
-    }
-
     /// Syncs the position if it is not synced yet.
     pub(crate) fn settle(&mut self) -> Result<(), StorageError> {
         match self.unsynced_since {
             Some(_) => self.sync(),
             None => Ok(()),
         }
+    }
+
+    fn write_and_sync_later(&mut self) -> Result<(), StorageError> {
+        self.write()?;
+        let since = self.unsynced_since.get_or_insert_with(Instant::now);
+        if since.elapsed() >= SYNC_EVERY || self.record.frame.segment != self.synced_segment {
+            self.sync()?;
+        }
+        Ok(())
     }
 
     fn sync_both(&mut self) -> Result<(), StorageError> {
@@ -242,7 +270,7 @@ impl Mark {
             .sync_data()
             .map_err(StorageError::io("sync", &self.path))?;
         self.scratch = 1 - self.scratch;
-        self.unsynced_since = None;
+        (self.unsynced_since, self.synced_segment) = (None, self.record.frame.segment);
         Ok(())
     }
 }
@@ -253,9 +281,13 @@ pub(crate) fn encode(sequence: u64, record: &MarkRecord) -> Vec<u8> {
         node,
         incarnation,
         claim,
+        store,
+        frame,
+        conversion,
     } = record;
     let mut value = Vec::with_capacity(SLOT_LEN);
-    checksummed::begin(&mut value);
+    let is_old = *store == StoreKind::RocksDb && conversion.is_none();
+    checksummed::begin_as(if is_old { VERSION_1 } else { VERSION_3 }, &mut value);
     value.extend_from_slice(&sequence.to_be_bytes());
     put_node(&mut value, *node);
     value.extend_from_slice(&incarnation.0.to_be_bytes());
@@ -265,6 +297,11 @@ pub(crate) fn encode(sequence: u64, record: &MarkRecord) -> Vec<u8> {
     checksummed::put_option_u64(&mut value, claim.hard_state.voted_for.map(|node| node.0));
     value.extend_from_slice(&claim.position.term.0.to_be_bytes());
     value.extend_from_slice(&claim.position.index.0.to_be_bytes());
+    // In version 1, the rest is zeros.
+    value.push(u8::from(*store == StoreKind::Segments));
+    value.extend_from_slice(&frame.segment.to_be_bytes());
+    value.extend_from_slice(&frame.number.to_be_bytes());
+    checksummed::put_option_u64(&mut value, *conversion);
     value.resize(SLOT_LEN - MAGIC.len(), 0);
     checksummed::finish(MAGIC, &mut value);
     let mut slot = MAGIC.to_vec();
@@ -304,7 +341,7 @@ fn read_slot(file: &File, at: u64) -> std::io::Result<Result<(u64, MarkRecord), 
 
 pub(crate) fn decode(slot: &[u8; SLOT_LEN]) -> Result<(u64, MarkRecord), Damage> {
     let value = slot.strip_prefix(MAGIC).ok_or(Damage::Checksum)?;
-    let mut fields = Fields(checksummed::open(MAGIC, value)?);
+    let mut fields = Fields(checksummed::open_up_to(VERSION_3, MAGIC, value)?);
     let sequence = fields.u64()?;
     let record = MarkRecord {
         node: read_node(&mut fields)?,
@@ -318,6 +355,16 @@ pub(crate) fn decode(slot: &[u8; SLOT_LEN]) -> Result<(u64, MarkRecord), Damage>
             },
             position: LogId::new(Term(fields.u64()?), LogIndex(fields.u64()?)),
         },
+        store: match fields.u8()? {
+            0 => StoreKind::RocksDb,
+            1 => StoreKind::Segments,
+            _ => return Err(Damage::Unknown),
+        },
+        frame: FrameId {
+            segment: fields.u64()?,
+            number: fields.u64()?,
+        },
+        conversion: fields.option_u64()?,
     };
     Ok((sequence, record))
 }

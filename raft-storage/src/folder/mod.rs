@@ -4,23 +4,33 @@
 //! - A folder that was opened is on disk with all its parent folders, and no other node uses it.
 //! - A folder that contains unrelated files is not changed.
 
-#[cfg(feature = "rocksdb")]
 pub(crate) mod limits;
-pub(crate) mod manifest;
 pub(crate) mod mark;
+pub(crate) mod presence;
+pub(crate) mod store;
 
 use std::{
+    collections::BTreeMap,
     fs::{self, DirBuilder, File, OpenOptions, Permissions},
     io::{self, ErrorKind},
     os::unix::fs::{DirBuilderExt, OpenOptionsExt, PermissionsExt},
     path::{Path, PathBuf},
+    sync::Arc,
     thread,
     time::Duration,
 };
 
 use rustix::fs::{Access as AccessMode, FlockOperation, access, flock};
 
-use crate::{OpenError, StorageError};
+use raft_core::LogId;
+
+use crate::{
+    OpenError, StorageError,
+    snapshot::{
+        files::{SnapshotFileId, SnapshotFiles},
+        reader::SnapshotReader,
+    },
+};
 
 /// The lock on this file shows that the folder is in use. The file is never deleted, because a lock on a deleted file
 /// has no effect.
@@ -33,11 +43,12 @@ const LOCK_WAIT: Duration = Duration::from_millis(20);
 pub(crate) const DATABASE: &str = "db";
 
 /// A locked data folder. The lock is released when this is dropped, and when the process ends for any reason.
-#[derive(Debug)]
 pub(crate) struct Folder {
     dir: PathBuf,
     /// `None` if the folder is only read.
     _lock: Option<File>,
+    /// The snapshots of a folder that is only read. They are opened at once, because a node may delete them.
+    snapshots: BTreeMap<LogId, Arc<SnapshotReader>>,
 }
 
 impl Folder {
@@ -77,14 +88,20 @@ impl Folder {
         Ok(Self {
             dir: dir.to_owned(),
             _lock: Some(lock),
+            snapshots: BTreeMap::new(),
         })
     }
 
     /// Returns a folder that is only read, and not locked. A node may be writing to it.
     pub(crate) fn unlocked(dir: &Path) -> Self {
+        let files = SnapshotFiles::new(dir, None, None);
+        // An error is reported when the snapshot is needed.
+        let open = |last| Some((last, SnapshotReader::open(&files.file(last)).ok()?.into()));
+        let snapshots = files.list().unwrap_or_default();
         Self {
             dir: dir.to_owned(),
             _lock: None,
+            snapshots: snapshots.into_iter().filter_map(open).collect(),
         }
     }
 
@@ -96,11 +113,17 @@ impl Folder {
         self.dir.join(DATABASE)
     }
 
-    /// Returns whether the folder contains a database. RocksDB creates the file `CURRENT` last, so without it, the
-    /// database is not complete yet.
-    pub(crate) fn has_database(&self) -> Result<bool, StorageError> {
-        let current = self.database().join("CURRENT");
-        exists(&current).map_err(StorageError::io("access", &current))
+    pub(crate) fn snapshot_file(&self, last: LogId) -> PathBuf {
+        SnapshotFiles::new(&self.dir, None, None).file(last)
+    }
+
+    /// Opens the snapshot to which the database refers, and checks its header and its trailer.
+    pub(crate) fn snapshot(&self, id: SnapshotFileId) -> Result<Arc<SnapshotReader>, StorageError> {
+        let source = match self.snapshots.get(&id.last) {
+            Some(source) => Arc::clone(source),
+            None => SnapshotReader::open(&self.snapshot_file(id.last))?.into(),
+        };
+        source.check_matches(&id).map(|()| source)
     }
 
     /// Removes the access of other users to a data folder that was copied, unpacked or mounted with other permissions.
@@ -382,7 +405,6 @@ mod tests {
         let dir = temp.path().join("a/b/c");
         let folder = Folder::open(&dir).unwrap();
         assert_eq!(folder.path(), dir);
-        assert!(!folder.has_database().unwrap());
         let mode = fs::metadata(&dir).unwrap().permissions().mode();
         assert_eq!(mode & 0o777, 0o700);
     }
@@ -404,7 +426,7 @@ mod tests {
     fn a_folder_can_only_be_locked_once_at_a_time() {
         let temp = tempfile::tempdir().unwrap();
         let first = Folder::open(temp.path()).unwrap();
-        let error = Folder::open(temp.path()).unwrap_err();
+        let error = Folder::open(temp.path()).err().unwrap();
         assert!(
             matches!(&error, OpenError::Locked { dir } if dir == temp.path()),
             "{error}"
@@ -446,7 +468,7 @@ mod tests {
     fn a_folder_with_unrelated_files_is_not_changed() {
         let temp = tempfile::tempdir().unwrap();
         fs::write(temp.path().join("thesis.tex"), "x").unwrap();
-        let error = Folder::open(temp.path()).unwrap_err();
+        let error = Folder::open(temp.path()).err().unwrap();
         assert!(
             matches!(&error, OpenError::NotEmpty { found, .. } if found == "thesis.tex"),
             "{error}"
@@ -459,7 +481,7 @@ mod tests {
         let temp = tempfile::tempdir().unwrap();
         let dir = temp.path().join("file");
         fs::write(&dir, "x").unwrap();
-        let error = Folder::open(&dir).unwrap_err().to_string();
+        let error = Folder::open(&dir).err().unwrap().to_string();
         assert!(error.contains(dir.to_str().unwrap()), "{error}");
     }
 }

@@ -9,31 +9,28 @@
 //! Invariants:
 //! - Every version has this frame, so that a newer version can be distinguished from damage.
 //! - Version 2 has the same frame and bodies as version 1. It marks runs of entries that programs which only support
-//!   version 1 would misunderstand, so that these programs refuse them. All other values have version 1.
+//!   version 1 would misunderstand, so that these programs refuse them. Version 3 does the same for the mark files of
+//!   segments and of converted folders. All other values have version 1.
 //! - A value that is found under another key does not match its checksum.
 
 use crate::Damage;
 
 /// The version of all values, except those that older programs must not read.
-const VERSION_1: u8 = 1;
-/// The version of values that older programs must not read.
-const VERSION_2: u8 = 2;
+pub(crate) const VERSION_1: u8 = 1;
+/// The version of runs with a switch of versions.
+pub(crate) const VERSION_2: u8 = 2;
+/// The version of segments, and of the mark files that programs without them must refuse.
+pub(crate) const VERSION_3: u8 = 3;
 /// The length of everything before the body.
 pub(crate) const HEADER_LEN: usize = 5;
 
-/// Starts a value in `out`, and removes what `out` contained before. The caller appends the body, and then calls
-/// [`finish`].
+/// Starts a value at the end of `out`. The caller appends the body, and then calls [`finish`].
 pub(crate) fn begin(out: &mut Vec<u8>) {
     begin_as(VERSION_1, out);
 }
 
-/// Like [`begin`], for a value that only programs with support for version 2 can read.
-pub(crate) fn begin_version_2(out: &mut Vec<u8>) {
-    begin_as(VERSION_2, out);
-}
-
-fn begin_as(version: u8, out: &mut Vec<u8>) {
-    out.clear();
+/// Like [`begin`], for a value that only programs with support for this version can read.
+pub(crate) fn begin_as(version: u8, out: &mut Vec<u8>) {
     out.push(version);
     out.extend_from_slice(&[0; 4]);
 }
@@ -49,24 +46,24 @@ pub(crate) fn open<'v>(key: &[u8], value: &'v [u8]) -> Result<&'v [u8], Damage> 
     open_up_to(VERSION_1, key, value)
 }
 
-/// Like [`open`], for a value that may have version 2.
-pub(crate) fn open_version_2<'v>(key: &[u8], value: &'v [u8]) -> Result<&'v [u8], Damage> {
-    open_up_to(VERSION_2, key, value)
-}
-
-fn open_up_to<'v>(known: u8, key: &[u8], value: &'v [u8]) -> Result<&'v [u8], Damage> {
-    let (header, body) = value
+/// Like [`open`], for a value that may have a version up to `known`.
+pub(crate) fn open_up_to<'v>(known: u8, key: &[u8], value: &'v [u8]) -> Result<&'v [u8], Damage> {
+    let ([version, ..], body) = value
         .split_first_chunk::<HEADER_LEN>()
         .ok_or(Damage::Length)?;
-    let [version, sum @ ..] = *header;
-    if u32::from_be_bytes(sum) != checksum(key, value) {
+    if !is_intact(key, value) {
         return Err(Damage::Checksum);
     }
-    if version > known {
-        let found = version;
+    if *version > known {
+        let found = *version;
         return Err(Damage::NewerVersion { found, known });
     }
     Ok(body)
+}
+
+/// Returns whether a value of any version matches its checksum.
+pub(crate) fn is_intact(key: &[u8], value: &[u8]) -> bool {
+    value.len() >= HEADER_LEN && value[1..HEADER_LEN] == checksum(key, value).to_be_bytes()
 }
 
 fn checksum(key: &[u8], value: &[u8]) -> u32 {
@@ -124,7 +121,7 @@ mod tests {
     use super::*;
 
     fn with_checksum(key: &[u8], body: &[u8]) -> Vec<u8> {
-        let mut value = vec![1, 2, 3];
+        let mut value = Vec::new();
         begin(&mut value);
         value.extend_from_slice(body);
         finish(key, &mut value);

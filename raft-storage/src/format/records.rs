@@ -15,6 +15,7 @@ use raft_core::{
 
 use crate::{
     Damage,
+    database::Records,
     format::{
         checksummed::{self, Fields},
         run::GROUP,
@@ -23,12 +24,13 @@ use crate::{
 };
 
 /// The group number of records that belong to the folder as a whole.
-pub(crate) const FOLDER: u64 = u64::MAX;
+const FOLDER: u64 = u64::MAX;
 /// The prefix of the names of the cursors' records.
 pub(crate) const CURSOR: &str = "cursor/";
 
 /// Returns the key of a record.
-pub(crate) fn key(group: u64, name: &str) -> Vec<u8> {
+pub(crate) fn key(name: &str) -> Vec<u8> {
+    let group = if name == "identity" { FOLDER } else { GROUP };
     [&group.to_be_bytes(), name.as_bytes()].concat()
 }
 
@@ -59,6 +61,15 @@ pub(crate) fn decode<T: RecordBody>(key: &[u8], value: &[u8]) -> Result<T, Damag
     } else {
         Err(Damage::Length)
     }
+}
+
+/// Returns the record with this name, if it exists.
+pub(crate) fn find<T: RecordBody>(records: &Records, name: &str) -> Result<Option<T>, Damage> {
+    let key = key(name);
+    records
+        .get(&key)
+        .map(|value| decode(&key, value))
+        .transpose()
 }
 
 /// Checks whether a record is what was written under its key. An error contains the name of the record.
@@ -279,11 +290,11 @@ pub(crate) fn put_node(out: &mut Vec<u8>, node: Option<NodeId>) {
     out.extend_from_slice(&number.to_be_bytes());
 }
 
-fn read_id(fields: &mut Fields<'_>) -> Result<LogId, Damage> {
+pub(crate) fn read_id(fields: &mut Fields<'_>) -> Result<LogId, Damage> {
     Ok(LogId::new(Term(fields.u64()?), LogIndex(fields.u64()?)))
 }
 
-fn put_id(out: &mut Vec<u8>, id: LogId) {
+pub(crate) fn put_id(out: &mut Vec<u8>, id: LogId) {
     out.extend_from_slice(&id.term.0.to_be_bytes());
     out.extend_from_slice(&id.index.0.to_be_bytes());
 }

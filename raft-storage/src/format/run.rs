@@ -31,7 +31,7 @@ use raft_core::{Entry, EntryKind, LogId, LogIndex, Term};
 
 use crate::{
     Damage, VERSION_SWITCH,
-    format::checksummed::{self, Fields, HEADER_LEN},
+    format::checksummed::{self, Fields, HEADER_LEN, VERSION_1, VERSION_2},
 };
 
 /// The group in all keys. There is only one at the moment.
@@ -41,6 +41,7 @@ const ENTRIES_MAX: usize = 64;
 /// The maximum size of the data in a run, unless it has only one entry.
 const BYTES_MAX: usize = 64 << 10;
 
+const COUNT_AT: usize = 16;
 const TABLE_AT: usize = 20;
 const ROW_LEN: usize = 5;
 
@@ -50,6 +51,7 @@ pub(crate) fn key(first: LogIndex) -> [u8; 16] {
 }
 
 /// Returns the first key after those of this group.
+#[cfg(any(feature = "rocksdb", test))]
 pub(crate) fn key_of_next_group() -> [u8; 16] {
     key_in(GROUP + 1, LogIndex::ZERO)
 }
@@ -110,15 +112,11 @@ pub(crate) fn split<'e>(
     }
 }
 
-/// Writes the value of a run into `out`, and returns its key. `before` is the term of the entry before the run.
-pub(crate) fn encode(before: Term, run: &[&Entry], out: &mut Vec<u8>) -> [u8; 16] {
-    let first = run[0].id;
-    let key = key(first.index);
-    if run.iter().any(|entry| is_switch(entry)) {
-        checksummed::begin_version_2(out);
-    } else {
-        checksummed::begin(out);
-    }
+/// Appends the value of a run to `out`. `before` is the term of the entry before the run.
+pub(crate) fn encode(before: Term, run: &[&Entry], out: &mut Vec<u8>) {
+    let (first, start) = (run[0].id, out.len());
+    let has_switch = run.iter().any(|entry| is_switch(entry));
+    checksummed::begin_as(if has_switch { VERSION_2 } else { VERSION_1 }, out);
     out.extend_from_slice(&first.term.0.to_be_bytes());
     out.extend_from_slice(&before.0.to_be_bytes());
     out.extend_from_slice(&small(run.len()));
@@ -129,8 +127,7 @@ pub(crate) fn encode(before: Term, run: &[&Entry], out: &mut Vec<u8>) -> [u8; 16
     for entry in run {
         out.extend_from_slice(&entry.data);
     }
-    checksummed::finish(&key, out);
-    key
+    checksummed::finish(&key(first.index), &mut out[start..]);
 }
 
 fn is_switch(entry: &Entry) -> bool {
@@ -144,7 +141,7 @@ fn small(length: usize) -> [u8; 4] {
 
 /// Checks the checksum of a value, and returns the run without its data.
 pub(crate) fn header(first: LogIndex, value: &[u8]) -> Result<Run, Damage> {
-    let mut fields = Fields(checksummed::open_version_2(&key(first), value)?);
+    let mut fields = Fields(checksummed::open_up_to(VERSION_2, &key(first), value)?);
     let first = LogId::new(Term(fields.u64()?), first);
     let term_before = Term(fields.u64()?);
     let count = fields.u32()?;
@@ -158,6 +155,14 @@ pub(crate) fn header(first: LogIndex, value: &[u8]) -> Result<Run, Damage> {
         term_before,
         count,
     })
+}
+
+/// Returns the index of the last entry of a run, without checking the value. If it is damaged, this is any valid index
+/// from `first` on.
+pub(crate) fn unchecked_last(first: LogIndex, value: &[u8]) -> LogIndex {
+    let count = Fields(value.get(HEADER_LEN + COUNT_AT..).unwrap_or_default()).u32();
+    let others = count.map_or(0, |count| count.saturating_sub(1));
+    LogIndex(first.0.saturating_add(others.into())).min(LogIndex::LIMIT)
 }
 
 /// Decodes the entries of a run, starting at `from`, until `each` returns false. They share the memory of the value.
@@ -239,7 +244,8 @@ mod tests {
             entry(2, 10, b"hi".to_vec()),
         ];
         let mut value = Vec::new();
-        let key = encode(Term(1), &[&entries[0], &entries[1]], &mut value);
+        encode(Term(1), &[&entries[0], &entries[1]], &mut value);
+        let key = key(LogIndex(9));
         assert_eq!(key, *b"\0\0\0\0\0\0\0\0\0\0\0\0\0\0\0\x09");
         assert_eq!(value[0], 1);
         let body = b"\0\0\0\0\0\0\0\x02\0\0\0\0\0\0\0\x01\0\0\0\x02\0\0\0\0\0\x01\0\0\0\x02hi";

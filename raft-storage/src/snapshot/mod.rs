@@ -17,13 +17,9 @@
 //! - If a snapshot cannot be written, for example because the disk is full, the log does not fail. The sink returns the
 //!   error and leaves no file.
 
-#[cfg(any(feature = "rocksdb", feature = "fuzzing"))]
 pub(crate) mod files;
-#[cfg(any(feature = "rocksdb", feature = "fuzzing"))]
 pub(crate) mod format;
-#[cfg(any(feature = "rocksdb", feature = "fuzzing"))]
 pub(crate) mod reader;
-#[cfg(any(feature = "rocksdb", feature = "fuzzing"))]
 mod writer;
 
 use bytes::Bytes;

@@ -18,27 +18,32 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use raft_core::{ClusterId, EntryKind, LogId, NodeId, membership::Configuration};
-use rocksdb::WriteBatch;
+use bytes::Bytes;
+use raft_core::{ClusterId, LogId, LogIndex, NodeId};
 
 use super::{
     OfflineError,
     consistent::{FolderSnapshot, view_with_snapshot},
     export::{ExportFormat, write},
-    scan::{LogPart, scan_log},
 };
 use crate::{
     Damage, DurableState, OpenError, SnapshotSource as _, StorageError, StoredItem,
+    database::{self, Change, Database, Purpose, segments::FrameId},
     folder::{
-        DATABASE,
-        mark::{self, Mark},
-        parent, sync_folder,
+        DATABASE, Folder,
+        mark::{self, Mark, MarkRecord},
+        parent,
+        store::{
+            content::DatabaseContent,
+            open::{CheckedDatabase, open_checked},
+            state,
+        },
+        sync_folder,
     },
     format::{
         records::{self, FolderOwner},
         run,
     },
-    rocks::{content::DatabaseContent, db::Database, open::inspect, state},
     snapshot::{
         files::{FOLDER as SNAPSHOTS, SnapshotFiles},
         reader::SnapshotReader,
@@ -48,7 +53,7 @@ use crate::{
 /// The size of each write to the backup.
 const BATCH_BYTES: usize = 4 << 20;
 
-/// The content of a backup.
+/// The content of a backup, or of a converted folder.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct BackupSummary {
     /// The node to which the folder belongs, or `None` if it does not belong to one yet.
@@ -63,48 +68,70 @@ pub struct BackupSummary {
     pub snapshot: Option<LogId>,
 }
 
-/// Copies the data folder `dir` to `to`, which must be missing or empty. The node can be running.
+impl BackupSummary {
+    pub(super) fn of((_, found, owner): &CheckedDatabase) -> Self {
+        let (start, last) = (found.outline.start(), found.outline.last());
+        Self {
+            node: owner.node,
+            cluster: found.state.cluster,
+            entries: last.index.0 - start.index.0,
+            last,
+            snapshot: found.state.pointer.as_ref().map(|p| p.meta.last),
+        }
+    }
+}
+
+/// Copies the data folder `dir` to `to`, which must be missing or empty. The node can be running. The backup has the
+/// same store.
 ///
 /// # Errors
 /// See [`OfflineError`]. A damaged folder is not copied. After an error, there is nothing at `to`.
 pub fn backup(dir: &Path, to: &Path) -> Result<BackupSummary, OfflineError> {
     check_target(dir, to)?;
-    let FolderSnapshot { view, snapshot } = view_with_snapshot(dir)?;
+    let source = view_with_snapshot(dir)?;
+    let mark = source.view.mark;
+    copy_folder(&source, to, mark, |_| 0)
+}
+
+/// Copies a folder to `to`, and checks the copy. `mark` determines its store and whether it is disabled, and `starts`
+/// its number of starts, given that of the original.
+pub(super) fn copy_folder(
+    FolderSnapshot { view, snapshot }: &FolderSnapshot,
+    to: &Path,
+    mut mark: MarkRecord,
+    starts: impl Fn(u64) -> u64,
+) -> Result<BackupSummary, OfflineError> {
+    let dir = view.folder.path();
     let Some((db, found, owner)) = &view.content else {
         let dir = dir.to_owned();
         return Err(OfflineError::Empty { dir });
     };
+    let starts = starts(owner.starts);
     let temporary = TemporaryFolder::create(to)?;
-    let owner = FolderOwner {
-        starts: 0,
-        ..*owner
-    };
-    let mut mark = Mark::create(&temporary.dir, owner.node, owner.incarnation)?;
-    let entries = copy_database(db, found, owner, &temporary.dir.join(DATABASE));
-    let entries = entries.map_err(|error| OpenError::from(error).in_folder(dir))?;
-    if let Some(source) = &snapshot {
+    Folder::unlocked(&temporary.dir).make_database()?;
+    let empty = MarkRecord::new(None, owner.incarnation, mark.store);
+    let copy = database::open(&temporary.dir, &empty, Purpose::Create)?.into_writable()?;
+    let copied = copy_database(&**db, found, FolderOwner { starts, ..*owner }, &*copy);
+    mark.frame = copied.map_err(|error| OpenError::from(error).in_folder(dir))?;
+    drop(copy);
+    if let Some(source) = snapshot {
         copy_snapshot(source, &temporary.dir)?;
     }
-    mark.write_synced(DurableState {
-        starts: owner.starts,
+    mark.node = owner.node;
+    mark.claim = DurableState {
+        starts,
         records: found.state.records,
         hard_state: found.hard_state(),
         position: found.outline.last(),
-    })?;
-    drop(mark);
-    sync_folder(&temporary.dir)?;
-    inspect(&temporary.dir)?;
+    };
+    Mark::create(&temporary.dir, mark)?;
+    let checked = open_checked(&Folder::unlocked(&temporary.dir), mark, Purpose::Read);
+    let summary = BackupSummary::of(&checked.map_err(|error| error.in_folder(to))?);
     temporary.finish(to)?;
-    Ok(BackupSummary {
-        node: owner.node,
-        cluster: found.state.cluster,
-        entries,
-        last: found.outline.last(),
-        snapshot: snapshot.map(|source| source.info().meta.last),
-    })
+    Ok(summary)
 }
 
-fn check_target(dir: &Path, to: &Path) -> Result<(), OfflineError> {
+pub(super) fn check_target(dir: &Path, to: &Path) -> Result<(), OfflineError> {
     match fs::read_dir(to) {
         Ok(mut files) => {
             if files.next().is_some() {
@@ -134,71 +161,41 @@ pub(super) fn check_outside(dir: &Path, to: &Path) -> Result<(), OfflineError> {
     Ok(())
 }
 
-/// Returns the number of copied entries.
+/// Returns the last frame of the copy.
 fn copy_database(
-    from: &Database,
+    from: &dyn Database,
     found: &DatabaseContent,
     owner: FolderOwner,
-    to: &Path,
-) -> Result<u64, StorageError> {
-    let to = Database::open(to, true)?;
-    let mut rows = WriteBatch::default();
-    for (key, value) in state::rows(from)? {
+    to: &dyn Database,
+) -> Result<FrameId, StorageError> {
+    let mut change = Change::new();
+    for (key, value) in from.records()? {
         // Records that only other versions know are copied, too, if they are intact.
         if let Err((_, damage)) = records::check(&key, &value)
             && damage != Damage::Unknown
         {
             return Err(from.damaged(StoredItem::Database, damage));
         }
-        to.put_state(&mut rows, &key, &value);
+        change.put_record(&key, &value);
     }
-    state::put_owner(&to, &mut rows, owner);
-    let start = found.outline.start().index;
-    let mut entries = 0;
-    let mut failed = None;
-    scan_log(from, start.next(), |step| {
-        let copied = copy_run(from, step, start, &to, &mut rows);
-        let copied = copied.and_then(|count| {
-            entries += count;
-            if rows.size_in_bytes() >= BATCH_BYTES {
-                to.write(std::mem::take(&mut rows))?;
+    state::put(&mut change, "identity", &owner);
+    let (first, last) = (
+        found.outline.start().index.next(),
+        found.outline.last().index,
+    );
+    if first <= last {
+        from.runs(first, LogIndex::MAX, |run, value| {
+            let decoded = run::decode(run, &Bytes::copy_from_slice(value), first, |_| true);
+            decoded.map_err(from.damaged_run(run))?;
+            if change.size_bytes() >= BATCH_BYTES {
+                to.write(&mut change)?;
+                change.clear();
             }
-            Ok(())
-        });
-        failed = copied.err();
-        failed.is_none()
-    });
-    if let Some(error) = failed {
-        return Err(error);
+            change.put_run(run.first.index, value);
+            Ok(true)
+        })?;
     }
-    to.write(rows)?;
-    Ok(entries)
-}
-
-fn copy_run(
-    from: &Database,
-    step: LogPart,
-    start: raft_core::LogIndex,
-    to: &Database,
-    rows: &mut WriteBatch,
-) -> Result<u64, StorageError> {
-    let (run, value) = match step {
-        LogPart::Run(run, value) => (run, value),
-        LogPart::Damaged(error) | LogPart::Unreadable { cause: error, .. } => return Err(error),
-    };
-    let mut count = 0;
-    let mut wrong = None;
-    let decoded = run::decode(run, &value, start.next(), |entry| {
-        count += 1;
-        if entry.kind == EntryKind::Configuration {
-            wrong = Configuration::decode(&entry.data).err();
-        }
-        wrong.is_none()
-    });
-    let decoded = decoded.and(wrong.map_or(Ok(()), |error| Err(Damage::Configuration(error))));
-    decoded.map_err(|damage| from.damaged(StoredItem::Run(run.first.index), damage))?;
-    to.put_run(rows, run::key(run.first.index), &value);
-    Ok(count)
+    Ok(to.write(&mut change)?.frame)
 }
 
 fn copy_snapshot(source: &SnapshotReader, to: &Path) -> Result<(), StorageError> {

@@ -7,7 +7,7 @@ use rocksdb::{
     Options, ReadOptions, WriteOptions,
 };
 
-use crate::{folder::limits, format::run};
+use crate::{folder::limits::files_limit, format::run};
 
 /// The column family of the log entries.
 pub(super) const LOG: &str = "log";
@@ -21,6 +21,9 @@ pub(super) const STATE: &str = "state";
 const MEMTABLE_BYTES: usize = 32 << 20;
 /// The number of log files that are kept, to be overwritten.
 const LOG_FILES_RECYCLED: usize = 2;
+/// The minimum and the maximum number of table files that stay open. In between, they are a quarter of the files that
+/// the process can open, so that enough are left for connections.
+const OPEN_TABLES: (u64, u64) = (20, 128);
 /// The other records have a few hundred bytes, and are rewritten with each vote.
 const STATE_MEMTABLE_BYTES: usize = 4 << 20;
 
@@ -59,7 +62,7 @@ pub(super) fn database(fresh: bool) -> Options {
 
     // Without a limit, every table file would stay open. Their number grows with the log, until the process cannot open
     // more files. If a file was closed, reading old entries has to open it and read its index again.
-    options.set_max_open_files(limits::open_tables_max());
+    options.set_max_open_files((files_limit() / 4).clamp(OPEN_TABLES.0, OPEN_TABLES.1) as i32);
     // By default, each opening starts 16 threads per column family, to open only a few files.
     options.set_max_file_opening_threads(1);
 

@@ -1,31 +1,38 @@
 //! Reads a data folder that may be in use, as it was at a single moment.
 //!
+//! The node may delete files while they are being opened, which looks like damage. So a bad result is not final.
+//!
 //! RocksDB finds the table files of a database in its manifest, and the log files in the folder. In between, a running
 //! node may have written the content of a log file into a table file that is not in this manifest yet, and deleted the
 //! log file. The data would then have a gap or end early. So the result only counts if all log files that existed
-//! before still exist afterwards. If a table file was deleted, opening the database fails.
+//! before still exist afterwards.
 
 use std::{
     fs,
     path::{Path, PathBuf},
+    sync::Arc,
     thread,
     time::Duration,
 };
 
+use raft_core::Incarnation;
+
 use super::OfflineError;
 use crate::{
-    OpenError, StorageError,
-    folder::{DATABASE, exists, is_in_use, limits::files_limit, mark},
-    rocks::open::{FolderView, inspect},
-    snapshot::{
-        files::{SnapshotFileId, SnapshotFiles},
-        reader::SnapshotReader,
+    OpenError, StorageError, StoreKind,
+    database::{self, Database, Purpose, segments::SEGMENT},
+    folder::{
+        DATABASE, exists, is_in_use,
+        limits::files_limit,
+        mark::{self, Mark, MarkRecord},
+        store::open::{FolderView, inspect},
     },
+    snapshot::reader::SnapshotReader,
 };
 
 const TRIES: usize = 8;
 const WAIT_FIRST: Duration = Duration::from_millis(10);
-/// The number of files that are opened in addition to the table files of a running node.
+/// The number of files that are opened in addition to the table files or segments of a running node.
 const OTHER_FILES: u64 = 48;
 
 /// Checks that `dir` contains data of a node, and that this process can open enough files to read it.
@@ -75,7 +82,7 @@ pub(super) fn view(dir: &Path) -> Result<Result<FolderView, OpenError>, OfflineE
 /// deletes it.
 pub(super) struct FolderSnapshot {
     pub(super) view: FolderView,
-    pub(super) snapshot: Option<SnapshotReader>,
+    pub(super) snapshot: Option<Arc<SnapshotReader>>,
 }
 
 /// Reads a folder like [`inspect`], and opens the snapshot to which its database refers.
@@ -83,19 +90,36 @@ pub(super) fn view_with_snapshot(dir: &Path) -> Result<FolderSnapshot, OfflineEr
     check_is_data_folder(dir)?;
     let once = || {
         let view = inspect(dir)?;
-        let state = view.content.as_ref().map(|(_, found, _)| &found.state);
-        let pointer = state.and_then(|state| state.pointer.as_ref());
-        let open = |named: SnapshotFileId| {
-            let file = SnapshotFiles::new(dir, None, None).file(named.last);
-            let source = SnapshotReader::open(&file)?;
-            source.check_matches(&named)?;
-            Ok::<_, StorageError>(source)
-        };
-        let snapshot = pointer.map(|pointer| open(pointer.named())).transpose();
-        let snapshot = snapshot.map_err(|error| OpenError::from(error).in_folder(dir))?;
+        let snapshot = snapshot_of(&view).map_err(|error| OpenError::from(error).in_folder(dir))?;
         Ok::<_, OpenError>(FolderSnapshot { view, snapshot })
     };
     Ok(read_consistently(dir, once, Result::is_ok)??)
+}
+
+/// Opens the snapshot to which the database refers.
+pub(super) fn snapshot_of(view: &FolderView) -> Result<Option<Arc<SnapshotReader>>, StorageError> {
+    let state = view.content.as_ref().map(|(_, found, _)| &found.state);
+    let pointer = state.and_then(|state| state.pointer.as_ref());
+    let snapshot = pointer.map(|pointer| view.folder.snapshot(pointer.named()));
+    snapshot.transpose()
+}
+
+/// Opens the database of a folder that a node may refuse, if there is one. If the mark file cannot be read, the files
+/// show the kind of the store.
+pub(super) fn open_unchecked(dir: &Path) -> Result<Option<Box<dyn Database>>, OpenError> {
+    let (mut purpose, mut mark) = (Purpose::to_read(dir), Mark::read(dir).ok().flatten());
+    for store in [StoreKind::RocksDb, StoreKind::Segments] {
+        if mark.is_none() && store.exists_in(dir)? {
+            (purpose, mark) = (
+                Purpose::Read,
+                Some(MarkRecord::new(None, Incarnation(0), store)),
+            );
+        }
+    }
+    match mark {
+        Some(mark) if mark.store.exists_in(dir)? => database::open(dir, &mark, purpose).map(Some),
+        _ => Ok(None),
+    }
 }
 
 fn log_files(dir: &Path) -> Vec<PathBuf> {
@@ -112,10 +136,10 @@ fn files(dir: &Path, extension: &str) -> Vec<PathBuf> {
 }
 
 /// Checks that this process can open enough files to read the folder. If a node is running, these are all table files
-/// at once, because the node may delete any of them. Otherwise, a few are enough.
+/// or segments at once, because the node may delete any of them. Otherwise, a few are enough.
 fn check_files(dir: &Path) -> Result<(), OfflineError> {
     let tables = match is_in_use(dir) {
-        true => files(dir, "sst").len() as u64,
+        true => (files(dir, "sst").len() + files(dir, SEGMENT).len()) as u64,
         false => 0,
     };
     let (needed, limit) = (tables + OTHER_FILES, files_limit());

@@ -1,5 +1,5 @@
-//! A thread that frees disk space: it deletes table files before the start of the log and old snapshots, and merges
-//! small table files.
+//! A thread that frees disk space: it deletes old snapshots and the files before the start of the log, and
+//! [maintains](crate::database::Database::maintain) the database.
 //!
 //! This has a thread of its own because deleting a file of several gigabytes can take longer than a write may wait.
 //!
@@ -21,9 +21,8 @@ use std::{
 use super::SharedDatabase;
 use crate::{StorageError, snapshot::files::SnapshotFiles};
 
-/// How often the thread looks for small table files. A node that often writes records other than log entries creates
-/// them without a restart.
-const MERGE_EVERY: Duration = Duration::from_secs(60);
+/// How long the thread waits after the maintenance has failed.
+const RETRY_AFTER: Duration = Duration::from_secs(60);
 
 /// The running thread.
 pub(super) struct CleanupThread {
@@ -50,7 +49,7 @@ impl CleanupThread {
         })
     }
 
-    /// Wakes the thread, because the start of the log has moved, or there is a newer snapshot.
+    /// Wakes the thread, because the start of the log has moved, there is a newer snapshot, or the database asks for it.
     pub(super) fn wake(&self) {
         if let Some(wake) = &self.wake {
             // The thread only ends early if it panics. Then the next start frees the space.
@@ -74,8 +73,9 @@ fn run(
     woken: &Receiver<()>,
     stopping: &AtomicBool,
 ) {
+    let mut pause = RETRY_AFTER;
     loop {
-        match woken.recv_timeout(MERGE_EVERY) {
+        match woken.recv_timeout(pause) {
             Ok(()) => {
                 // A single cleanup answers all requests that have arrived.
                 while woken.try_recv().is_ok() {}
@@ -88,8 +88,12 @@ fn run(
             Err(RecvTimeoutError::Timeout) => {}
             Err(RecvTimeoutError::Disconnected) => return,
         }
-        let merged = shared.merge_small_tables(|| !stopping.load(Ordering::Relaxed));
-        warn_of(merged, "cannot merge small table files");
+        let maintained = shared.maintain(&|| !stopping.load(Ordering::Relaxed));
+        pause = *maintained.as_ref().unwrap_or(&RETRY_AFTER);
+        warn_of(
+            maintained.map(drop),
+            "cannot maintain the files of the log: no data is lost",
+        );
     }
 }
 

@@ -1,12 +1,16 @@
 //! The content of a database, which is read without changing it, and the check that nothing is missing.
 
+use std::collections::VecDeque;
+
+use bytes::Bytes;
 use raft_core::{
     Entry, HardState, LogId, LogIndex, NodeId, Recovered, SnapshotMeta, membership::Configuration,
 };
 
-use super::{db::Database, state::NodeRecords};
+use super::state::NodeRecords;
 use crate::{
     Damage, DurableState, OpenError, StorageError, StoredItem,
+    database::Database,
     folder::{Folder, mark::MarkRecord},
     format::{
         records::FolderOwner,
@@ -19,20 +23,21 @@ use crate::{
 const TAIL_BYTES_MAX: usize = 1 << 20;
 
 /// Everything in a database, except for older entries.
-pub(super) struct DatabaseContent {
-    pub(super) state: NodeRecords,
-    pub(super) outline: LogOutline,
+pub(crate) struct DatabaseContent {
+    pub(crate) state: NodeRecords,
+    pub(crate) outline: LogOutline,
     /// The configurations from the log and from an operator, with their indexes.
-    pub(super) configurations: Vec<(LogIndex, Configuration)>,
+    pub(crate) configurations: Vec<(LogIndex, Configuration)>,
     tail: Vec<Entry>,
 }
 
 impl DatabaseContent {
     /// Reads the whole log once, and checks it.
-    pub(super) fn load(db: &Database) -> Result<Self, StorageError> {
+    pub(crate) fn load(db: &dyn Database) -> Result<Self, StorageError> {
         let state = NodeRecords::load(db)?;
-        let (outline, mut configurations) = scan(db, &state)?;
-        if let Some(forced) = &state.forced {
+        let mut content = Self::scan(db, state)?;
+        let (outline, configurations) = (&content.outline, &mut content.configurations);
+        if let Some(forced) = &content.state.forced {
             // The operator's configuration is in effect from the end that the log had at that time. It stays in effect
             // if this end was truncated since.
             let at = forced.through.min(outline.last().index);
@@ -41,7 +46,51 @@ impl DatabaseContent {
                 configurations.insert(0, (at, forced.configuration.clone()));
             }
         }
-        let tail = tail(db, outline.start().index)?;
+        Ok(content)
+    }
+
+    /// Reads the log, and checks that nothing is damaged or missing.
+    fn scan(db: &dyn Database, state: NodeRecords) -> Result<Self, StorageError> {
+        let pointer = state.pointer.clone().unwrap_or_default();
+        let (start, covered) = (pointer.log_start, pointer.meta.last);
+        let mut outline = LogOutline::new(start, covered);
+        let mut configurations = Vec::new();
+        // The first entries of the last runs, and the sizes of these runs.
+        let (mut last_runs, mut last_bytes) = (VecDeque::new(), 0);
+        // The run that contains the first entry of the log can also contain earlier ones, which do not count.
+        let first = start.index.next();
+        db.runs(first, LogIndex::MAX, |run, value| {
+            if run.first.index < pointer.first_run {
+                return Ok(true);
+            }
+            check_follows(&outline, run, first).map_err(db.damaged_run(run))?;
+            let begins = run.first.index.max(first);
+            outline.append(LogId::new(run.first.term, begins), run.last());
+            for (index, data) in run::configurations(run, value).map_err(db.damaged_run(run))? {
+                if index >= first {
+                    let decoded = Configuration::decode(data);
+                    let named =
+                        |error| db.damaged(StoredItem::Entry(index), Damage::Configuration(error));
+                    configurations.push((index, decoded.map_err(named)?));
+                }
+            }
+            last_runs.push_back((begins, value.len()));
+            last_bytes += value.len();
+            while last_bytes > TAIL_BYTES_MAX {
+                last_bytes -= last_runs.pop_front().map_or(0, |(_, bytes)| bytes);
+            }
+            Ok(true)
+        })?;
+        if covered.index < start.index || outline.id_at(covered.index) != Some(covered) {
+            return Err(db.damaged(StoredItem::Record("snapshot"), Damage::Outside));
+        }
+        let mut tail = Vec::new();
+        if let Some(&(from, _)) = last_runs.front() {
+            each_entry(db, from, LogIndex::MAX, |entry| {
+                tail.push(entry);
+                true
+            })?;
+        }
         Ok(Self {
             state,
             outline,
@@ -50,12 +99,12 @@ impl DatabaseContent {
         })
     }
 
-    pub(super) fn hard_state(&self) -> HardState {
+    pub(crate) fn hard_state(&self) -> HardState {
         self.state.hard_state
     }
 
     /// Returns the state for `raft_core`.
-    pub(super) fn recovered(&mut self) -> Recovered {
+    pub(crate) fn recovered(&mut self) -> Recovered {
         let snapshot = self.state.pointer.as_ref();
         let snapshot: Option<SnapshotMeta> = snapshot.map(|pointer| pointer.meta.clone());
         Recovered {
@@ -71,10 +120,10 @@ impl DatabaseContent {
     }
 
     /// Checks that the database and the mark file belong to the same folder.
-    pub(super) fn check_owner(
+    pub(crate) fn check_owner(
         &self,
         folder: &Folder,
-        db: &Database,
+        db: &dyn Database,
         record: MarkRecord,
     ) -> Result<FolderOwner, OpenError> {
         let Some(owner) = self.state.owner else {
@@ -111,7 +160,7 @@ impl DatabaseContent {
     /// A term or a vote that only the mark file contains is not taken from there. The database had synced it before the
     /// mark file, so the database has lost a synced write, and with it everything that the node acknowledged after
     /// that.
-    pub(super) fn check_claim(
+    pub(crate) fn check_claim(
         &self,
         folder: &Folder,
         record: MarkRecord,
@@ -157,49 +206,6 @@ impl DatabaseContent {
     }
 }
 
-/// Returns the outline of the log and the configurations in it, and checks that nothing is damaged or missing.
-fn scan(
-    db: &Database,
-    state: &NodeRecords,
-) -> Result<(LogOutline, Vec<(LogIndex, Configuration)>), StorageError> {
-    let pointer = state.pointer.clone().unwrap_or_default();
-    let (start, covered) = (pointer.log_start, pointer.meta.last);
-    let mut outline = LogOutline::new(start, covered);
-    let mut configurations = Vec::new();
-    let mut runs = db.runs(LogIndex(u64::MAX));
-    let first = start.index.next();
-    // The run that contains the first entry of the log can also contain earlier ones, which do not count.
-    let mut at = runs.seek(first)?;
-    let is_of_the_log = |run: Run| run.last() >= first && run.first.index >= pointer.first_run;
-    if at.as_ref().is_none_or(|found| !is_of_the_log(found.run)) {
-        at = match at {
-            Some(_) => runs.next()?,
-            None => runs.seek_to_first()?,
-        };
-    }
-    while let Some(found) = at {
-        let run = found.run;
-        let damaged = |damage| db.damaged(StoredItem::Run(run.first.index), damage);
-        check_follows(&outline, run, first).map_err(damaged)?;
-        let begins = run.first.index.max(first);
-        outline.append(LogId::new(run.first.term, begins), run.last());
-        for (index, data) in run::configurations(run, found.value).map_err(damaged)? {
-            if index >= first {
-                let decoded = Configuration::decode(data);
-                let named =
-                    |error| db.damaged(StoredItem::Entry(index), Damage::Configuration(error));
-                configurations.push((index, decoded.map_err(named)?));
-            }
-        }
-        at = runs.next()?;
-    }
-    let snapshot = StoredItem::Record("snapshot");
-    if covered.index < start.index || outline.id_at(covered.index) != Some(covered) {
-        return Err(db.damaged(snapshot, Damage::Outside));
-    }
-    Ok((outline, configurations))
-}
-
 /// Checks that a run follows the part of the log that was already read. `first` is the index of the first entry in the
 /// log.
 fn check_follows(outline: &LogOutline, run: Run, first: LogIndex) -> Result<(), Damage> {
@@ -219,32 +225,39 @@ fn check_follows(outline: &LogOutline, run: Run, first: LogIndex) -> Result<(), 
     Ok(())
 }
 
-/// Returns the last entries of the log.
-fn tail(db: &Database, start: LogIndex) -> Result<Vec<Entry>, StorageError> {
-    let mut runs = db.runs(LogIndex(u64::MAX));
-    let mut values = Vec::new();
-    let mut bytes = 0;
-    let mut at = runs.seek_to_last()?;
-    while let Some(found) = at {
-        bytes += found.value.len();
-        if bytes > TAIL_BYTES_MAX || found.run.last() <= start {
-            break;
+/// Calls `each` with the entries from `from` through `through`, until it returns false, and checks that they follow
+/// each other. If the database lacks the entry at `from`, there are none.
+pub(crate) fn each_entry(
+    db: &dyn Database,
+    from: LogIndex,
+    through: LogIndex,
+    mut each: impl FnMut(Entry) -> bool,
+) -> Result<(), StorageError> {
+    let mut previous: Option<Run> = None;
+    db.runs(from, through, |run, value| {
+        match previous.replace(run) {
+            None if run.first.index > from => return Ok(false),
+            Some(previous) if run.first.index != previous.last().next() => {
+                let expected = previous.last().next();
+                return Err(db.damaged_run(run)(Damage::Hole { expected }));
+            }
+            Some(previous) if run.term_before != previous.first.term => {
+                return Err(db.damaged_run(run)(Damage::Unchained));
+            }
+            _ => {}
         }
-        values.push((found.run, found.to_bytes()));
-        at = runs.prev()?;
-    }
-    let mut entries = Vec::new();
-    for (run, value) in values.into_iter().rev() {
-        let decoded = run::decode(run, &value, start.next().max(run.first.index), |entry| {
-            entries.push(entry);
-            true
+        let mut goes_on = true;
+        // The entries of a run share this copy.
+        let decoded = run::decode(run, &Bytes::copy_from_slice(value), from, |entry| {
+            goes_on = entry.id.index < through;
+            goes_on &= each(entry);
+            goes_on
         });
-        decoded.map_err(|damage| db.damaged(StoredItem::Run(run.first.index), damage))?;
-    }
-    Ok(entries)
+        decoded.map(|()| goes_on).map_err(db.damaged_run(run))
+    })
 }
 
-pub(super) fn wrong_node(folder: &Folder, belongs_to: NodeId, asked: NodeId) -> OpenError {
+pub(crate) fn wrong_node(folder: &Folder, belongs_to: NodeId, asked: NodeId) -> OpenError {
     OpenError::WrongNode {
         dir: folder.path().to_owned(),
         belongs_to,

@@ -1,4 +1,4 @@
-//! The records that a node stores in addition to its log, in a column family of their own.
+//! The records that a node stores in addition to its log, and how they are read and changed.
 //!
 //! | record | belongs to | content |
 //! |---|---|---|
@@ -13,7 +13,7 @@
 //! | `cursor/NAME` | the group | the position of a named reader of the log |
 //!
 //! Invariants:
-//! - `records` protects everything that is written rarely. If the database's list of files has lost its end, a table
+//! - `records` protects everything that is written rarely. If RocksDB's list of files has lost its end, a table
 //!   file can be missing although a newer log file is read. Then everything that is written often is there, and what
 //!   was written once, long ago, is not. The term, the vote and the number of starts are in the mark file, and a log
 //!   without its beginning has a gap.
@@ -22,33 +22,29 @@
 use std::collections::BTreeMap;
 
 use raft_core::{ClusterId, HardState, LogIndex, membership::Configuration};
-use rocksdb::WriteBatch;
 
-use super::db::{Database, Row};
 use crate::{
     Damage, StorageError, StoredItem,
-    format::{
-        records::{
-            self, CURSOR, FOLDER, FolderOwner, ForcedConfiguration, MemberFolders, RecordBody,
-            RecordCount, SnapshotPointer, key,
-        },
-        run::GROUP,
+    database::{Change, Database, Records},
+    format::records::{
+        self, CURSOR, FolderOwner, ForcedConfiguration, MemberFolders, RecordBody, RecordCount,
+        SnapshotPointer, key,
     },
 };
 
 /// All records in a database.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(super) struct NodeRecords {
-    pub(super) owner: Option<FolderOwner>,
-    pub(super) hard_state: HardState,
-    pub(super) cluster: Option<ClusterId>,
-    pub(super) known: Option<Configuration>,
+pub(crate) struct NodeRecords {
+    pub(crate) owner: Option<FolderOwner>,
+    pub(crate) hard_state: HardState,
+    pub(crate) cluster: Option<ClusterId>,
+    pub(crate) known: Option<Configuration>,
     /// The members, as stored by an earlier version instead of `known`.
-    pub(super) members: Option<MemberFolders>,
-    pub(super) pointer: Option<SnapshotPointer>,
-    pub(super) forced: Option<ForcedConfiguration>,
-    pub(super) cursors: BTreeMap<String, LogIndex>,
-    pub(super) records: u64,
+    pub(crate) members: Option<MemberFolders>,
+    pub(crate) pointer: Option<SnapshotPointer>,
+    pub(crate) forced: Option<ForcedConfiguration>,
+    pub(crate) cursors: BTreeMap<String, LogIndex>,
+    pub(crate) records: u64,
 }
 
 impl NodeRecords {
@@ -81,26 +77,25 @@ impl NodeRecords {
         }
         crc32c::crc32c(&all)
     }
-}
-
-impl NodeRecords {
     /// Returns the members that were stored last.
-    pub(super) fn known(&self) -> Option<Configuration> {
+    pub(crate) fn known(&self) -> Option<Configuration> {
         let members = || Some(Configuration::of_folders(self.members.clone()?));
         self.known.clone().or_else(members)
     }
 
-    pub(super) fn load(db: &Database) -> Result<Self, StorageError> {
-        let counted: Option<RecordCount> = load(db, GROUP, "records")?;
+    pub(crate) fn load(db: &dyn Database) -> Result<Self, StorageError> {
+        let all = db.records()?;
+        let counted: Option<RecordCount> = load(db, &all, "records")?;
         let state = Self {
-            owner: load(db, FOLDER, "identity")?,
-            hard_state: load(db, GROUP, "hard_state")?.unwrap_or_default(),
-            cluster: load(db, GROUP, "cluster")?,
-            known: load(db, GROUP, "known")?,
-            members: load(db, GROUP, "members")?,
-            pointer: pointer(db)?,
-            forced: load(db, GROUP, "forced")?,
-            cursors: load_cursors(db)?,
+            owner: load(db, &all, "identity")?,
+            hard_state: load(db, &all, "hard_state")?.unwrap_or_default(),
+            cluster: load(db, &all, "cluster")?,
+            known: load(db, &all, "known")?,
+            members: load(db, &all, "members")?,
+            pointer: load(db, &all, "snapshot")?,
+            forced: load(db, &all, "forced")?,
+            cursors: cursors(&all)
+                .map_err(|damage| db.damaged(StoredItem::Record(CURSOR), damage))?,
             records: counted.map_or(0, |counted| counted.records),
         };
         // A folder without records has no checksum, either.
@@ -110,108 +105,56 @@ impl NodeRecords {
         }
         Ok(state)
     }
+
+    /// Sets the known members, here and in `change`.
+    pub(crate) fn set_known(&mut self, change: &mut Change, known: &Configuration) {
+        if self.members.take().is_some() {
+            change.delete_record(&key("members"));
+        }
+        put(change, "known", known);
+        self.known = Some(known.clone());
+    }
+
+    /// Completes a change of the rarely written records, which was also made here: counts it, and adds the checksum.
+    pub(crate) fn count_change(&mut self, change: &mut Change) {
+        self.records += 1;
+        let (records, sum) = (self.records, self.sum());
+        put(change, "records", &RecordCount { records, sum });
+    }
 }
 
-/// Returns all records as they are stored, with their keys.
-pub(super) fn rows(db: &Database) -> Result<Vec<Row>, StorageError> {
-    db.states_under(&[])
-}
-
-/// Returns the snapshot and the start of the log, even if other records are damaged.
-pub(super) fn pointer(db: &Database) -> Result<Option<SnapshotPointer>, StorageError> {
-    load(db, GROUP, "snapshot")
-}
-
-fn load_cursors(db: &Database) -> Result<BTreeMap<String, LogIndex>, StorageError> {
-    let prefix = key(GROUP, CURSOR);
+fn cursors(all: &Records) -> Result<BTreeMap<String, LogIndex>, Damage> {
+    let prefix = key(CURSOR);
     let mut cursors = BTreeMap::new();
-    for (key, value) in db.states_under(&prefix)? {
-        let name = String::from_utf8_lossy(&key[prefix.len()..]).into_owned();
-        let at = records::decode(&key, &value);
-        let at = at.map_err(|damage| db.damaged(StoredItem::Record(CURSOR), damage))?;
-        cursors.insert(name, at);
+    for (key, value) in all {
+        if let Some(name) = key.strip_prefix(&prefix[..]) {
+            let name = String::from_utf8_lossy(name).into_owned();
+            cursors.insert(name, records::decode(key, value)?);
+        }
     }
     Ok(cursors)
 }
 
 fn load<T: RecordBody>(
-    db: &Database,
-    group: u64,
+    db: &dyn Database,
+    all: &Records,
     name: &'static str,
 ) -> Result<Option<T>, StorageError> {
-    let key = key(group, name);
-    let Some(value) = db.get_state(&key)? else {
-        return Ok(None);
-    };
-    match records::decode(&key, &value) {
-        Ok(record) => Ok(Some(record)),
-        Err(damage) => Err(db.damaged(StoredItem::Record(name), damage)),
-    }
+    records::find(all, name).map_err(|damage| db.damaged(StoredItem::Record(name), damage))
 }
 
-fn put(db: &Database, batch: &mut WriteBatch, group: u64, name: &str, body: &impl RecordBody) {
-    let key = key(group, name);
-    db.put_state(batch, &key, &records::encode(&key, body));
-}
-
-pub(super) fn put_owner(db: &Database, batch: &mut WriteBatch, owner: FolderOwner) {
-    put(db, batch, FOLDER, "identity", &owner);
-}
-
-pub(super) fn put_hard_state(db: &Database, batch: &mut WriteBatch, hard_state: HardState) {
-    put(db, batch, GROUP, "hard_state", &hard_state);
-}
-
-pub(super) fn put_cluster(db: &Database, batch: &mut WriteBatch, cluster: ClusterId) {
-    put(db, batch, GROUP, "cluster", &cluster);
-}
-
-/// Adds the number of changes and the checksum. `state` already contains the changes that are written with them.
-pub(super) fn put_records(db: &Database, batch: &mut WriteBatch, state: &NodeRecords) {
-    let (records, sum) = (state.records, state.sum());
-    put(db, batch, GROUP, "records", &RecordCount { records, sum });
-}
-
-/// Adds the known members, also to `state`.
-pub(super) fn put_known(
-    db: &Database,
-    batch: &mut WriteBatch,
-    state: &mut NodeRecords,
-    known: &Configuration,
-) {
-    if state.members.take().is_some() {
-        db.delete_state(batch, &key(GROUP, "members"));
-    }
-    put(db, batch, GROUP, "known", known);
-    state.known = Some(known.clone());
-}
-
-/// Adds the members like an earlier version.
-#[cfg(test)]
-pub(super) fn put_members(
-    db: &Database,
-    batch: &mut WriteBatch,
-    state: &mut NodeRecords,
-    members: &MemberFolders,
-) {
-    put(db, batch, GROUP, "members", members);
-    state.members = Some(members.clone());
-}
-
-pub(super) fn put_pointer(db: &Database, batch: &mut WriteBatch, pointer: &SnapshotPointer) {
-    put(db, batch, GROUP, "snapshot", pointer);
-}
-
-pub(super) fn put_forced(db: &Database, batch: &mut WriteBatch, forced: &ForcedConfiguration) {
-    put(db, batch, GROUP, "forced", forced);
+/// Sets the record with this name.
+pub(crate) fn put(change: &mut Change, name: &str, body: &impl RecordBody) {
+    let key = key(name);
+    change.put_record(&key, &records::encode(&key, body));
 }
 
 /// Sets or, with `None`, deletes a cursor.
-pub(super) fn put_cursor(db: &Database, batch: &mut WriteBatch, name: &str, at: Option<LogIndex>) {
+pub(crate) fn put_cursor(change: &mut Change, name: &str, at: Option<LogIndex>) {
     let record = [CURSOR, name].concat();
     match at {
-        Some(at) => put(db, batch, GROUP, &record, &at),
-        None => db.delete_state(batch, &key(GROUP, &record)),
+        Some(at) => put(change, &record, &at),
+        None => change.delete_record(&key(&record)),
     }
 }
 

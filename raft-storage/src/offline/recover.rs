@@ -22,7 +22,6 @@ use std::{
 };
 
 use raft_core::{ClusterId, LogId, LogIndex, NodeId, membership::Configuration};
-use rocksdb::WriteBatch;
 
 use super::{
     FolderUse, OfflineError,
@@ -30,12 +29,16 @@ use super::{
 };
 use crate::{
     OpenError, StorageError,
-    folder::{Folder, folder_use, mark::Mark},
-    format::records::ForcedConfiguration,
-    rocks::{
-        open::{FolderView, inspect_folder, reopen},
-        state::{self, NodeRecords},
+    database::{Change, Purpose},
+    folder::{
+        Folder, folder_use,
+        mark::Mark,
+        store::{
+            open::{FolderView, inspect_folder, make_writable},
+            state::{self, NodeRecords},
+        },
     },
+    format::records::ForcedConfiguration,
     snapshot::random_id,
 };
 
@@ -171,7 +174,8 @@ impl Recovery {
             return Ok(RecoveryResult::Before);
         }
         let folder = Folder::open(&self.dir)?;
-        let view = inspect_folder(folder, false).map_err(|error| error.in_folder(&self.dir))?;
+        let view =
+            inspect_folder(folder, Purpose::Start).map_err(|error| error.in_folder(&self.dir))?;
         if Self::of(&self.dir, &view, &self.voters, self.cluster)? != *self {
             let (dir, tries) = (self.dir.clone(), 1);
             return Err(OfflineError::Moving { dir, tries });
@@ -182,12 +186,13 @@ impl Recovery {
     }
 
     fn write(&self, view: FolderView) -> Result<(), OpenError> {
-        let FolderView { folder, content } = view;
-        let Some((read_only, found, mut owner)) = content else {
+        let FolderView {
+            folder, content, ..
+        } = view;
+        let Some((db, found, mut owner)) = content else {
             return Err(StorageError::Closed.into());
         };
-        drop(read_only);
-        let db = reopen(&folder, &found)?;
+        let db = make_writable(db, &found)?;
         let forced = ForcedConfiguration {
             through: self.last.index,
             configuration: self.configuration.clone(),
@@ -195,22 +200,22 @@ impl Recovery {
         let mut state = NodeRecords {
             cluster: Some(self.cluster),
             forced: Some(forced.clone()),
-            records: found.state.records + 1,
             ..found.state.clone()
         };
-        let mut rows = WriteBatch::default();
+        let mut change = Change::new();
         owner.starts = owner.starts.max(1);
-        state::put_owner(&db, &mut rows, owner);
-        state::put_known(&db, &mut rows, &mut state, &self.configuration);
-        state::put_cluster(&db, &mut rows, self.cluster);
+        state::put(&mut change, "identity", &owner);
+        state.set_known(&mut change, &self.configuration);
+        state::put(&mut change, "cluster", &self.cluster);
         if let Some(mut pointer) = found.state.pointer.clone() {
             pointer.meta.configuration = Arc::new(self.configuration.clone());
-            state::put_pointer(&db, &mut rows, &pointer);
+            state::put(&mut change, "snapshot", &pointer);
         }
-        state::put_forced(&db, &mut rows, &forced);
-        state::put_records(&db, &mut rows, &state);
-        db.write(rows)?;
+        state::put(&mut change, "forced", &forced);
+        state.count_change(&mut change);
+        let written = db.write(&mut change)?;
         if let Some(mut mark) = Mark::open(folder.path())? {
+            mark.set_frame(written.frame);
             let mut claim = mark.record().claim;
             (claim.starts, claim.records) = (owner.starts, state.records);
             mark.write_synced(claim)?;

@@ -11,17 +11,17 @@ use std::{
 use crate::StorageError;
 
 /// A path, with the device and the inode of the file that it led to.
-pub(super) struct KnownFile(PathBuf, (u64, u64));
+pub(crate) struct KnownFile(PathBuf, (u64, u64));
 
 impl KnownFile {
-    pub(super) fn new(path: &Path) -> Result<Self, StorageError> {
+    pub(crate) fn new(path: &Path) -> Result<Self, StorageError> {
         let found = fs::metadata(path).map_err(StorageError::io("access", path))?;
         let path = path::absolute(path).map_err(StorageError::io("access", path))?;
         Ok(Self(path, (found.dev(), found.ino())))
     }
 
     /// Fails if the path no longer leads to the same file. Other errors, such as a lack of memory, show no loss.
-    pub(super) fn check(&self) -> Result<(), StorageError> {
+    pub(crate) fn check(&self) -> Result<(), StorageError> {
         let is_gone = match fs::metadata(&self.0) {
             Ok(found) => (found.dev(), found.ino()) != self.1,
             Err(error) => matches!(error.kind(), NotFound | NotADirectory),

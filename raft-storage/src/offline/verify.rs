@@ -9,24 +9,21 @@ use raft_core::{Entry, EntryKind, LogIndex, membership::Configuration};
 
 use super::{
     OfflineError,
-    consistent::{check_is_data_folder, read_consistently},
-    scan::{LogPart, scan_log},
+    consistent::{check_is_data_folder, open_unchecked, read_consistently},
 };
 use crate::{
     Damage, OpenError, SnapshotSource as _, StorageError, StoredItem,
+    database::{Database, LogPart, Records},
     folder::{
-        DATABASE, is_in_use,
+        DATABASE, Folder,
         mark::{self, Mark},
+        store::open::inspect,
     },
     format::{
         records::{self, SnapshotPointer},
         run::{self, Run},
     },
-    rocks::{db::Database, open::inspect, state},
-    snapshot::{
-        files::{FOLDER as SNAPSHOTS, SnapshotFiles},
-        reader::SnapshotReader,
-    },
+    snapshot::files::{FOLDER as SNAPSHOTS, SnapshotFiles},
 };
 
 /// Something that is not as it was written.
@@ -113,25 +110,14 @@ fn verify_once(dir: &Path) -> VerificationReport {
     let mut report = VerificationReport::default();
     verify_mark(dir, &mut report);
     let path = dir.join(DATABASE);
-    let mut pointer = None;
-    if path.join("CURRENT").exists() {
-        match Database::open_read_only(&path, is_in_use(dir)) {
-            Ok(db) => {
-                verify_records(&db, &path, &mut report);
-                // A damaged pointer was already reported. Then the start of the log is unknown.
-                let known = state::pointer(&db);
-                verify_log(
-                    &db,
-                    &path,
-                    known.as_ref().ok().map(Option::as_ref),
-                    &mut report,
-                );
-                pointer = known.ok().flatten();
-            }
-            Err(error) => report.failed(&path, StoredItem::Database, &error),
-        }
+    let (folder, mut pointer) = (Folder::unlocked(dir), None);
+    match open_unchecked(dir) {
+        Ok(Some(db)) => pointer = verify_database(&*db, &mut report),
+        Err(OpenError::Storage(error)) => report.failed(&path, StoredItem::Database, &error),
+        // The check below reports this.
+        Ok(None) | Err(_) => {}
     }
-    verify_snapshots(dir, pointer.as_ref(), &mut report);
+    verify_snapshots(&folder, pointer.as_ref(), &mut report);
     // This also checks that the parts fit together, and that nothing is missing.
     if let Err(refusal) = inspect(dir) {
         let told = match &refusal {
@@ -175,13 +161,30 @@ fn verify_mark(dir: &Path, report: &mut VerificationReport) {
     }
 }
 
-fn verify_records(db: &Database, path: &Path, report: &mut VerificationReport) {
-    let rows = match state::rows(db) {
-        Ok(rows) => rows,
-        Err(error) => return report.failed(path, "the records", &error),
+/// Returns the snapshot to which the database refers.
+fn verify_database(db: &dyn Database, report: &mut VerificationReport) -> Option<SnapshotPointer> {
+    let path = db.path();
+    for damage in db.damage() {
+        report.failed(path, StoredItem::Database, damage);
+    }
+    // If the pointer is damaged, the start of the log is unknown.
+    let pointer = match db.records() {
+        Ok(all) => {
+            verify_records(&all, path, report);
+            records::find(&all, "snapshot").ok()
+        }
+        Err(error) => {
+            report.failed(path, "the records", &error);
+            None
+        }
     };
-    for (key, value) in rows {
-        match records::check(&key, &value) {
+    verify_log(db, pointer.as_ref().map(Option::as_ref), report);
+    pointer.flatten()
+}
+
+fn verify_records(all: &Records, path: &Path, report: &mut VerificationReport) {
+    for (key, value) in all {
+        match records::check(key, value) {
             Ok(()) => report.checked.records += 1,
             Err((name, Damage::Unknown)) => {
                 report.note(path, format!("the record \"{name}\""), Damage::Unknown);
@@ -195,18 +198,18 @@ fn verify_records(db: &Database, path: &Path, report: &mut VerificationReport) {
 
 /// Checks every run, its entries, and that there are no gaps. `pointer` is `None` if the start of the log is unknown.
 fn verify_log(
-    db: &Database,
-    path: &Path,
+    db: &dyn Database,
     pointer: Option<Option<&SnapshotPointer>>,
     report: &mut VerificationReport,
 ) {
+    let path = db.path();
     let start = pointer.map(|pointer| pointer.map(|p| p.log_start).unwrap_or_default());
     let first = start.map_or(LogIndex(1), |start| start.index.next());
     // After a damaged run, the next one cannot be compared with it.
     let mut expected = start.map(|start| start.index.next());
     let mut term = start.unwrap_or_default().term;
-    scan_log(db, first, |step| {
-        match step {
+    db.scan(first, LogIndex::MAX, &mut |part| {
+        match part {
             LogPart::Run(run, value) => {
                 let item = StoredItem::Run(run.first.index);
                 if let Some(expected) = expected
@@ -219,7 +222,7 @@ fn verify_log(
                 }
                 term = run.first.term;
                 expected = Some(run.last().next());
-                verify_run(run, &value, path, report);
+                verify_run(run, &bytes::Bytes::copy_from_slice(value), path, report);
             }
             LogPart::Damaged(error) => {
                 report.failed(path, StoredItem::Database, &error);
@@ -263,19 +266,16 @@ fn verify_run(run: Run, value: &bytes::Bytes, path: &Path, report: &mut Verifica
 }
 
 fn verify_snapshots(
-    dir: &Path,
+    folder: &Folder,
     pointer: Option<&SnapshotPointer>,
     report: &mut VerificationReport,
 ) {
+    let dir = folder.path();
     let named = pointer.map(|pointer| pointer.meta.last);
     let files = SnapshotFiles::new(dir, None, None);
     if let Some(pointer) = pointer {
         let path = files.file(pointer.meta.last);
-        let opened = SnapshotReader::open(&path).and_then(|source| {
-            source.check_matches(&pointer.named())?;
-            Ok(source)
-        });
-        match opened {
+        match folder.snapshot(pointer.named()) {
             Ok(source) => {
                 for number in 0..source.info().chunks() {
                     match source.read_chunk(number) {

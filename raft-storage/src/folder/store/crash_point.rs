@@ -21,6 +21,10 @@ pub(crate) enum CrashPoint {
     MarkLowered,
     /// The batch is in the database. The mark file has not recorded this yet.
     BatchWritten,
+    /// A conversion has created the disabled copy.
+    CopyMade,
+    /// A conversion has disabled the original. The copy is still disabled, too.
+    OriginalDisabled,
 }
 
 #[cfg(test)]

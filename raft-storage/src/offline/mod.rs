@@ -8,28 +8,32 @@
 //! | [`backup`] | yes | no; it creates another one |
 //! | [`Import::plan`], [`Recovery::plan`] | yes | no |
 //! | [`Import::carry_out`], [`Recovery::carry_out`] | no | in a single synced write, or not at all |
+//! | [`convert`] | no | disables it, and creates another one |
+//!
+//! All of them work with both [kinds of store](crate::StoreKind).
 //!
 //! Invariants:
 //! - Operations that only read open the database read-only and without a lock. So they neither stop a node nor prevent
 //!   it from starting.
 //! - Operations on the folder of a running node see the state of a single moment. If the node has deleted a log file
 //!   during the operation, it is repeated, a limited number of times.
-//! - Operations that write lock the folder, and first check it like [`open_rocksdb`](crate::open_rocksdb).
+//! - Operations that write lock the folder, and first check it like [`open_folder`](crate::open_folder).
 
 mod backup;
 mod consistent;
+mod convert;
 mod deprecated;
 mod entries;
 mod error;
 mod export;
 mod import;
 mod recover;
-mod scan;
 mod status;
 mod verify;
 
 pub use crate::folder::{FolderUse, folder_use, limits::raise_files_limit};
 pub use backup::{BackupSummary, backup};
+pub use convert::convert;
 #[allow(deprecated)]
 pub use deprecated::{
     Checked, Content, Copied, Effect, Export, Exported, Form, Range, Recovered, Report, Status, Use,
@@ -41,7 +45,7 @@ pub use import::{Import, ImportEffect};
 pub use recover::{Recovery, RecoveryResult, cluster_after};
 pub use status::{
     DatabaseStatus, DiskUse, FolderStatus, ForcedStatus, MarkStatus, SnapshotStatus, TermRange,
-    status,
+    status, store_kind,
 };
 pub use verify::{CheckedCounts, Problem, VerificationReport, verify};
 

@@ -1,39 +1,36 @@
-//! The log store on RocksDB, with the mark file and the snapshots next to it.
+//! The log store of a data folder: a [database](crate::database) of either kind, with the mark file and the snapshots
+//! next to it.
 //!
 //! Invariants:
-//! - A write is a single synced batch for both column families. It contains the term, the vote, the truncation, the
-//!   entries, and the snapshot with the new start of the log.
-//! - Before the batch is written, the mark file no longer claims anything that the batch removes. After the batch, and
-//!   before the write is confirmed, the term and the vote are also synced in the mark file.
-//! - A run is truncated by writing it again in the same batch. So the log always consists of runs without gaps.
-//! - Entries at the start of the log are hidden by a pointer, without tombstones. Because keys only increase, the table
-//!   files do not overlap, and old ones are deleted as a whole ([`cleanup`]).
+//! - A write is a single change of the database. It contains the term, the vote, the truncation, the entries, and the
+//!   snapshot with the new start of the log.
+//! - Before the change is written, the mark file no longer claims anything that it removes. After it, and before the
+//!   write is confirmed, the term and the vote are also synced in the mark file.
+//! - A run is truncated by writing it again in the same change. So the log always consists of runs without gaps.
+//! - Entries at the start of the log are hidden by a pointer. Their space is freed later ([`cleanup`]).
 //! - The database is behind a lock that readers share. When the store is closed, the database is closed for all of
 //!   them.
 
 mod cleanup;
-mod content;
+pub(crate) mod content;
 pub(crate) mod crash_point;
-mod db;
-pub mod offline;
-mod open;
-mod options;
-mod presence;
+pub(crate) mod open;
 mod read;
-mod state;
-mod tables;
+pub(crate) mod state;
 
 use std::sync::Arc;
 
 use raft_core::{Entry, HardState, LogId, LogIndex, SnapshotMeta, Term};
-use rocksdb::WriteBatch;
 
+use super::{
+    Folder,
+    mark::{self, Mark},
+    presence::KnownFile,
+};
 use crate::{
-    Batch, DurableState, LogReader, LogStore, MetadataUpdate, Snapshots, StorageError, StoredItem,
-    folder::{
-        Folder,
-        mark::{self, Mark},
-    },
+    Batch, Damage, DurableState, LogReader, LogStore, MetadataUpdate, Snapshots, StorageError,
+    StoredItem,
+    database::{Change, Database},
     format::{
         records::{FolderOwner, SnapshotPointer},
         run,
@@ -43,17 +40,11 @@ use crate::{
 };
 use cleanup::CleanupThread;
 use crash_point::CrashPoint;
-use db::Database;
-pub use open::open_rocksdb;
-use presence::KnownFile;
 use read::SharedDatabase;
 use state::NodeRecords;
 
-/// The space in a batch for everything but the entries: their keys and tables, and the other records.
-const ROWS_BYTES: usize = 4 << 10;
-
 /// The open store.
-struct RocksStore {
+struct FolderStore {
     shared: Arc<SharedDatabase>,
     mark: Mark,
     hard_state: HardState,
@@ -65,8 +56,8 @@ struct RocksStore {
     /// The reason why nothing more is written. During a write, this is an error that says that the write was
     /// interrupted.
     failure: Option<StorageError>,
-    /// The value that is being written. It is kept so that its memory is used again.
-    value: Vec<u8>,
+    /// The change that is being prepared. It is kept so that its memory is used again.
+    change: Change,
     /// The folder, and files that stay in it as long as the store is open.
     known_files: Vec<KnownFile>,
     /// The snapshot to which the database refers.
@@ -75,7 +66,7 @@ struct RocksStore {
     folder: Option<Folder>,
 }
 
-impl RocksStore {
+impl FolderStore {
     /// Runs a call that writes. If it fails or panics, no further call is run.
     fn run_write(
         &mut self,
@@ -108,16 +99,13 @@ impl RocksStore {
         };
         let shared = self.shared.clone();
         let guard = shared.lock();
-        let db = guard.as_ref().ok_or(StorageError::Closed)?;
+        let db = guard.as_deref().ok_or(StorageError::Closed)?;
 
-        // Otherwise, the buffer of the batch would grow step by step, and copy its content each time.
-        let bytes: usize = batch.entries().map(Entry::size_bytes).sum();
-        let mut rows = WriteBatch::with_capacity_bytes(bytes + ROWS_BYTES);
         if let Some(hard_state) = batch.hard_state() {
-            state::put_hard_state(db, &mut rows, hard_state);
+            state::put(&mut self.change, "hard_state", &hard_state);
         }
-        let records_changed = self.remove_entries(db, &mut rows, batch)?;
-        self.append_entries(db, &mut rows, batch);
+        let records_changed = self.remove_entries(db, batch)?;
+        self.append_entries(batch);
         if let (Some((meta, log_start)), Some(file)) = (batch.snapshot(), &file) {
             let pointer = SnapshotPointer {
                 meta: meta.clone(),
@@ -126,15 +114,13 @@ impl RocksStore {
                 bytes: file.bytes,
                 first_run: first_run(db, batch, &after, log_start)?,
             };
-            state::put_pointer(db, &mut rows, &pointer);
+            state::put(&mut self.change, "snapshot", &pointer);
         }
         if batch.replaced().is_some() {
             self.shared.announce_replacement(self.outline.last().index);
         }
-        db.write(rows)?;
-        if let Some((_, log_start)) = batch.snapshot() {
-            self.shared.set_start(log_start.index);
-        }
+        self.write_change(db)?;
+        self.shared.set_range(&after);
         crash_point::reached(CrashPoint::BatchWritten)?;
 
         self.outline = after;
@@ -147,40 +133,40 @@ impl RocksStore {
         Ok(())
     }
 
-    /// Removes the entries that the batch replaces or truncates. Before that, the mark file stops claiming them.
-    /// Returns whether other records have changed, too.
-    fn remove_entries(
-        &mut self,
-        db: &Database,
-        rows: &mut WriteBatch,
-        batch: &Batch,
-    ) -> Result<bool, StorageError> {
-        let last = self.outline.last().index;
-        let records_changed;
-        if let Some(start) = batch.replaced() {
-            // A snapshot that replaces the log comes from the recovered cluster, and contains its configuration.
-            let none = LogId::new(start.term, LogIndex::ZERO);
-            records_changed = self.lower_forced(db, rows, none);
-            db.delete_runs_through(rows, last);
-            self.mark.lower_position(LogId::ZERO)?;
-        } else if let Some(from) = batch.truncate_from().filter(|from| *from <= last) {
-            let remaining = self.outline.last_below(from);
-            records_changed = self.lower_forced(db, rows, remaining);
-            self.truncate(db, rows, from)?;
-            self.mark.lower_position(remaining)?;
-        } else {
-            return Ok(false);
+    fn write_change(&mut self, db: &dyn Database) -> Result<(), StorageError> {
+        let written = db.write(&mut self.change)?;
+        self.change.clear();
+        self.mark.set_frame(written.frame);
+        if written.needs_maintenance {
+            self.cleanup.wake();
         }
-        crash_point::reached(CrashPoint::MarkLowered)?;
-        Ok(records_changed)
+        Ok(())
     }
 
-    fn append_entries(&mut self, db: &Database, rows: &mut WriteBatch, batch: &Batch) {
+    /// Removes the entries that the batch replaces or truncates. Before that, the mark file stops claiming them.
+    /// Returns whether other records have changed, too.
+    fn remove_entries(&mut self, db: &dyn Database, batch: &Batch) -> Result<bool, StorageError> {
+        let last = self.outline.last().index;
+        let remaining = if batch.replaced().is_some() {
+            self.change.delete_runs(LogIndex::ZERO, last);
+            // A snapshot that replaces the log comes from the recovered cluster, and contains its configuration.
+            LogId::ZERO
+        } else if let Some(from) = batch.truncate_from().filter(|from| *from <= last) {
+            self.truncate(db, from)?;
+            self.outline.last_below(from)
+        } else {
+            return Ok(false);
+        };
+        self.mark.lower_position(remaining)?;
+        crash_point::reached(CrashPoint::MarkLowered)?;
+        Ok(self.lower_forced(remaining))
+    }
+
+    fn append_entries(&mut self, batch: &Batch) {
         let mut before = self.before_entries(batch);
         run::split(batch.entries(), |run| {
-            let key = run::encode(before, run, &mut self.value);
+            self.change.put_entries(before, run);
             before = run[0].id.term;
-            db.put_run(rows, key, &self.value);
         });
     }
 
@@ -190,7 +176,6 @@ impl RocksStore {
         self.hard_state = batch.hard_state().unwrap_or(before);
         if self.hard_state == before && batch.replaced().is_none() {
             self.mark.write_position(self.outline.last())?;
-            self.mark.settle_if_due()?;
         } else {
             self.mark.write_synced(DurableState {
                 hard_state: self.hard_state,
@@ -216,7 +201,7 @@ impl RocksStore {
     /// Adapts an operator's configuration to a log that is truncated after `last`. This configuration replaces all
     /// others up to the end that the log had at that time. Entries that replace a part of this log come from the
     /// recovered cluster, and count like any others. Returns whether the record has changed.
-    fn lower_forced(&mut self, db: &Database, rows: &mut WriteBatch, last: LogId) -> bool {
+    fn lower_forced(&mut self, last: LogId) -> bool {
         let Some(forced) = self
             .state
             .forced
@@ -226,42 +211,28 @@ impl RocksStore {
             return false;
         };
         forced.through = last.index;
-        state::put_forced(db, rows, forced);
-        self.state.records += 1;
-        state::put_records(db, rows, &self.state);
+        state::put(&mut self.change, "forced", forced);
+        self.state.count_change(&mut self.change);
         true
     }
 
-    /// Removes the entries from `from` on. The keys are deleted one by one, because there are only a few. A range
-    /// tombstone would slow down every later read.
-    fn truncate(
-        &mut self,
-        db: &Database,
-        rows: &mut WriteBatch,
-        from: LogIndex,
-    ) -> Result<(), StorageError> {
-        let mut runs = db.runs(LogIndex(u64::MAX));
-        let mut at = runs.seek(from)?;
-        if at.is_none() {
-            at = runs.seek_to_first()?;
-        }
-        while let Some(found) = at {
-            let (run, value) = (found.run, found.to_bytes());
-            if run.first.index >= from {
-                db.delete_run(rows, run.first.index);
-            } else if run.last() >= from {
-                let mut kept: Vec<Entry> = Vec::new();
-                let decoded = run::decode(run, &value, run.first.index, |entry| {
-                    let keep = entry.id.index < from;
-                    kept.extend(keep.then_some(entry));
-                    keep
-                });
-                decoded.map_err(|damage| db.damaged(StoredItem::Run(run.first.index), damage))?;
-                let kept: Vec<_> = kept.iter().collect();
-                let key = run::encode(run.term_before, &kept, &mut self.value);
-                db.put_run(rows, key, &self.value);
-            }
-            at = runs.next()?;
+    /// Removes the entries from `from` on, which is in the log.
+    fn truncate(&mut self, db: &dyn Database, from: LogIndex) -> Result<(), StorageError> {
+        let last = self.outline.last().index;
+        let Some((run, value)) = db.run_with(from)? else {
+            return Err(db.damaged(StoredItem::Entry(from), Damage::Absent));
+        };
+        self.change.delete_runs(run.first.index, last);
+        let mut kept: Vec<Entry> = Vec::new();
+        let decoded = run::decode(run, &value, run.first.index, |entry| {
+            let keep = entry.id.index < from;
+            kept.extend(keep.then_some(entry));
+            keep
+        });
+        decoded.map_err(db.damaged_run(run))?;
+        if !kept.is_empty() {
+            let kept: Vec<_> = kept.iter().collect();
+            self.change.put_entries(run.term_before, &kept);
         }
         Ok(())
     }
@@ -285,38 +256,38 @@ impl RocksStore {
         let cursors = record.cursors_over(&self.state.cursors);
         let mut state = NodeRecords {
             cursors: cursors.map_err(StorageError::Refused)?,
-            records: self.state.records + 1,
             ..self.state.clone()
         };
-        let guard = self.shared.lock();
-        let db = guard.as_ref().ok_or(StorageError::Closed)?;
+        let shared = self.shared.clone();
+        let guard = shared.lock();
+        let db = guard.as_deref().ok_or(StorageError::Closed)?;
         if given.is_some() && node.is_some() {
             // The mark file loses the old id first, because a mark file without an id is completed at the next start,
             // and one with another id is refused.
             self.mark.write_both(None, self.mark.record().claim)?;
             crash_point::reached(CrashPoint::MarkLowered)?;
         }
-        let mut rows = WriteBatch::default();
+        let change = &mut self.change;
         if let (Some(owner), Some(_)) = (owner, given) {
             let owner = FolderOwner {
                 node: given,
                 ..owner
             };
-            state::put_owner(db, &mut rows, owner);
+            state::put(change, "identity", &owner);
             state.owner = Some(owner);
         }
         if let Some(known) = &record.known {
-            state::put_known(db, &mut rows, &mut state, known);
+            state.set_known(change, known);
         }
         if let Some(cluster) = record.cluster {
-            state::put_cluster(db, &mut rows, cluster);
+            state::put(change, "cluster", &cluster);
             state.cluster = Some(cluster);
         }
         for (name, at) in &record.cursors {
-            state::put_cursor(db, &mut rows, name, *at);
+            state::put_cursor(change, name, *at);
         }
-        state::put_records(db, &mut rows, &state);
-        db.write(rows)?;
+        state.count_change(change);
+        self.write_change(db)?;
         drop(guard);
         crash_point::reached(CrashPoint::BatchWritten)?;
         if given.is_some() {
@@ -343,7 +314,7 @@ impl RocksStore {
 /// runs do not belong to the log. If the batch also changes entries, the runs in the database may be outdated. Then
 /// this returns 0, which excludes no run.
 fn first_run(
-    db: &Database,
+    db: &dyn Database,
     batch: &Batch,
     after: &LogOutline,
     start: LogId,
@@ -356,12 +327,12 @@ fn first_run(
     if changes.is_some() || batch.entries().next().is_some() {
         return Ok(LogIndex::ZERO);
     }
-    let holder = db.runs(first).seek(first)?.map(|found| found.run);
-    let holder = holder.filter(|run| run.last() >= first);
-    Ok(holder.map_or(first, |run| run.first.index))
+    Ok(db
+        .run_with(first)?
+        .map_or(first, |(run, _)| run.first.index))
 }
 
-impl LogStore for RocksStore {
+impl LogStore for FolderStore {
     fn write(&mut self, batch: &Batch) -> Result<(), StorageError> {
         self.run_write(|store| store.try_write(batch))
     }
@@ -374,7 +345,7 @@ impl LogStore for RocksStore {
         self.run_write(|store| {
             store.check_files()?;
             if let Some(db) = store.shared.lock().as_ref() {
-                db.check_background()?;
+                db.check()?;
             }
             store.mark.settle()
         })
@@ -403,7 +374,7 @@ impl LogStore for RocksStore {
     }
 }
 
-impl Drop for RocksStore {
+impl Drop for FolderStore {
     fn drop(&mut self) {
         // A caller that needs the result calls `close` itself.
         let _ = self.close();

@@ -6,24 +6,26 @@ use std::{
     path::{Path, PathBuf},
 };
 
+use bytes::Bytes;
 use raft_core::{
     ClusterId, HardState, Incarnation, LogId, LogIndex, NodeId, Term, membership::Configuration,
 };
 
 use super::{
     FolderUse, OfflineError,
-    consistent::{check_is_data_folder, read_consistently},
-    scan::{LogPart, scan_log},
+    consistent::{check_is_data_folder, open_unchecked, read_consistently},
 };
 use crate::{
-    DurableState, OpenError, SnapshotSource as _, StorageError,
-    folder::{DATABASE, folder_use, is_in_use, mark::Mark, read_only_error},
-    format::{records::SnapshotPointer, run},
-    rocks::{content::DatabaseContent, db::Database, open::inspect, state::NodeRecords},
-    snapshot::{
-        files::{FOLDER as SNAPSHOTS, SnapshotFiles},
-        reader::SnapshotReader,
+    DurableState, OpenError, SnapshotSource as _, StorageError, StoreKind,
+    database::{Database, LogPart},
+    folder::{
+        DATABASE, Folder, folder_use,
+        mark::{self, Mark},
+        read_only_error,
+        store::{content::DatabaseContent, open::inspect, state::NodeRecords},
     },
+    format::{records::SnapshotPointer, run},
+    snapshot::files::FOLDER as SNAPSHOTS,
     store::has_departed,
 };
 
@@ -162,6 +164,18 @@ pub fn status(dir: &Path) -> Result<FolderStatus, OfflineError> {
     Ok(status)
 }
 
+/// Returns the store of a data folder, which its mark file names.
+///
+/// # Errors
+/// [`OfflineError::NotADataFolder`] and [`OfflineError::Inaccessible`], or the mark file is missing or damaged.
+pub fn store_kind(dir: &Path) -> Result<StoreKind, OfflineError> {
+    check_is_data_folder(dir)?;
+    let mark = dir.join(mark::FILE);
+    Ok(Mark::read(dir)?
+        .ok_or(OpenError::MarkMissing { mark })?
+        .store)
+}
+
 fn status_once(dir: &Path) -> FolderStatus {
     let mark = Mark::read(dir).ok().flatten();
     let inspected = inspect(dir);
@@ -170,19 +184,26 @@ fn status_once(dir: &Path) -> FolderStatus {
     let refusal = match inspected {
         Ok(view) => {
             if let Some((db, found, _)) = &view.content {
-                content = Some(content_of(db, &found.state, Some(found)));
-                snapshot = found.state.pointer.as_ref().map(|p| snapshot_of(dir, p));
+                content = Some(content_of(&**db, &found.state, Some(found)));
+                snapshot = found
+                    .state
+                    .pointer
+                    .as_ref()
+                    .map(|p| snapshot_of(&view.folder, p));
             }
             None
         }
         Err(refusal) => {
             // Read as much as possible nevertheless.
-            if let Ok(db) = Database::open_read_only(&dir.join(DATABASE), is_in_use(dir))
-                && let Ok(state) = NodeRecords::load(&db)
+            if let Ok(Some(db)) = open_unchecked(dir)
+                && let Ok(state) = NodeRecords::load(&*db)
             {
-                let found = DatabaseContent::load(&db).ok();
-                content = Some(content_of(&db, &state, found.as_ref()));
-                snapshot = state.pointer.as_ref().map(|p| snapshot_of(dir, p));
+                let found = DatabaseContent::load(&*db).ok();
+                content = Some(content_of(&*db, &state, found.as_ref()));
+                snapshot = state
+                    .pointer
+                    .as_ref()
+                    .map(|p| snapshot_of(&Folder::unlocked(dir), p));
             }
             Some(refusal)
         }
@@ -204,7 +225,7 @@ fn status_once(dir: &Path) -> FolderStatus {
 
 /// Returns the content of a database. `found` is `None` if the database is incomplete.
 fn content_of(
-    db: &Database,
+    db: &dyn Database,
     state: &NodeRecords,
     found: Option<&DatabaseContent>,
 ) -> DatabaseStatus {
@@ -212,25 +233,30 @@ fn content_of(
     let start = pointer.log_start;
     let (mut entries, mut bytes, mut last) = (0, 0, start);
     let mut terms: Vec<TermRange> = Vec::new();
-    scan_log(db, start.index.next(), |step| {
-        let LogPart::Run(run, value) = step else {
+    db.scan(start.index.next(), LogIndex::MAX, &mut |part| {
+        let LogPart::Run(run, value) = part else {
             return true;
         };
         // If a run is damaged, everything before the damage counts. `refusal` reports the damage.
-        let _ = run::decode(run, &value, start.index.next(), |entry| {
-            entries += 1;
-            bytes += entry.data.len() as u64;
-            last = last.max(entry.id);
-            match terms.last_mut() {
-                Some(range) if range.term == entry.id.term => range.last = entry.id.index,
-                _ => terms.push(TermRange {
-                    term: entry.id.term,
-                    first: entry.id.index,
-                    last: entry.id.index,
-                }),
-            }
-            true
-        });
+        let _ = run::decode(
+            run,
+            &Bytes::copy_from_slice(value),
+            start.index.next(),
+            |entry| {
+                entries += 1;
+                bytes += entry.data.len() as u64;
+                last = last.max(entry.id);
+                match terms.last_mut() {
+                    Some(range) if range.term == entry.id.term => range.last = entry.id.index,
+                    _ => terms.push(TermRange {
+                        term: entry.id.term,
+                        first: entry.id.index,
+                        last: entry.id.index,
+                    }),
+                }
+                true
+            },
+        );
         true
     });
     let in_log = found.and_then(|found| found.configurations.last().cloned());
@@ -260,14 +286,11 @@ fn content_of(
     }
 }
 
-fn snapshot_of(dir: &Path, pointer: &SnapshotPointer) -> SnapshotStatus {
+fn snapshot_of(folder: &Folder, pointer: &SnapshotPointer) -> SnapshotStatus {
     let last = pointer.meta.last;
-    let file = SnapshotFiles::new(dir, None, None).file(last);
-    let opened = SnapshotReader::open(&file).and_then(|source| {
-        source.check_matches(&pointer.named())?;
-        Ok(source.info().clone())
-    });
-    let info = opened.as_ref().ok();
+    let file = folder.snapshot_file(last);
+    let opened = folder.snapshot(pointer.named());
+    let info = opened.as_ref().ok().map(|source| source.info());
     SnapshotStatus {
         file,
         last,

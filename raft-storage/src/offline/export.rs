@@ -5,6 +5,7 @@ use std::{
     io::{self, Write},
     os::unix::fs::OpenOptionsExt,
     path::{Path, PathBuf},
+    sync::Arc,
 };
 
 use rustix::fs::{CWD, RenameFlags, renameat_with};
@@ -89,7 +90,7 @@ pub fn export(
 }
 
 /// Opens the snapshot to which the database of a folder refers, and returns its current description.
-fn open_current(dir: &Path) -> Result<(SnapshotReader, SnapshotInfo), OfflineError> {
+fn open_current(dir: &Path) -> Result<(Arc<SnapshotReader>, SnapshotInfo), OfflineError> {
     let FolderSnapshot { view, snapshot } = view_with_snapshot(dir)?;
     let state = view.content.as_ref().map(|(_, found, _)| &found.state);
     let (Some(state), Some(source)) = (state, snapshot) else {

@@ -14,8 +14,9 @@ use super::{
 };
 use crate::{
     Batch, Damage, OpenError, OpenedStore, SnapshotInfo, SnapshotSource as _, StorageError,
+    StoreKind,
     folder::folder_use,
-    rocks::open::open_rocksdb,
+    open_folder,
     snapshot::{format, reader::SnapshotReader},
 };
 
@@ -127,7 +128,7 @@ impl Import {
     /// # Errors
     /// Those of [`plan`](Self::plan), and [`OfflineError::Moving`] if the folder has changed since then.
     pub fn carry_out(&self) -> Result<(), OfflineError> {
-        let opened = open_rocksdb(&self.dir, self.node)?;
+        let opened = open_folder(&self.dir, self.node, StoreKind::default())?;
         let OpenedStore {
             mut store,
             recovered,

@@ -9,7 +9,7 @@
 
 use rocksdb::{BottommostLevelCompaction, CompactOptions};
 
-use super::{db::Database, options::LOG};
+use super::{RocksDb, failed, options::LOG};
 use crate::{StorageError, format::run};
 
 /// Smaller files are merged with their neighbours.
@@ -38,7 +38,7 @@ impl Table {
     }
 }
 
-impl Database {
+impl RocksDb {
     /// Merges small table files of the log until there are only a few, or `goes_on` returns false.
     pub(super) fn merge_small_tables(
         &self,
@@ -52,10 +52,11 @@ impl Database {
             options.set_exclusive_manual_compaction(false);
             // Otherwise, files that do not overlap would not change.
             options.set_bottommost_level_compaction(BottommostLevelCompaction::ForceOptimized);
-            self.compact_log(first, last, &options);
+            self.db
+                .compact_range_cf_opt(self.family(LOG), Some(first), Some(last), &options);
             let before = std::mem::replace(&mut tables, self.log_tables()?).len();
             if tables.len() >= before {
-                // The merge has failed, which `check_background` reports, or the node writes faster than this can
+                // The merge has failed, which `Database::check` reports, or the node writes faster than this can
                 // merge.
                 break;
             }
@@ -65,8 +66,9 @@ impl Database {
 
     /// Returns the table files of the log, in the order of their keys.
     fn log_tables(&self) -> Result<Vec<Table>, StorageError> {
-        let mut tables: Vec<_> = self
-            .live_files()?
+        let files = self.db.live_files();
+        let mut tables: Vec<_> = files
+            .map_err(failed(&self.path, "list its files"))?
             .into_iter()
             .filter(|file| file.column_family_name == LOG)
             .map(|file| Table {

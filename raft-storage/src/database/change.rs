@@ -1,0 +1,137 @@
+//! One atomic change of a database, as a list of encoded items.
+//!
+//! Segments store these bytes as they are, so a command is copied only once on its way to the file. An item is:
+//!
+//! ```text
+//! 0      kind
+//! 1..3   length of the key
+//! 3..7   length of the value
+//! 7..    key, value
+//! ```
+//!
+//! Every key begins with the number of its group.
+
+use raft_core::{Entry, LogIndex, Term};
+
+use super::segments::frame::HEADER_LEN;
+use crate::format::run;
+
+// In a segment, lower numbers begin padding and the headers of frames.
+const RECORD: u8 = 16;
+const DELETE_RECORD: u8 = 17;
+const RUN: u8 = 18;
+const DELETE_RUNS: u8 = 19;
+
+const ITEM_HEADER_LEN: usize = 7;
+/// The most memory that is kept for the next change.
+const KEPT_BYTES: usize = 8 << 20;
+
+/// One step of a change.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Item<'b> {
+    /// Sets a record.
+    Record { key: &'b [u8], value: &'b [u8] },
+    /// Deletes a record.
+    DeleteRecord { key: &'b [u8] },
+    /// Adds a run after the last one.
+    Run { first: LogIndex, value: &'b [u8] },
+    /// Deletes the runs that start at `from` or later. `last` is the last entry of the log.
+    DeleteRuns { from: LogIndex, last: LogIndex },
+    /// An item that only a newer version understands: of another kind, or with entries of another group.
+    Unknown,
+}
+
+impl<'b> Item<'b> {
+    /// Returns the item at the start of `bytes` and its length, if there is a complete one.
+    pub(crate) fn decode(bytes: &'b [u8]) -> Option<(Self, usize)> {
+        let (header, rest) = bytes.split_first_chunk::<ITEM_HEADER_LEN>()?;
+        let [kind, k0, k1, value_len @ ..] = *header;
+        if kind < RECORD {
+            return None;
+        }
+        let (key, rest) = rest.split_at_checked(u16::from_be_bytes([k0, k1]).into())?;
+        let value = rest.get(..u32::from_be_bytes(value_len) as usize)?;
+        let first = run::first_of(key).filter(|first| *first <= LogIndex::LIMIT);
+        let item = match (kind, first, value.try_into()) {
+            (RECORD, ..) => Self::Record { key, value },
+            (DELETE_RECORD, ..) => Self::DeleteRecord { key },
+            (RUN, Some(first), _) => Self::Run { first, value },
+            (DELETE_RUNS, Some(from), Ok(last)) => Self::DeleteRuns {
+                from,
+                last: LogIndex(u64::from_be_bytes(last)),
+            },
+            _ => Self::Unknown,
+        };
+        Some((item, ITEM_HEADER_LEN + key.len() + value.len()))
+    }
+}
+
+/// Items that are carried out in order.
+pub(crate) struct Change {
+    /// Space for the header of a frame, and the items.
+    pub(super) bytes: Vec<u8>,
+}
+
+impl Change {
+    pub(crate) fn new() -> Self {
+        let bytes = vec![0; HEADER_LEN];
+        Self { bytes }
+    }
+
+    /// Removes all items.
+    pub(crate) fn clear(&mut self) {
+        self.bytes.truncate(HEADER_LEN);
+        self.bytes.shrink_to(KEPT_BYTES);
+    }
+
+    pub(crate) fn size_bytes(&self) -> usize {
+        self.bytes.len()
+    }
+
+    pub(crate) fn items(&self) -> impl Iterator<Item = Item<'_>> {
+        let mut rest = &self.bytes[HEADER_LEN..];
+        std::iter::from_fn(move || {
+            let (item, len) = Item::decode(rest)?;
+            rest = &rest[len..];
+            Some(item)
+        })
+    }
+
+    pub(crate) fn put_record(&mut self, key: &[u8], value: &[u8]) {
+        self.push(RECORD, key, |out| out.extend_from_slice(value));
+    }
+
+    pub(crate) fn delete_record(&mut self, key: &[u8]) {
+        self.push(DELETE_RECORD, key, |_| {});
+    }
+
+    /// Adds a run that is already encoded.
+    pub(crate) fn put_run(&mut self, first: LogIndex, value: &[u8]) {
+        self.push(RUN, &run::key(first), |out| out.extend_from_slice(value));
+    }
+
+    /// Adds the entries as one run. `before` is the term of the entry before them.
+    pub(crate) fn put_entries(&mut self, before: Term, entries: &[&Entry]) {
+        let key = run::key(entries[0].id.index);
+        self.push(RUN, &key, |out| run::encode(before, entries, out));
+    }
+
+    /// See [`Item::DeleteRuns`].
+    pub(crate) fn delete_runs(&mut self, from: LogIndex, last: LogIndex) {
+        let last = last.0.to_be_bytes();
+        self.push(DELETE_RUNS, &run::key(from), |out| out.extend(last));
+    }
+
+    fn push(&mut self, kind: u8, key: &[u8], append_value: impl FnOnce(&mut Vec<u8>)) {
+        let key_len = u16::try_from(key.len()).expect("keys are short");
+        self.bytes.push(kind);
+        self.bytes.extend(key_len.to_be_bytes());
+        let len_at = self.bytes.len();
+        self.bytes.extend([0; 4]);
+        self.bytes.extend_from_slice(key);
+        let value_at = self.bytes.len();
+        append_value(&mut self.bytes);
+        let len = u32::try_from(self.bytes.len() - value_at).expect("no entry has 4 GiB");
+        self.bytes[len_at..len_at + 4].copy_from_slice(&len.to_be_bytes());
+    }
+}

@@ -1,0 +1,252 @@
+//! The database of a data folder: RocksDB, or segments. Everything else in a data folder is the same for both.
+//!
+//! A database stores a few records by their keys, and the runs of the log by their first entries. It does not know
+//! what a valid log is: the rules are in [`folder::store`](crate::folder::store).
+//!
+//! Invariants:
+//! - A [`Change`] is atomic, and durable when [`Database::write`] returns.
+//! - Opening an existing database changes nothing, until [`Database::into_writable`] is called.
+
+mod change;
+#[cfg(any(feature = "rocksdb", feature = "fuzzing"))]
+#[cfg_attr(not(feature = "rocksdb"), allow(dead_code))]
+pub(crate) mod manifest;
+#[cfg(feature = "rocksdb")]
+pub(crate) mod rocks;
+pub(crate) mod segments;
+
+use std::{collections::BTreeMap, fmt, path::Path, str::FromStr, time::Duration};
+
+use bytes::Bytes;
+use raft_core::LogIndex;
+
+use crate::{
+    Damage, OpenError, StorageError, StoredItem,
+    folder::{DATABASE, exists, mark::MarkRecord},
+    format::run::Run,
+};
+pub(crate) use change::{Change, Item};
+use segments::{FrameId, Segments};
+
+/// How a data folder stores the log. Both stores give the same guarantees, and the nodes of a cluster can use different
+/// ones.
+///
+/// The default is RocksDB if the feature `rocksdb` is on, and otherwise segments. As text, they are `rocksdb` and
+/// `segments`.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
+#[non_exhaustive]
+pub enum StoreKind {
+    /// A RocksDB database. It needs the feature `rocksdb`, and a C++ compiler to build it.
+    #[cfg_attr(feature = "rocksdb", default)]
+    RocksDb,
+    /// Files to which the log is appended. This store is written in Rust, and is part of every build.
+    #[cfg_attr(not(feature = "rocksdb"), default)]
+    Segments,
+}
+
+impl StoreKind {
+    /// Fails if this program cannot use the store for the data folder `dir`.
+    pub(crate) fn check_available(self, dir: &Path) -> Result<(), OpenError> {
+        if self == Self::RocksDb && cfg!(not(feature = "rocksdb")) {
+            let dir = dir.to_owned();
+            return Err(OpenError::NoRocksDb { dir });
+        }
+        Ok(())
+    }
+
+    /// Returns whether the data folder `dir` contains a database of this kind.
+    pub(crate) fn exists_in(self, dir: &Path) -> Result<bool, StorageError> {
+        let database = dir.join(DATABASE);
+        match self {
+            Self::RocksDb => {
+                // RocksDB creates this file last.
+                let current = database.join("CURRENT");
+                exists(&current).map_err(StorageError::io("access", &current))
+            }
+            Self::Segments => segments::exist_in(&database),
+        }
+    }
+}
+
+impl fmt::Display for StoreKind {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.pad(match self {
+            Self::RocksDb => "rocksdb",
+            Self::Segments => "segments",
+        })
+    }
+}
+
+impl FromStr for StoreKind {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Self, String> {
+        let is_named = |kind: &Self| kind.to_string().eq_ignore_ascii_case(text);
+        let kind = [Self::RocksDb, Self::Segments].into_iter().find(is_named);
+        kind.ok_or_else(|| format!("{text:?} is not a store: use rocksdb or segments"))
+    }
+}
+
+/// The values of the records, by their keys.
+pub(crate) type Records = BTreeMap<Vec<u8>, Vec<u8>>;
+
+/// A part of the log.
+pub(crate) enum LogPart<'v> {
+    /// A run with a valid header and checksum, and its value.
+    Run(Run, &'v [u8]),
+    /// A damaged value. The error contains its position.
+    Damaged(StorageError),
+    /// A range of the log that the database cannot read.
+    Unreadable {
+        /// The first entry of the range.
+        from: LogIndex,
+        /// The last entry, or `None` if nothing after the range can be read.
+        through: Option<LogIndex>,
+        /// The reason.
+        cause: StorageError,
+    },
+}
+
+/// The result of a write.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Written {
+    /// The frame that the mark file claims from now on. It is zero for RocksDB.
+    pub(crate) frame: FrameId,
+    /// Whether [`Database::maintain`] has work to do.
+    pub(crate) needs_maintenance: bool,
+}
+
+/// An open database. One thread writes it, one maintains it, and any number read it.
+pub(crate) trait Database: Send + Sync {
+    /// Returns the folder of the database.
+    fn path(&self) -> &Path;
+
+    /// Returns the damage that was found when the database was opened. What follows the damage can still be read.
+    fn damage(&self) -> &[StorageError] {
+        &[]
+    }
+
+    /// Returns all records.
+    fn records(&self) -> Result<Records, StorageError>;
+
+    /// Calls `each` with the parts of the log between `from` and `through`, until it returns false. The first and the
+    /// last run can contain other entries, too. All parts belong to the log of a single moment, but if the log is
+    /// truncated in the meantime, the scan may end early.
+    fn scan(&self, from: LogIndex, through: LogIndex, each: &mut dyn FnMut(LogPart<'_>) -> bool);
+
+    /// Makes new segments smaller than usual, for tests.
+    fn limit_segments(&mut self, _max_bytes: u64) {}
+
+    /// Makes durable what was found, and removes what an interrupted write has left. The folder must be locked.
+    fn into_writable(self: Box<Self>) -> Result<Box<dyn Database>, StorageError>;
+
+    /// Writes all of the change or nothing, and returns when it is synced. After an error, it must not be called again.
+    fn write(&self, change: &mut Change) -> Result<Written, StorageError>;
+
+    /// Reports failures that no write would notice.
+    fn check(&self) -> Result<(), StorageError>;
+
+    /// Frees the space of runs that end before `first`, as far as whole files allow it. This is not a write: the runs
+    /// were hidden before, and after a crash, the next call frees them.
+    fn drop_before(&self, first: LogIndex) -> Result<(), StorageError>;
+
+    /// Does work for which no write waits, until `goes_on` returns false. Returns when it should be called again.
+    fn maintain(&self, goes_on: &dyn Fn() -> bool) -> Result<Duration, StorageError>;
+}
+
+impl dyn Database + '_ {
+    pub(crate) fn damaged(&self, item: StoredItem, damage: Damage) -> StorageError {
+        let path = self.path().to_owned();
+        StorageError::Damaged { path, item, damage }
+    }
+
+    /// Like [`Database::scan`], but ends with the first error.
+    pub(crate) fn runs(
+        &self,
+        from: LogIndex,
+        through: LogIndex,
+        mut each: impl FnMut(Run, &[u8]) -> Result<bool, StorageError>,
+    ) -> Result<(), StorageError> {
+        let mut goes_on = Ok(true);
+        self.scan(from, through, &mut |part| {
+            goes_on = match part {
+                LogPart::Run(run, value) => each(run, value),
+                LogPart::Damaged(cause) | LogPart::Unreadable { cause, .. } => Err(cause),
+            };
+            matches!(goes_on, Ok(true))
+        });
+        goes_on.map(drop)
+    }
+
+    /// Returns the run that contains the entry at `index`, and its value.
+    pub(crate) fn run_with(&self, index: LogIndex) -> Result<Option<(Run, Bytes)>, StorageError> {
+        let mut found = None;
+        self.runs(index, index, |run, value| {
+            found = Some((run, Bytes::copy_from_slice(value)));
+            Ok(false)
+        })?;
+        Ok(found)
+    }
+
+    /// For `map_err`: adds the position to the damage of a run.
+    pub(crate) fn damaged_run(&self, run: Run) -> impl Fn(Damage) -> StorageError {
+        move |damage| self.damaged(StoredItem::Run(run.first.index), damage)
+    }
+}
+
+/// For what a database is opened.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Purpose {
+    /// To write it. It is created if it is missing or incomplete.
+    Create,
+    /// To write it.
+    Start,
+    /// To read it. No node uses it.
+    Read,
+    /// To read it while a node may write it. All files are opened at once, so that the node can delete them.
+    ReadInUse,
+}
+
+impl Purpose {
+    /// Returns the purpose of reading the data folder `dir` without locking it.
+    pub(crate) fn to_read(dir: &Path) -> Self {
+        match crate::folder::is_in_use(dir) {
+            true => Self::ReadInUse,
+            false => Self::Read,
+        }
+    }
+}
+
+/// Opens the database of the data folder `dir`, whose mark file has this content, even if it is damaged.
+pub(crate) fn open(
+    dir: &Path,
+    mark: &MarkRecord,
+    purpose: Purpose,
+) -> Result<Box<dyn Database>, OpenError> {
+    mark.store.check_available(dir)?;
+    let path = dir.join(DATABASE);
+    Ok(match mark.store {
+        #[cfg(feature = "rocksdb")]
+        StoreKind::RocksDb => Box::new(rocks::RocksDb::open(&path, purpose)?),
+        _ => Box::new(Segments::open(&path, mark, purpose)?),
+    })
+}
+
+/// Like [`open`], but fails if the database is damaged, or if `check` fails.
+pub(crate) fn open_checked<T>(
+    dir: &Path,
+    mark: &MarkRecord,
+    purpose: Purpose,
+    check: impl Fn(&dyn Database) -> Result<T, OpenError>,
+) -> Result<(Box<dyn Database>, T), OpenError> {
+    #[cfg(feature = "rocksdb")]
+    if mark.store == StoreKind::RocksDb {
+        return rocks::open_checked(dir, purpose, check);
+    }
+    let db = open(dir, mark, purpose)?;
+    if let Some(damage) = db.damage().first() {
+        return Err(damage.clone().into());
+    }
+    let checked = check(&*db)?;
+    Ok((db, checked))
+}

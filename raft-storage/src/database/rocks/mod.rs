@@ -1,0 +1,250 @@
+//! RocksDB as a database: the runs and the records are in two column families.
+//!
+//! Invariants:
+//! - A change is a single synced batch for both column families.
+//! - Runs before the start of the log get no tombstones. Because keys only increase, the table files do not overlap,
+//!   and old ones are deleted as a whole.
+//! - RocksDB's recovery removes what it cannot read. So an existing database is first opened for reading only.
+//! - RocksDB reads no list of files that [`manifest::check`] has not accepted.
+
+mod options;
+mod scan;
+mod tables;
+
+use std::{
+    path::{Path, PathBuf},
+    sync::Arc,
+    time::Duration,
+};
+
+use raft_core::LogIndex;
+use rocksdb::{ColumnFamily, DB, IteratorMode, Options, WriteBatch, WriteOptions};
+
+use super::{
+    Change, Database, Item, LogPart, Purpose, Records, Written,
+    manifest::{self, TornManifest},
+};
+use crate::{OpenError, StorageError, folder::DATABASE, format::run, snapshot::random_id};
+use options::{LOG, STATE};
+
+const BACKGROUND_ERRORS: &str = "rocksdb.background-errors";
+/// A temporary folder within the data folder. The first release deletes it under this name, too.
+const LINKS: &str = "judge";
+/// How often small table files are merged. A node that often writes records other than log entries creates them without
+/// a restart.
+const MERGE_EVERY: Duration = Duration::from_secs(60);
+
+/// An open database.
+pub(crate) struct RocksDb {
+    db: DB,
+    path: PathBuf,
+    /// `None` if the database is only read. It then shows the data of the moment when it was opened.
+    synced: Option<WriteOptions>,
+    /// The list of files, if a power failure has damaged its end.
+    torn: Option<TornManifest>,
+}
+
+/// Opens and checks the database of the data folder `dir`. If its list of files is incomplete or damaged, this is done
+/// with the intact part of the list, in a temporary folder.
+pub(super) fn open_checked<T>(
+    dir: &Path,
+    purpose: Purpose,
+    check: impl Fn(&dyn Database) -> Result<T, OpenError>,
+) -> Result<(Box<dyn Database>, T), OpenError> {
+    let path = dir.join(DATABASE);
+    let links = match purpose {
+        Purpose::Create | Purpose::Start => dir.join(LINKS),
+        _ => std::env::temp_dir().join(format!("raft-links-{}", random_id()?)),
+    };
+    manifest::remove(&links).map_err(StorageError::io("remove", &links))?;
+    let damage = match RocksDb::open(&path, purpose) {
+        Ok(db) => {
+            let checked = check(&db)?;
+            return Ok((Box::new(db), checked));
+        }
+        Err(error @ StorageError::Damaged { .. }) => error,
+        Err(error) => return Err(error.into()),
+    };
+    let torn = TornManifest::find(&path, links)?;
+    let Some(torn) = torn.filter(|_| purpose != Purpose::Create) else {
+        return Err(damage.into());
+    };
+    // If the disk is full or too many files are open, the folder is not damaged.
+    let failed = |error| StorageError::io("repair the list of files in", dir)(error);
+    let opened = RocksDb::open(torn.link().map_err(failed)?, purpose);
+    let opened = opened.map_err(OpenError::from);
+    match opened.and_then(|db| Ok((check(&db)?, db))) {
+        Ok((checked, db)) => {
+            let torn = Some(torn);
+            Ok((Box::new(RocksDb { path, torn, ..db }), checked))
+        }
+        // The database needs files that only the damaged end of the list names. So the damaged list is reported, and
+        // not the error found here, whose path can be in the temporary folder.
+        Err(OpenError::LogLost { .. } | OpenError::SnapshotMissing { .. }) => Err(damage.into()),
+        Err(OpenError::Storage(StorageError::Damaged { .. })) => Err(damage.into()),
+        Err(OpenError::Storage(error)) if error.is_corruption() => Err(damage.into()),
+        Err(refused) => Err(refused),
+    }
+}
+
+impl RocksDb {
+    /// Opens the database in `path`. While a node writes to it, this can fail, because the node may delete a file that
+    /// is about to be read.
+    pub(super) fn open(path: &Path, purpose: Purpose) -> Result<Self, StorageError> {
+        if purpose == Purpose::Create {
+            return Self::open_writable(path, true);
+        }
+        let families = options::column_families(&present(path)?);
+        let options = options::read_only(purpose == Purpose::ReadInUse);
+        let db = DB::open_cf_descriptors_read_only(&options, path, families, false);
+        Self::of(path, db, None)
+    }
+
+    /// If `fresh` is set, the database is created if it is missing.
+    fn open_writable(path: &Path, fresh: bool) -> Result<Self, StorageError> {
+        let families = options::column_families(&present(path)?);
+        let db = DB::open_cf_descriptors(&options::database(fresh), path, families);
+        Self::of(path, db, Some(options::synced()))
+    }
+
+    fn of(
+        path: &Path,
+        db: Result<DB, rocksdb::Error>,
+        synced: Option<WriteOptions>,
+    ) -> Result<Self, StorageError> {
+        Ok(Self {
+            db: db.map_err(failed(path, "be opened"))?,
+            path: path.to_owned(),
+            synced,
+            torn: None,
+        })
+    }
+
+    fn family(&self, name: &str) -> &ColumnFamily {
+        self.db.cf_handle(name).expect("opened with it")
+    }
+
+    /// Adds the deletion of the runs from `from` on.
+    fn delete_runs(
+        &self,
+        batch: &mut WriteBatch,
+        from: LogIndex,
+        last: LogIndex,
+    ) -> Result<(), StorageError> {
+        let log = self.family(LOG);
+        if from == LogIndex::ZERO {
+            batch.delete_range_cf(log, run::key(from), options::upper(last));
+            return Ok(());
+        }
+        // A truncation deletes only a few keys. A range tombstone would slow down every later read.
+        (self as &dyn Database).runs(from, last, |run, _| {
+            batch.delete_cf(log, run::key(run.first.index));
+            Ok(true)
+        })
+    }
+}
+
+impl Database for RocksDb {
+    fn path(&self) -> &Path {
+        &self.path
+    }
+
+    fn records(&self) -> Result<Records, StorageError> {
+        let rows = self.db.iterator_cf(self.family(STATE), IteratorMode::Start);
+        let rows = rows.map(|row| row.map(|(key, value)| (key.into(), value.into())));
+        let rows = rows.collect::<Result<_, _>>();
+        rows.map_err(failed(&self.path, "read"))
+    }
+
+    fn scan(&self, from: LogIndex, through: LogIndex, each: &mut dyn FnMut(LogPart<'_>) -> bool) {
+        scan::scan(self, from, through, each);
+    }
+
+    fn into_writable(self: Box<Self>) -> Result<Box<dyn Database>, StorageError> {
+        if self.synced.is_some() {
+            return Ok(self);
+        }
+        if let Some(torn) = &self.torn {
+            tracing::warn!(
+                folder = %self.path.display(),
+                "removed an incomplete record, as left by a power loss, from the end of the database's list of files"
+            );
+            torn.truncate()?;
+        }
+        let path = self.path.clone();
+        drop(self);
+        Ok(Box::new(Self::open_writable(&path, false)?))
+    }
+
+    fn write(&self, change: &mut Change) -> Result<Written, StorageError> {
+        let (log, state) = (self.family(LOG), self.family(STATE));
+        // Otherwise, the buffer of the batch would grow step by step, and copy its content each time.
+        let mut batch = WriteBatch::with_capacity_bytes(change.size_bytes() + 1024);
+        for item in change.items() {
+            match item {
+                Item::Record { key, value } => batch.put_cf(state, key, value),
+                Item::DeleteRecord { key } => batch.delete_cf(state, key),
+                Item::Run { first, value } => batch.put_cf(log, run::key(first), value),
+                Item::DeleteRuns { from, last } => self.delete_runs(&mut batch, from, last)?,
+                Item::Unknown => unreachable!("a change has no method that adds one"),
+            }
+        }
+        let synced = self.synced.as_ref().ok_or(StorageError::Closed)?;
+        let written = self.db.write_opt(batch, synced);
+        written.map_err(failed(&self.path, "write"))?;
+        Ok(Written::default())
+    }
+
+    /// Checks whether a flush or a compaction has failed in the background. RocksDB may repeat it and succeed, and if
+    /// nothing is written, no other call reports it.
+    fn check(&self) -> Result<(), StorageError> {
+        let errors = self.db.property_int_value(BACKGROUND_ERRORS);
+        let errors = errors
+            .map_err(failed(&self.path, "report its errors"))?
+            .unwrap_or(0);
+        if errors == 0 {
+            return Ok(());
+        }
+        let log = self.path.join("LOG");
+        let cause = format!("{errors} errors; see {}", log.display());
+        Err(StorageError::Database {
+            action: "flush or compact in the background",
+            path: self.path.clone(),
+            cause: Arc::new(std::io::Error::other(cause)),
+        })
+    }
+
+    fn drop_before(&self, first: LogIndex) -> Result<(), StorageError> {
+        // The run that contains the first entry can start before it.
+        let kept = (self as &dyn Database).run_with(first)?;
+        let kept = kept.map_or(first, |(run, _)| run.first.index);
+        let (from, last) = (run::key(LogIndex::ZERO), run::key(kept.prev()));
+        let dropped = self
+            .db
+            .delete_file_in_range_cf(self.family(LOG), from, last);
+        dropped.map_err(failed(&self.path, "delete old files"))
+    }
+
+    fn maintain(&self, goes_on: &dyn Fn() -> bool) -> Result<Duration, StorageError> {
+        self.merge_small_tables(goes_on).map(|()| MERGE_EVERY)
+    }
+}
+
+/// Returns the column families of a database. This is called before a database is opened, so the list of files is
+/// scanned before RocksDB reads it.
+fn present(path: &Path) -> Result<Vec<String>, StorageError> {
+    if !path.join("CURRENT").exists() {
+        return Ok(Vec::new());
+    }
+    manifest::check(path)?;
+    let listed = DB::list_cf(&Options::default(), path);
+    listed.map_err(failed(path, "be listed"))
+}
+
+fn failed(path: &Path, action: &'static str) -> impl FnOnce(rocksdb::Error) -> StorageError {
+    move |cause| StorageError::Database {
+        action,
+        path: path.to_owned(),
+        cause: Arc::new(cause),
+    }
+}

@@ -1,0 +1,98 @@
+//! Scans the log, and continues after damage.
+//!
+//! Invariants:
+//! - An iterator shows the data of a single moment. It keeps its files open, even if they are deleted.
+//! - The end of an iteration only counts after its status was checked. RocksDB also ends an iteration at a block that
+//!   it cannot read, and reports this only in the status.
+
+use raft_core::LogIndex;
+use rocksdb::DBRawIterator;
+
+use super::{RocksDb, failed, options};
+use crate::{
+    Damage, StorageError, StoredItem,
+    database::{Database, LogPart},
+    format::run::{self, Run},
+};
+
+/// See [`Database::scan`].
+pub(super) fn scan(
+    db: &RocksDb,
+    from: LogIndex,
+    through: LogIndex,
+    each: &mut dyn FnMut(LogPart<'_>) -> bool,
+) {
+    let bounds = options::iterator(through);
+    let mut runs = db.db.raw_iterator_cf_opt(db.family(options::LOG), bounds);
+    // The run that contains `from` can start before it.
+    runs.seek_for_prev(run::key(from));
+    if !runs.valid() && runs.status().is_ok() {
+        runs.seek_to_first();
+    }
+    // The index after everything that was passed to `each`.
+    let mut next = from;
+    loop {
+        let goes_on = match current(db, &runs) {
+            Ok(None) => false,
+            Ok(Some((run, value))) => {
+                next = next.max(run.last().next());
+                run.last() < from || each(LogPart::Run(run, value))
+            }
+            Err(error @ StorageError::Damaged { .. }) => each(LogPart::Damaged(error)),
+            Err(cause) => {
+                let found = skip(db, &mut runs, next);
+                let unreadable = LogPart::Unreadable {
+                    from: next,
+                    through: found.map(LogIndex::prev),
+                    cause,
+                };
+                let (true, Some(found)) = (each(unreadable), found) else {
+                    return;
+                };
+                next = found;
+                runs.seek(run::key(found));
+                continue;
+            }
+        };
+        if !goes_on {
+            return;
+        }
+        runs.next();
+    }
+}
+
+/// Returns the run at which the iterator is, and its value. Only the header and the checksum are checked.
+fn current<'i>(
+    db: &dyn Database,
+    runs: &'i DBRawIterator<'_>,
+) -> Result<Option<(Run, &'i [u8])>, StorageError> {
+    let Some((key, value)) = runs.item() else {
+        runs.status().map_err(failed(db.path(), "read"))?;
+        return Ok(None);
+    };
+    let first = run::first_of(key).ok_or_else(|| db.damaged(StoredItem::Key, Damage::Length))?;
+    match run::header(first, value) {
+        Ok(run) => Ok(Some((run, value))),
+        Err(damage) => Err(db.damaged(StoredItem::Run(first), damage)),
+    }
+}
+
+/// Returns the first readable run after a range that cannot be read, which starts at or before `from`. It jumps ahead,
+/// farther each time, and then goes back to the end of the range.
+fn skip(db: &RocksDb, runs: &mut DBRawIterator<'_>, from: LogIndex) -> Option<LogIndex> {
+    let mut leap: u64 = 1;
+    let mut first = loop {
+        runs.seek(run::key(LogIndex(from.0.checked_add(leap)?)));
+        if let Ok(found) = current(db, runs) {
+            break found?.0.first.index;
+        }
+        leap = leap.checked_mul(2)?;
+    };
+    loop {
+        runs.prev();
+        match current(db, runs) {
+            Ok(Some((run, _))) if run.first.index >= from => first = run.first.index,
+            _ => return Some(first),
+        }
+    }
+}

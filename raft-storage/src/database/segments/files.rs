@@ -1,0 +1,218 @@
+//! The files of the segments: their names, and how they are prepared, reused and deleted.
+//!
+//! Overwriting a file is faster than extending it, because the sync does not have to change the length and the blocks
+//! of the file. So the next segment is a *spare* file if there is one: an old segment, or zeros. The writer never waits
+//! for a spare.
+//!
+//! Invariants:
+//! - The content of a spare does not matter. Its frames have the number of an older segment in their checksums.
+//! - The name of a segment is durable before anything is written to it.
+//! - Segments are removed one by one, oldest first, and the folder is synced each time. So a gap is always damage.
+//! - No segment is reused while another process reads the log, which holds a shared lock on [`LOCK`].
+
+use std::{
+    collections::BTreeSet,
+    fs::{self, File, OpenOptions},
+    io::{ErrorKind, Write as _},
+    os::unix::fs::OpenOptionsExt,
+    path::{Path, PathBuf},
+    sync::{Mutex, MutexGuard, PoisonError},
+    time::{Duration, Instant},
+};
+
+use crate::{StorageError, folder::sync_folder};
+
+pub(crate) const SEGMENT: &str = "segment";
+const SPARE: &str = "spare";
+const LOCK: &str = "LOCK";
+
+/// The size of the first segment. Each further one is twice as large, so that small logs need little space.
+const FIRST_BYTES: u64 = 1 << 20;
+/// The size up to which segments grow.
+const MAX_BYTES: u64 = 32 << 20;
+/// The most old segments that are kept for reuse. This is what a compaction frees with the default settings.
+const MAX_SPARES: usize = 8;
+/// If no segment was begun for so long, one spare is enough.
+const SPARE_TIMEOUT: Duration = Duration::from_secs(2);
+/// So many zeros are written and synced at a time, so that they do not delay the syncs of the log for long.
+const ZEROS_BYTES: u64 = 1 << 20;
+
+/// The files in the folder of the database.
+pub(super) struct SegmentFiles {
+    pub(super) dir: PathBuf,
+    pub(super) max_bytes: u64,
+    spares: Mutex<Spares>,
+}
+
+#[derive(Default)]
+struct Spares {
+    numbers: BTreeSet<u64>,
+    /// When the last segment was begun.
+    last_needed: Option<Instant>,
+}
+
+impl SegmentFiles {
+    pub(super) fn new(dir: &Path) -> Self {
+        Self {
+            dir: dir.to_owned(),
+            max_bytes: MAX_BYTES,
+            spares: Mutex::default(),
+        }
+    }
+
+    fn spares(&self) -> MutexGuard<'_, Spares> {
+        self.spares.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(super) fn path(&self, segment: u64) -> PathBuf {
+        self.dir.join(format!("{segment:012}.{SEGMENT}"))
+    }
+
+    fn spare_path(&self, number: u64) -> PathBuf {
+        self.path(number).with_extension(SPARE)
+    }
+
+    /// Returns the size of a segment. It is only exceeded by a frame that is alone in it.
+    pub(super) fn capacity(&self, segment: u64) -> u64 {
+        (FIRST_BYTES << segment.saturating_sub(1).min(16)).min(self.max_bytes)
+    }
+
+    /// Returns the numbers of the segments.
+    pub(super) fn segments(&self) -> Result<BTreeSet<u64>, StorageError> {
+        self.list(SEGMENT)
+    }
+
+    fn list(&self, extension: &str) -> Result<BTreeSet<u64>, StorageError> {
+        let files = match fs::read_dir(&self.dir) {
+            Err(error) if error.kind() == ErrorKind::NotFound => Ok(Vec::new()),
+            files => files.and_then(Iterator::collect),
+        };
+        let files: Vec<fs::DirEntry> = files.map_err(StorageError::io("list", &self.dir))?;
+        let number = |file: &fs::DirEntry| {
+            let path = file.path();
+            let number = path.file_stem()?.to_str()?.parse().ok()?;
+            (number > 0 && path == self.path(number).with_extension(extension)).then_some(number)
+        };
+        Ok(files.iter().filter_map(number).collect())
+    }
+
+    /// Prevents the reuse of segments until the result is dropped. Without the lock file, no node uses the folder.
+    pub(super) fn lock_for_reading(&self) -> Option<File> {
+        let lock = File::open(self.dir.join(LOCK)).ok()?;
+        lock.lock_shared().ok().map(|()| lock)
+    }
+
+    /// Prepares the folder for a writer whose log ends in `segment`. Later segments contain no complete frame.
+    pub(super) fn start_writing(&self, segment: u64) -> Result<(), StorageError> {
+        create(&self.dir.join(LOCK))?;
+        for later in self.segments()?.range(segment + 1..) {
+            remove(&self.path(*later))?;
+        }
+        self.spares().numbers = self.list(SPARE)?;
+        Ok(())
+    }
+
+    /// Opens a segment for writing, and creates it if it is missing.
+    pub(super) fn open(&self, segment: u64) -> Result<File, StorageError> {
+        let file = create(&self.path(segment))?;
+        sync_folder(&self.dir)?;
+        Ok(file)
+    }
+
+    /// Opens a new segment for writing, which is a spare if there is one.
+    pub(super) fn begin(&self, segment: u64) -> Result<File, StorageError> {
+        let spare = {
+            let mut spares = self.spares();
+            spares.last_needed = Some(Instant::now());
+            spares.numbers.pop_last()
+        };
+        if let Some(spare) = spare.map(|number| self.spare_path(number)) {
+            match fs::rename(&spare, self.path(segment)) {
+                Err(error) if error.kind() == ErrorKind::NotFound => {}
+                renamed => renamed.map_err(StorageError::io("rename", &spare))?,
+            }
+        }
+        self.open(segment)
+    }
+
+    /// Deletes the segments before `oldest`, or keeps them as spares.
+    pub(super) fn remove_before(&self, oldest: u64) -> Result<(), StorageError> {
+        let capacity = self.capacity(oldest + 1);
+        for &segment in self.segments()?.range(..oldest) {
+            let path = self.path(segment);
+            let bytes = fs::metadata(&path).map_or(0, |file| file.len());
+            let fits = (capacity / 2..=capacity).contains(&bytes);
+            let lock = File::open(self.dir.join(LOCK));
+            let reuse = fits
+                && self.spares().numbers.len() < MAX_SPARES
+                && lock.as_ref().is_ok_and(|lock| lock.try_lock().is_ok());
+            if reuse {
+                let renamed = fs::rename(&path, self.spare_path(segment));
+                renamed.map_err(StorageError::io("rename", &path))?;
+            } else {
+                remove(&path)?;
+            }
+            drop(lock);
+            sync_folder(&self.dir)?;
+            self.spares().numbers.extend(reuse.then_some(segment));
+        }
+        Ok(())
+    }
+
+    /// Fills a spare for `segment` with zeros, unless there is one, or the log may soon need the space.
+    pub(super) fn write_spare(
+        &self,
+        segment: u64,
+        goes_on: &dyn Fn() -> bool,
+    ) -> Result<(), StorageError> {
+        let (path, bytes) = (self.spare_path(segment), self.capacity(segment));
+        let disk = rustix::fs::statvfs(&self.dir);
+        let is_full =
+            disk.is_ok_and(|disk| disk.f_bavail.saturating_mul(disk.f_frsize) < 4 * bytes);
+        if is_full || !self.spares().numbers.is_empty() {
+            return Ok(());
+        }
+        let zeros = vec![0; bytes.min(ZEROS_BYTES) as usize];
+        let mut file = create(&path)?;
+        for _ in (0..bytes / zeros.len() as u64).take_while(|_| goes_on()) {
+            if let Err(error) = file.write_all(&zeros).and_then(|()| file.sync_data()) {
+                remove(&path)?;
+                return Err(StorageError::io("write", &path)(error));
+            }
+        }
+        self.spares().numbers.insert(segment);
+        Ok(())
+    }
+
+    /// Deletes the spares that are not needed soon. Returns when this should be called again.
+    pub(super) fn remove_spares(&self) -> Result<Duration, StorageError> {
+        loop {
+            let mut spares = self.spares();
+            if spares.numbers.len() <= 1 {
+                return Ok(Duration::MAX);
+            }
+            if spares
+                .last_needed
+                .is_some_and(|at| at.elapsed() < SPARE_TIMEOUT)
+            {
+                return Ok(SPARE_TIMEOUT);
+            }
+            let oldest = spares.numbers.pop_first().unwrap_or_default();
+            drop(spares);
+            remove(&self.spare_path(oldest))?;
+        }
+    }
+}
+
+fn create(path: &Path) -> Result<File, StorageError> {
+    let mut options = OpenOptions::new();
+    options.write(true).create(true).mode(0o600);
+    options.open(path).map_err(StorageError::io("create", path))
+}
+
+fn remove(path: &Path) -> Result<(), StorageError> {
+    match fs::remove_file(path) {
+        Err(error) if error.kind() == ErrorKind::NotFound => Ok(()),
+        removed => removed.map_err(StorageError::io("remove", path)),
+    }
+}

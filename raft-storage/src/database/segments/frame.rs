@@ -1,0 +1,155 @@
+//! The frames of a segment. A frame contains the items of one [`Change`].
+//!
+//! A frame begins at a multiple of 512 bytes, and is padded with zeros to the next one. Its header is:
+//!
+//! ```text
+//! 0       format version: 3
+//! 1..4    zeros
+//! 4..12   random id of the log
+//! 12..20  number of the frame
+//! 20..28  length, with the header and the padding
+//! 28..32  crc32c of the items
+//! 32..36  crc32c of the number of the segment, the offset of the frame, and the bytes above
+//! ```
+//!
+//! Invariants:
+//! - A header is only valid at the position for which it was written. So the old content of a reused file is never
+//!   valid, and neither is a command that contains a copy of a frame.
+//! - A run has a checksum of its own, so that it can be read without the rest of its frame. The checksum of the items
+//!   covers this checksum instead of the data. A frame is intact if both match.
+
+use std::ops::Range;
+
+use crc32c::{crc32c, crc32c_append};
+
+use crate::{
+    database::{Change, Item},
+    format::{
+        checksummed::{self, Fields, VERSION_3},
+        run,
+    },
+};
+
+/// Frames begin at multiples of this, so that a write never changes a sector that contains an earlier frame.
+pub(crate) const SECTOR: usize = 512;
+pub(crate) const HEADER_LEN: usize = 36;
+
+/// A position in the files.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct Position {
+    pub(crate) segment: u64,
+    pub(crate) offset: u64,
+}
+
+impl Position {
+    pub(crate) fn start_of(segment: u64) -> Self {
+        Self { segment, offset: 0 }
+    }
+
+    pub(crate) fn plus(self, bytes: usize) -> Self {
+        let offset = self.offset + bytes as u64;
+        Self { offset, ..self }
+    }
+}
+
+/// The header of a frame.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Header {
+    pub(crate) version: u8,
+    pub(crate) log: u64,
+    pub(crate) number: u64,
+    len: u64,
+    items_sum: u32,
+}
+
+impl Header {
+    /// Returns the header at the start of `bytes`, if it was written for this position.
+    pub(crate) fn decode(bytes: &[u8], at: Position) -> Option<Self> {
+        let header = bytes.first_chunk::<HEADER_LEN>()?;
+        let ([version @ VERSION_3..=u8::MAX, 0, 0, 0], rest) = header.split_at(4) else {
+            return None;
+        };
+        let mut fields = Fields(rest);
+        let decoded = Self {
+            version: *version,
+            log: fields.u64().ok()?,
+            number: fields.u64().ok()?,
+            len: fields.u64().ok()?,
+            items_sum: fields.u32().ok()?,
+        };
+        (fields.u32() == Ok(header_sum(header, at))).then_some(decoded)
+    }
+
+    /// Returns the frame with which `bytes` begin, if it is intact.
+    pub(crate) fn frame<'b>(&self, bytes: &'b [u8]) -> Option<&'b [u8]> {
+        let frame = bytes.get(..usize::try_from(self.len).ok()?)?;
+        let mut runs_intact = true;
+        let (sum, padding) = items_sum(frame.get(HEADER_LEN..)?, |key, value| {
+            runs_intact &= checksummed::is_intact(key, value);
+        });
+        let padded = frame.len() == (frame.len() - padding.len()).next_multiple_of(SECTOR)
+            && padding.iter().all(|byte| *byte == 0);
+        (sum == self.items_sum && runs_intact && padded).then_some(frame)
+    }
+}
+
+/// Turns a change into the frame with this number, and returns its bytes.
+pub(crate) fn encode(change: &mut Change, log: u64, number: u64, at: Position) -> &[u8] {
+    let frame = &mut change.bytes;
+    frame.resize(frame.len().next_multiple_of(SECTOR), 0);
+    write_header(frame, log, number, at);
+    frame
+}
+
+/// Fills in the header of a frame that contains its items and its padding.
+pub(crate) fn write_header(frame: &mut [u8], log: u64, number: u64, at: Position) {
+    let (len, (sum, _)) = (frame.len(), items_sum(&frame[HEADER_LEN..], |_, _| {}));
+    frame[..4].copy_from_slice(&[VERSION_3, 0, 0, 0]);
+    frame[4..12].copy_from_slice(&log.to_be_bytes());
+    frame[12..20].copy_from_slice(&number.to_be_bytes());
+    frame[20..28].copy_from_slice(&(len as u64).to_be_bytes());
+    frame[28..32].copy_from_slice(&sum.to_be_bytes());
+    let sum = header_sum(frame, at);
+    frame[32..HEADER_LEN].copy_from_slice(&sum.to_be_bytes());
+}
+
+fn header_sum(header: &[u8], at: Position) -> u32 {
+    let position = u128::from(at.segment) << 64 | u128::from(at.offset);
+    crc32c_append(crc32c(&position.to_be_bytes()), &header[..32])
+}
+
+/// Returns the checksum of the items at the start of `rest`, and what follows them. Calls `each_run` with the key and
+/// the value of each run.
+fn items_sum(mut rest: &[u8], mut each_run: impl FnMut(&[u8], &[u8])) -> (u32, &[u8]) {
+    let mut sum = 0;
+    while let Some((item, len)) = Item::decode(rest) {
+        let mut covered = len;
+        if let Item::Run { first, value } = item {
+            each_run(&run::key(first), value);
+            covered -= value.len().saturating_sub(checksummed::HEADER_LEN);
+        }
+        sum = crc32c_append(sum, &rest[..covered]);
+        rest = &rest[len..];
+    }
+    (sum, rest)
+}
+
+/// Returns the items in `bytes`, with their offsets in the segment. The bytes begin with a frame or an item at
+/// `offset`, and can span several frames. Nothing is checked: the items end early if the bytes are damaged.
+pub(crate) fn items(bytes: &[u8], offset: u64) -> impl Iterator<Item = (Item<'_>, Range<u64>)> {
+    let mut at = offset;
+    std::iter::from_fn(move || {
+        loop {
+            let rest = bytes.get((at - offset) as usize..)?;
+            match *rest.first()? {
+                0 => at = (at + 1).next_multiple_of(SECTOR as u64),
+                VERSION_3 => at += HEADER_LEN as u64,
+                _ => {
+                    let (item, len) = Item::decode(rest)?;
+                    at += len as u64;
+                    return Some((item, at - len as u64..at));
+                }
+            }
+        }
+    })
+}

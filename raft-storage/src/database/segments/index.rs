@@ -1,0 +1,139 @@
+//! The index of the segments, which exists only in memory. It maps ranges of entries to ranges of bytes.
+//!
+//! Invariants:
+//! - The extents are in the order of the log, which is also the order of the files.
+//! - An extent contains about [`EXTENT_BYTES`], unless its segment ends or the log was truncated there. So the size of
+//!   the index does not depend on the number of entries.
+//! - Runs that were deleted are at the end of their extent, after its last entry.
+
+use std::{collections::VecDeque, ops::Range};
+
+use raft_core::LogIndex;
+
+use super::frame::{self, Position};
+use crate::{Damage, database::Item, format::run};
+
+/// A run that begins this far after the start of an extent begins the next one.
+const EXTENT_BYTES: u64 = 128 << 10;
+
+/// Consecutive runs in one segment. Other items, headers and padding can be between them.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Extent {
+    pub(crate) first: LogIndex,
+    pub(crate) last: LogIndex,
+    pub(crate) segment: u64,
+    pub(crate) bytes: Range<u64>,
+}
+
+impl Extent {
+    /// Returns the runs of this extent that contain `from` or later entries, or the offset of the damage. `bytes` are
+    /// the content of the extent.
+    pub(crate) fn runs<'b>(
+        &self,
+        bytes: &'b [u8],
+        from: LogIndex,
+    ) -> impl Iterator<Item = Result<(run::Run, &'b [u8]), Damage>> {
+        let mut items = frame::items(bytes, self.bytes.start);
+        let (mut next, mut at, last) = (self.first, self.bytes.start, self.last);
+        std::iter::from_fn(move || {
+            while next <= last {
+                let expected = std::mem::replace(&mut next, last.next());
+                let found = items.find_map(|(item, range)| match item {
+                    Item::Run { first, value } => Some((first, value, range)),
+                    _ => None,
+                });
+                let Some((first, value, range)) = found.filter(|run| run.0 == expected) else {
+                    return Some(Err(Damage::NoRecord { at }));
+                };
+                let run_last = run::unchecked_last(first, value);
+                (next, at) = (run_last.next(), range.end);
+                if run_last >= from {
+                    return Some(match run::header(first, value) {
+                        Ok(run) => Ok((run, value)),
+                        Err(newer @ Damage::NewerVersion { .. }) => Err(newer),
+                        Err(_) => Err(Damage::NoRecord { at: range.start }),
+                    });
+                }
+            }
+            None
+        })
+    }
+}
+
+/// Where the entries of the log are.
+#[derive(Debug, Default)]
+pub(crate) struct Index {
+    extents: VecDeque<Extent>,
+    /// Whether the last extent ends with deleted runs, so that it cannot grow.
+    last_is_truncated: bool,
+    /// How often runs were deleted.
+    pub(crate) truncations: u64,
+    /// The newest segment with a durable frame.
+    pub(crate) newest: u64,
+}
+
+impl Index {
+    /// Adds a durable frame.
+    pub(crate) fn apply(&mut self, frame: &[u8], at: Position) {
+        self.newest = at.segment;
+        for (item, bytes) in frame::items(frame, at.offset) {
+            match item {
+                Item::Run { first, value } => self.push(Extent {
+                    first,
+                    last: run::unchecked_last(first, value),
+                    segment: at.segment,
+                    bytes,
+                }),
+                Item::DeleteRuns { from, .. } => self.truncate(from),
+                _ => {}
+            }
+        }
+    }
+
+    fn push(&mut self, run: Extent) {
+        self.truncate(run.first);
+        match self.extents.back_mut() {
+            Some(extent)
+                if !self.last_is_truncated
+                    && (extent.segment, extent.last.next()) == (run.segment, run.first)
+                    && run.bytes.start - extent.bytes.start < EXTENT_BYTES =>
+            {
+                (extent.last, extent.bytes.end) = (run.last, run.bytes.end);
+            }
+            _ => self.extents.push_back(run),
+        }
+        self.last_is_truncated = false;
+    }
+
+    fn truncate(&mut self, from: LogIndex) {
+        if self.extents.back().is_none_or(|extent| extent.last < from) {
+            return;
+        }
+        let kept = self.extents.partition_point(|extent| extent.first < from);
+        self.extents.truncate(kept);
+        if let Some(extent) = self.extents.back_mut() {
+            extent.last = extent.last.min(from.prev());
+        }
+        self.last_is_truncated = true;
+        self.truncations += 1;
+    }
+
+    /// Returns the extents that contain `from` or later entries.
+    pub(crate) fn since(&self, from: LogIndex) -> impl Iterator<Item = &Extent> {
+        let before = self.extents.partition_point(|extent| extent.last < from);
+        self.extents.range(before..)
+    }
+
+    /// Forgets the extents that end before `first`, and returns the oldest segment that is still needed.
+    pub(crate) fn drop_before(&mut self, first: LogIndex) -> u64 {
+        let before = self.extents.partition_point(|extent| extent.last < first);
+        self.extents.drain(..before);
+        self.extents.shrink_to(2 * self.extents.len());
+        self.extents.front().map_or(self.newest, |e| e.segment)
+    }
+
+    #[cfg(test)]
+    pub(super) fn size_bytes(&self) -> usize {
+        self.extents.capacity() * size_of::<Extent>()
+    }
+}

@@ -1,0 +1,326 @@
+//! Segments: a database of numbered files to which changes are appended.
+//!
+//! Each change is one [frame], written with one call and one sync. Deleting entries is an item of a frame, too, so no
+//! file is ever shortened. The records and the [index] are in memory, and a start [replays](replay) all segments to
+//! rebuild them. A compaction removes the oldest [files].
+//!
+//! Invariants:
+//! - Frames are numbered without gaps, and a frame is only begun when the one before it is durable.
+//! - The first frame of a segment contains all records, so that older segments are only needed for their entries.
+//! - Readers see a frame when it is durable.
+//! - Only the newest segment stays open, except in a process that reads the folder of a running node.
+
+mod files;
+pub(crate) mod frame;
+pub(crate) mod index;
+pub(crate) mod replay;
+
+use std::{
+    collections::BTreeMap,
+    fs::File,
+    io::{ErrorKind, Read as _},
+    os::unix::fs::FileExt,
+    path::Path,
+    sync::{
+        Mutex, MutexGuard, PoisonError,
+        atomic::{AtomicU64, Ordering},
+    },
+    time::Duration,
+};
+
+use raft_core::LogIndex;
+
+use super::{Change, Database, LogPart, Purpose, Records, Written};
+use crate::{
+    Damage, StorageError, StoredItem,
+    folder::{mark::MarkRecord, presence::KnownFile},
+    snapshot::random_id,
+};
+pub(crate) use files::SEGMENT;
+use files::SegmentFiles;
+use frame::Position;
+use index::{Extent, Index};
+use replay::Replay;
+
+/// Zeros are only written ahead while the average frame is smaller. For larger ones, they cost more than they save.
+const SMALL_FRAME_BYTES: u64 = 64 << 10;
+/// So many extents are copied from the index at a time.
+const EXTENTS_AT_ONCE: usize = 64;
+
+/// A frame, as the mark file claims it.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct FrameId {
+    pub(crate) segment: u64,
+    pub(crate) number: u64,
+}
+
+/// An open database.
+pub(crate) struct Segments {
+    files: SegmentFiles,
+    index: Mutex<Index>,
+    writer: Mutex<Writer>,
+    /// The segment for which a spare should be prepared, or 0.
+    wanted_spare: AtomicU64,
+    damage: Vec<StorageError>,
+    /// The last frame, if it is not known to be durable.
+    unconfirmed: Option<(Position, Vec<u8>)>,
+    /// The segments of a running node, which may delete them.
+    kept_open: BTreeMap<u64, File>,
+    _read_lock: Option<File>,
+}
+
+struct Writer {
+    log: u64,
+    records: Records,
+    /// The number of the last frame, and the position after it.
+    number: u64,
+    end: Position,
+    /// The newest segment, or `None` if the database is only read.
+    file: Option<(File, KnownFile)>,
+    /// A moving average of the lengths of the frames.
+    frame_bytes: u64,
+    /// The last segment for which a spare was requested.
+    requested_spare: u64,
+}
+
+/// Returns whether there are segments in `dir`.
+pub(super) fn exist_in(dir: &Path) -> Result<bool, StorageError> {
+    Ok(!SegmentFiles::new(dir).segments()?.is_empty())
+}
+
+impl Segments {
+    /// Reads all segments in `dir`. Beside a running node, this ends with the frame that `mark` claims, because later
+    /// ones may be written while they are read.
+    pub(super) fn open(
+        dir: &Path,
+        mark: &MarkRecord,
+        purpose: Purpose,
+    ) -> Result<Self, StorageError> {
+        let files = SegmentFiles::new(dir);
+        let is_read_only = matches!(purpose, Purpose::Read | Purpose::ReadInUse);
+        let read_lock = is_read_only.then(|| files.lock_for_reading()).flatten();
+        let (mut segments, mut kept_open) = (files.segments()?, BTreeMap::new());
+        let mut limit = u64::MAX - 1;
+        if purpose == Purpose::ReadInUse {
+            limit = mark.frame.number;
+            for &segment in segments.range(..=mark.frame.segment) {
+                let path = files.path(segment);
+                match File::open(&path) {
+                    Ok(file) => drop(kept_open.insert(segment, file)),
+                    // The node has just removed it, and all older ones.
+                    Err(error) if error.kind() == ErrorKind::NotFound => kept_open.clear(),
+                    Err(error) => return Err(StorageError::io("open", &path)(error)),
+                }
+            }
+            segments = kept_open.keys().copied().collect();
+        }
+        let (mut replay, mut bytes) = (Replay::default(), Vec::new());
+        for segment in segments {
+            let path = files.path(segment);
+            bytes.clear();
+            let read = match kept_open.get(&segment) {
+                Some(mut file) => file.read_to_end(&mut bytes),
+                None => File::open(&path).and_then(|mut file| file.read_to_end(&mut bytes)),
+            };
+            read.map_err(StorageError::io("read", &path))?;
+            replay.segment(segment, &bytes, limit);
+        }
+        replay.finish(mark.frame, mark.claim.position.index);
+        let writer = Writer {
+            log: replay
+                .log
+                .map_or_else(|| random_id().map(|id| id as u64), Ok)?,
+            records: replay.records,
+            number: replay.number,
+            end: replay.end.max(Position::start_of(1)),
+            file: None,
+            frame_bytes: 0,
+            requested_spare: 0,
+        };
+        let damage = replay.damage.into_iter();
+        let damage = damage.map(|(segment, damage)| damaged(&files, segment, damage));
+        Ok(Self {
+            index: replay.index.into(),
+            writer: writer.into(),
+            wanted_spare: 0.into(),
+            damage: damage.collect(),
+            unconfirmed: replay
+                .last_frame
+                .filter(|_| replay.number > mark.frame.number),
+            kept_open,
+            _read_lock: read_lock,
+            files,
+        })
+    }
+
+    /// Reads the bytes of an extent into `bytes`.
+    fn read(&self, extent: &Extent, bytes: &mut Vec<u8>) -> Result<(), StorageError> {
+        let (path, at) = (self.files.path(extent.segment), extent.bytes.start);
+        bytes.resize((extent.bytes.end - at) as usize, 0);
+        let read = match self.kept_open.get(&extent.segment) {
+            Some(file) => file.read_exact_at(bytes, at),
+            None => File::open(&path).and_then(|file| file.read_exact_at(bytes, at)),
+        };
+        read.map_err(|error| match error.kind() {
+            ErrorKind::NotFound => damaged(&self.files, extent.segment, Damage::Absent),
+            ErrorKind::UnexpectedEof => damaged(&self.files, extent.segment, Damage::Unfinished),
+            _ => StorageError::io("read", &path)(error),
+        })
+    }
+
+    /// Scans one extent, and returns whether the scan continues.
+    fn scan_extent(
+        &self,
+        extent: &Extent,
+        (from, through): (LogIndex, LogIndex),
+        bytes: &mut Vec<u8>,
+        each: &mut dyn FnMut(LogPart<'_>) -> bool,
+    ) -> bool {
+        if let Err(cause) = self.read(extent, bytes) {
+            let (from, through) = (extent.first, Some(extent.last));
+            return each(LogPart::Unreadable {
+                from,
+                through,
+                cause,
+            });
+        }
+        extent.runs(bytes, from).all(|run| match run {
+            Ok((run, value)) => {
+                run.first.index <= through && each(LogPart::Run(run, value)) && run.last() < through
+            }
+            Err(damage) => each(LogPart::Damaged(damaged(
+                &self.files,
+                extent.segment,
+                damage,
+            ))),
+        })
+    }
+
+    fn write_synced(&self, file: &File, frame: &[u8], at: Position) -> Result<(), StorageError> {
+        let failed = |action, error| StorageError::io(action, self.files.path(at.segment))(error);
+        let written = file.write_all_at(frame, at.offset);
+        written.map_err(|error| failed("write", error))?;
+        file.sync_data().map_err(|error| failed("sync", error))
+    }
+
+    /// Requests a spare for the next segment if small frames have filled half of this one.
+    fn request_spare(&self, writer: &mut Writer) -> bool {
+        let Position { segment, offset } = writer.end;
+        let is_due = writer.requested_spare <= segment
+            && writer.frame_bytes < SMALL_FRAME_BYTES
+            && offset >= self.files.capacity(segment) / 2;
+        if is_due {
+            writer.requested_spare = segment + 1;
+            self.wanted_spare.store(segment + 1, Ordering::Relaxed);
+        }
+        is_due
+    }
+}
+
+impl Database for Segments {
+    fn path(&self) -> &Path {
+        &self.files.dir
+    }
+
+    fn damage(&self) -> &[StorageError] {
+        &self.damage
+    }
+
+    fn records(&self) -> Result<Records, StorageError> {
+        Ok(lock(&self.writer).records.clone())
+    }
+
+    fn scan(&self, from: LogIndex, through: LogIndex, each: &mut dyn FnMut(LogPart<'_>) -> bool) {
+        let (mut next, mut bytes, mut truncations) = (from, Vec::new(), None);
+        loop {
+            let index = lock(&self.index);
+            if *truncations.get_or_insert(index.truncations) != index.truncations {
+                return;
+            }
+            let extents = index.since(next).take_while(|e| e.first <= through);
+            let extents: Vec<Extent> = extents.take(EXTENTS_AT_ONCE).cloned().collect();
+            drop(index);
+            let scan = |extent| self.scan_extent(extent, (next, through), &mut bytes, each);
+            if !extents.iter().all(scan) || extents.len() < EXTENTS_AT_ONCE {
+                return;
+            }
+            next = extents[EXTENTS_AT_ONCE - 1].last.next();
+        }
+    }
+
+    fn limit_segments(&mut self, max_bytes: u64) {
+        self.files.max_bytes = max_bytes.clamp(1, self.files.max_bytes);
+    }
+
+    fn into_writable(mut self: Box<Self>) -> Result<Box<dyn Database>, StorageError> {
+        // After a failed sync, the page cache can contain a frame that the disk lacks. Another sync would not write it.
+        if let Some((at, frame)) = self.unconfirmed.take() {
+            self.write_synced(&self.files.open(at.segment)?, &frame, at)?;
+        }
+        let segment = lock(&self.writer).end.segment;
+        self.files.start_writing(segment)?;
+        let file = self.files.open(segment)?;
+        lock(&self.writer).file = Some((file, KnownFile::new(&self.files.path(segment))?));
+        Ok(self)
+    }
+
+    fn write(&self, change: &mut Change) -> Result<Written, StorageError> {
+        let writer = &mut *lock(&self.writer);
+        let Position { segment, offset } = writer.end;
+        if offset > 0 && offset + change.size_bytes() as u64 > self.files.capacity(segment) {
+            let file = self.files.begin(segment + 1)?;
+            writer.file = Some((file, KnownFile::new(&self.files.path(segment + 1))?));
+            writer.end = Position::start_of(segment + 1);
+        }
+        for item in change.items() {
+            replay::apply(&mut writer.records, item);
+        }
+        let (at, number) = (writer.end, writer.number + 1);
+        if at.offset == 0 {
+            for (key, value) in &writer.records {
+                change.put_record(key, value);
+            }
+        }
+        let frame = frame::encode(change, writer.log, number, at);
+        let (file, _) = writer.file.as_ref().ok_or(StorageError::Closed)?;
+        self.write_synced(file, frame, at)?;
+        lock(&self.index).apply(frame, at);
+        (writer.number, writer.end) = (number, at.plus(frame.len()));
+        writer.frame_bytes = (7 * writer.frame_bytes + frame.len() as u64) / 8;
+        let segment = at.segment;
+        Ok(Written {
+            frame: FrameId { segment, number },
+            needs_maintenance: self.request_spare(writer),
+        })
+    }
+
+    fn check(&self) -> Result<(), StorageError> {
+        let writer = lock(&self.writer);
+        writer.file.iter().try_for_each(|(_, known)| known.check())
+    }
+
+    fn drop_before(&self, first: LogIndex) -> Result<(), StorageError> {
+        let oldest = lock(&self.index).drop_before(first);
+        self.files.remove_before(oldest)
+    }
+
+    fn maintain(&self, goes_on: &dyn Fn() -> bool) -> Result<Duration, StorageError> {
+        match self.wanted_spare.swap(0, Ordering::Relaxed) {
+            0 => {}
+            segment => self.files.write_spare(segment, goes_on)?,
+        }
+        self.files.remove_spares()
+    }
+}
+
+fn damaged(files: &SegmentFiles, segment: u64, damage: Damage) -> StorageError {
+    let (path, item) = (files.path(segment), StoredItem::SEGMENT);
+    StorageError::Damaged { path, item, damage }
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+#[cfg(test)]
+mod tests;

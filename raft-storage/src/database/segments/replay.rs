@@ -1,0 +1,145 @@
+//! Reads the segments at a start: rebuilds the records and the index, and finds the end of the log.
+//!
+//! Each sync writes one frame, so only the last frame can be incomplete. A frame that is missing or not intact is the
+//! end of the log if the mark file does not claim it, and no frame with a higher number follows. Otherwise it is
+//! damage.
+//!
+//! Invariants:
+//! - Every item is replayed in order, also before the start of the log, because it can delete later entries.
+//! - The replay continues after damage, so that all of it can be reported.
+//! - No length in a file causes an allocation.
+
+use raft_core::LogIndex;
+
+use super::{
+    FrameId,
+    frame::{self, Header, Position, SECTOR},
+    index::Index,
+};
+use crate::{
+    Damage,
+    database::{Item, Records},
+    format::{
+        checksummed::VERSION_3,
+        records::{self, SnapshotPointer},
+    },
+};
+
+/// What the segments that were read so far contain.
+#[derive(Debug, Default)]
+pub(crate) struct Replay {
+    /// The id of the log, from its first frame.
+    pub(crate) log: Option<u64>,
+    pub(crate) records: Records,
+    pub(crate) index: Index,
+    /// The number of the last frame that was written completely, or 0.
+    pub(crate) number: u64,
+    /// Where the next frame belongs, unless it begins the next segment.
+    pub(crate) end: Position,
+    /// The last intact frame.
+    pub(crate) last_frame: Option<(Position, Vec<u8>)>,
+    /// What is wrong, with the number of the segment.
+    pub(crate) damage: Vec<(u64, Damage)>,
+    segments: Vec<u64>,
+}
+
+impl Replay {
+    /// Reads the next segment. Frames with a number above `limit` are ignored.
+    pub(crate) fn segment(&mut self, segment: u64, bytes: &[u8], limit: u64) {
+        if self.segments.is_empty() {
+            self.end = Position::start_of(segment);
+        }
+        self.segments.push(segment);
+        let (mut offset, mut last_frame) = (0, None);
+        while offset < bytes.len() {
+            let (at, rest) = (Position::start_of(segment).plus(offset), &bytes[offset..]);
+            let header = Header::decode(rest, at).filter(|header| {
+                header.log == *self.log.get_or_insert(header.log)
+                    && self.number < header.number
+                    && header.number <= limit
+            });
+            let frame = header.and_then(|header| self.frame(header, rest, at));
+            offset += frame.map_or(SECTOR, <[u8]>::len);
+            last_frame = frame.map(|frame| (at, frame)).or(last_frame);
+        }
+        if let Some((at, frame)) = last_frame {
+            self.last_frame = Some((at, frame.to_vec()));
+        }
+    }
+
+    /// Handles a header, and returns its frame if it is intact.
+    fn frame<'b>(&mut self, header: Header, rest: &'b [u8], at: Position) -> Option<&'b [u8]> {
+        // The oldest segment can begin with any number.
+        let is_next = header.number == self.number + 1 || self.number == 0 && at == self.end;
+        let begins_segment = self.end.offset > 0 && at == self.next_segment();
+        if !is_next || at != self.end && !begins_segment {
+            self.report_gap(at);
+        }
+        // This frame was begun, so the one before it had been synced.
+        (self.number, self.end) = (header.number - 1, at);
+        if header.version > VERSION_3 {
+            self.report_newer(at, header.version);
+        }
+        let frame = header.frame(rest)?;
+        for (item, _) in frame::items(frame, at.offset) {
+            if item == Item::Unknown {
+                self.report_newer(at, VERSION_3 + 1);
+            }
+            apply(&mut self.records, item);
+        }
+        self.index.apply(frame, at);
+        (self.number, self.end) = (header.number, at.plus(frame.len()));
+        Some(frame)
+    }
+
+    /// Checks both ends of the log after the last segment. The mark file claims this frame and this entry.
+    pub(crate) fn finish(&mut self, frame: FrameId, entry: LogIndex) {
+        if self.number < frame.number {
+            let (segment, offset) = (frame.segment, u64::MAX);
+            self.report_gap(Position { segment, offset });
+        }
+        let pointer = records::find::<SnapshotPointer>(&self.records, "snapshot");
+        if let (Ok(pointer), [], [oldest @ 2..=u64::MAX, ..]) =
+            (pointer, &self.damage[..], &self.segments[..])
+        {
+            let first = pointer.unwrap_or_default().log_start.index.next();
+            let found = self.index.since(first).next();
+            if found.map_or(entry >= first, |extent| extent.first > first) {
+                self.damage.push((oldest - 1, Damage::Absent));
+            }
+        }
+    }
+
+    fn next_segment(&self) -> Position {
+        Position::start_of(self.end.segment.saturating_add(1))
+    }
+
+    /// Reports where the next frame should be, because there is a later one at `later`.
+    fn report_gap(&mut self, later: Position) {
+        let next = self.next_segment();
+        let lost = match self.end.offset > 0 && later > next {
+            true => next,
+            false => self.end,
+        };
+        self.damage
+            .push(match self.segments.contains(&lost.segment) {
+                true => (lost.segment, Damage::NoRecord { at: lost.offset }),
+                false => (lost.segment, Damage::Absent),
+            });
+    }
+
+    fn report_newer(&mut self, at: Position, found: u8) {
+        let known = VERSION_3;
+        let damage = Damage::NewerVersion { found, known };
+        self.damage.push((at.segment, damage));
+    }
+}
+
+/// Carries out an item if it changes a record.
+pub(super) fn apply(records: &mut Records, item: Item<'_>) {
+    match item {
+        Item::Record { key, value } => drop(records.insert(key.to_vec(), value.to_vec())),
+        Item::DeleteRecord { key } => drop(records.remove(key)),
+        _ => {}
+    }
+}

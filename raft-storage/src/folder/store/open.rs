@@ -1,0 +1,357 @@
+//! Opening a data folder: it is created, or checked for completeness.
+//!
+//! A new folder is created in this order, and each step is durable before the next one: the folder and its lock; the
+//! mark file, which claims nothing yet; the database; its identity; and finally the first start in the mark file. After
+//! a crash between two steps, the next start continues. If the mark file has recorded a start, the database must exist.
+//!
+//! Invariants:
+//! - Nothing is written to a folder that will be refused. The database is first opened for reading only, and checked.
+//! - The mark file determines the store of an existing folder, whatever is requested.
+//! - When a store is returned, this start is recorded durably in the database and in the mark file.
+
+use std::path::Path;
+
+use raft_core::{LogIndex, NodeId};
+
+use super::{
+    FolderStore, SharedDatabase,
+    cleanup::CleanupThread,
+    content::{DatabaseContent, wrong_node},
+    crash_point::{self, CrashPoint},
+    state::{self, NodeRecords},
+};
+use crate::{
+    Damage, DurableState, Identity, OpenError, OpenedStore, StorageError, StoreKind, StoredItem,
+    database::{self, Change, Database, Purpose},
+    folder::{
+        Folder, exists, limits,
+        mark::{self, Mark, MarkRecord},
+        presence::KnownFile,
+        sync_folder, unrelated_file,
+    },
+    format::records::{FolderOwner, SnapshotPointer},
+    snapshot::files::SnapshotFiles,
+    store::{check_id, random_incarnation},
+};
+
+/// Opens the data folder of `node`. If the folder is missing or empty, it is created with the store `new`. An existing
+/// folder keeps its store.
+///
+/// If the folder does not belong to a node yet, it belongs to `node` from now on. With `None`, the folder is opened for
+/// its owner, if it has one: see [`Identity::node`]. Only one process can have it open at a time.
+///
+/// # Errors
+/// Each error contains the folder or file, the reason, and what to do. A folder that has lost synced data is refused
+/// and not changed.
+pub fn open_folder(
+    dir: impl AsRef<Path>,
+    node: Option<NodeId>,
+    new: StoreKind,
+) -> Result<OpenedStore, OpenError> {
+    open(dir.as_ref(), node, new, u64::MAX)
+}
+
+/// Calls [`open_folder`] with [`StoreKind::RocksDb`].
+///
+/// # Errors
+/// Those of [`open_folder`].
+#[cfg(feature = "rocksdb")]
+pub fn open_rocksdb(dir: impl AsRef<Path>, node: Option<NodeId>) -> Result<OpenedStore, OpenError> {
+    open_folder(dir, node, StoreKind::RocksDb)
+}
+
+/// For tests: calls [`open_folder`] with [`StoreKind::Segments`], and limits the size of the segments.
+#[doc(hidden)]
+pub fn open_small_segments(
+    dir: impl AsRef<Path>,
+    node: Option<NodeId>,
+    segment_bytes: u64,
+) -> Result<OpenedStore, OpenError> {
+    open(dir.as_ref(), node, StoreKind::Segments, segment_bytes)
+}
+
+fn open(
+    dir: &Path,
+    node: Option<NodeId>,
+    new: StoreKind,
+    segment_bytes: u64,
+) -> Result<OpenedStore, OpenError> {
+    check_id(node).map_err(StorageError::Refused)?;
+    let folder = Folder::open(dir).map_err(OpenError::or_refused)?;
+    limits::check(dir)?;
+    crash_point::reached(CrashPoint::FolderMade)?;
+    let opened = open_locked(folder, node, new, segment_bytes);
+    opened.map_err(|error| error.in_folder(dir))
+}
+
+fn open_locked(
+    folder: Folder,
+    node: Option<NodeId>,
+    new: StoreKind,
+    segment_bytes: u64,
+) -> Result<OpenedStore, OpenError> {
+    let mut mark = open_mark(&folder, node, new)?;
+    let record = mark.record();
+    check_node(&folder, record.node, node)?;
+    has_database(&folder, record)?;
+    crash_point::reached(CrashPoint::MarkMade)?;
+    let mut purpose = Purpose::Start;
+    if record.is_fresh() {
+        folder.make_database()?;
+        purpose = Purpose::Create;
+    }
+    let (mut db, found, owner) = open_checked(&folder, record, purpose)?;
+    check_node(&folder, owner.node, node)?;
+    db.limit_segments(segment_bytes);
+    let (db, mut found) = (make_writable(db, &found)?, found);
+    crash_point::reached(CrashPoint::DatabaseMade)?;
+    let owner = FolderOwner {
+        node: owner.node.or(node),
+        starts: owner.starts + 1,
+        ..owner
+    };
+    record_start(&folder, &mut mark, &*db, &found, owner)?;
+
+    let named = found.state.pointer.as_ref().map(SnapshotPointer::named);
+    let snapshots = SnapshotFiles::new(folder.path(), found.state.cluster, named);
+    snapshots.remove_others()?;
+    let recovered = found.recovered();
+    let DatabaseContent {
+        mut state, outline, ..
+    } = found;
+    state.owner = Some(owner);
+    let identity = Identity {
+        node: owner.node,
+        incarnation: owner.incarnation,
+        starts: owner.starts,
+        cluster: state.cluster,
+        known: state.known(),
+    };
+    let cursors = state.cursors.clone();
+    let dir = folder.path();
+    let files = [
+        dir.to_owned(),
+        dir.join(mark::FILE),
+        folder.database().join("LOCK"),
+    ];
+    let known_files = files.iter().map(|file| KnownFile::new(file));
+    let known_files = known_files.collect::<Result<_, _>>()?;
+    let snapshot_file = named.map(|named| KnownFile::new(&snapshots.file(named.last)));
+    let snapshot_file = snapshot_file.transpose()?;
+    let shared = SharedDatabase::new(db, &outline);
+    let cleanup = CleanupThread::start(shared.clone(), snapshots.clone())?;
+    // An earlier start may have hidden entries, and ended before it freed their space.
+    cleanup.wake();
+    let store = FolderStore {
+        shared,
+        mark,
+        hard_state: state.hard_state,
+        outline,
+        state,
+        snapshots,
+        cleanup,
+        failure: None,
+        change: Change::new(),
+        known_files,
+        snapshot_file,
+        folder: Some(folder),
+    };
+    Ok(OpenedStore {
+        store: Box::new(store),
+        recovered,
+        identity,
+        cursors,
+    })
+}
+
+/// Returns whether the folder contains a database. Fails if the mark file shows that the folder cannot be used.
+fn has_database(folder: &Folder, record: MarkRecord) -> Result<bool, OpenError> {
+    let (dir, marked) = (folder.path().to_owned(), record.claim);
+    if record.conversion.is_some() {
+        return Err(OpenError::Converted { dir });
+    }
+    record.store.check_available(&dir)?;
+    match record.store.exists_in(&dir)? {
+        false if !record.is_fresh() => Err(OpenError::DatabaseMissing { dir, marked }),
+        exists => Ok(exists),
+    }
+}
+
+/// Records the start durably, first in the database and then in the mark file.
+fn record_start(
+    folder: &Folder,
+    mark: &mut Mark,
+    db: &dyn Database,
+    found: &DatabaseContent,
+    owner: FolderOwner,
+) -> Result<(), StorageError> {
+    let mut change = Change::new();
+    state::put(&mut change, "identity", &owner);
+    mark.set_frame(db.write(&mut change)?.frame);
+    crash_point::reached(CrashPoint::IdentityWritten)?;
+    // An earlier start may have created files, and ended before it synced the folder.
+    sync_folder(folder.path())?;
+    let claim = DurableState {
+        starts: owner.starts,
+        records: found.state.records,
+        hard_state: found.hard_state(),
+        position: found.outline.last(),
+    };
+    mark.write_both(owner.node, claim)
+}
+
+/// A database that was read and contains everything that it must, with its content and its owner.
+pub(crate) type CheckedDatabase = (Box<dyn Database>, DatabaseContent, FolderOwner);
+
+/// What a node would find in an existing data folder.
+pub(crate) struct FolderView {
+    pub(crate) folder: Folder,
+    pub(crate) mark: MarkRecord,
+    /// `None` if the node would have to create the database first.
+    pub(crate) content: Option<CheckedDatabase>,
+}
+
+/// Reads and checks a data folder as [`open_folder`] does, but without locking or changing it.
+pub(crate) fn inspect(dir: &Path) -> Result<FolderView, OpenError> {
+    let purpose = Purpose::to_read(dir);
+    inspect_folder(Folder::unlocked(dir), purpose).map_err(|error| error.in_folder(dir))
+}
+
+/// Does the same for a folder that may be locked already.
+pub(crate) fn inspect_folder(folder: Folder, purpose: Purpose) -> Result<FolderView, OpenError> {
+    let dir = folder.path();
+    if let Some(found) = unrelated_file(dir).map_err(StorageError::io("list", dir))? {
+        let dir = dir.to_owned();
+        return Err(OpenError::NotEmpty { dir, found });
+    }
+    let Some(mark) = Mark::read(dir)? else {
+        let mark = dir.join(mark::FILE);
+        return Err(OpenError::MarkMissing { mark });
+    };
+    let checked = has_database(&folder, mark)?.then(|| open_checked(&folder, mark, purpose));
+    let content = match checked.transpose() {
+        // The creation of the database was interrupted.
+        Err(OpenError::Storage(StorageError::Database { .. })) if mark.is_fresh() => None,
+        checked => checked?,
+    };
+    Ok(FolderView {
+        folder,
+        mark,
+        content,
+    })
+}
+
+/// Opens the database, reads all of it, and checks that it contains everything that it must.
+pub(crate) fn open_checked(
+    folder: &Folder,
+    record: MarkRecord,
+    purpose: Purpose,
+) -> Result<CheckedDatabase, OpenError> {
+    let (db, (found, owner)) = database::open_checked(folder.path(), &record, purpose, |db| {
+        let found = DatabaseContent::load(db)?;
+        let owner = found.check_owner(folder, db, record)?;
+        found.check_claim(folder, record, owner)?;
+        if let Some(pointer) = &found.state.pointer {
+            check_snapshot(folder, pointer)?;
+        }
+        Ok((found, owner))
+    })?;
+    Ok((db, found, owner))
+}
+
+/// Checks that the snapshot before the start of the log exists and has a valid header and trailer.
+fn check_snapshot(folder: &Folder, pointer: &SnapshotPointer) -> Result<(), OpenError> {
+    let Err(error) = folder.snapshot(pointer.named()) else {
+        return Ok(());
+    };
+    let file = folder.snapshot_file(pointer.meta.last);
+    if !exists(&file).map_err(StorageError::io("access", &file))? || file.is_dir() {
+        return Err(OpenError::SnapshotMissing { file });
+    }
+    Err(error.into())
+}
+
+/// Opens a database for writing that was read and checked before. Its content must not have changed since.
+pub(crate) fn make_writable(
+    db: Box<dyn Database>,
+    found: &DatabaseContent,
+) -> Result<Box<dyn Database>, StorageError> {
+    let db = db.into_writable()?;
+    let (start, expected) = (found.outline.start().index, found.outline.last().index);
+    let mut last = start;
+    db.runs(expected, LogIndex::MAX, |run, _| {
+        last = run.last();
+        Ok(true)
+    })?;
+    if (expected == start || last == expected) && NodeRecords::load(&*db)? == found.state {
+        return Ok(db);
+    }
+    Err(db.damaged(StoredItem::Database, Damage::Changed))
+}
+
+/// Checks that a folder belongs to the requested node, if it has an owner.
+fn check_node(
+    folder: &Folder,
+    belongs_to: Option<NodeId>,
+    asked: Option<NodeId>,
+) -> Result<(), OpenError> {
+    match (belongs_to, asked) {
+        (Some(belongs_to), Some(asked)) if belongs_to != asked => {
+            Err(wrong_node(folder, belongs_to, asked))
+        }
+        _ => Ok(()),
+    }
+}
+
+/// Opens the mark file of a folder, or creates it if the folder is new.
+fn open_mark(folder: &Folder, node: Option<NodeId>, new: StoreKind) -> Result<Mark, OpenError> {
+    let dir = folder.path();
+    if let Some(mark) = Mark::open(dir)? {
+        folder.keep_private()?;
+        return Ok(mark);
+    }
+    // The mark file is created before the database. If there is only a database, the mark file was lost.
+    let database = folder.database();
+    if exists(&database).map_err(StorageError::io("access", &database))? {
+        let mark = dir.join(mark::FILE);
+        return Err(OpenError::MarkMissing { mark });
+    }
+    new.check_available(dir)?;
+    folder.make_private()?;
+    Ok(Mark::create(
+        dir,
+        MarkRecord::new(node, random_incarnation()?, new),
+    )?)
+}
+
+impl OpenError {
+    /// Adds advice to errors of the disk or the operating system.
+    fn or_refused(self) -> Self {
+        match self {
+            Self::Storage(cause @ StorageError::Io { .. }) => Self::Refused { cause },
+            error => error,
+        }
+    }
+
+    /// Adds the folder and advice to errors that lack them.
+    pub(crate) fn in_folder(self, dir: &Path) -> Self {
+        let dir = dir.to_owned();
+        match self {
+            // A value with a newer version is not damaged.
+            Self::Storage(StorageError::Damaged {
+                path,
+                damage: Damage::NewerVersion { found, known },
+                ..
+            }) => Self::NewerFormat { path, found, known },
+            Self::Storage(cause @ StorageError::Damaged { .. }) => Self::Damaged { dir, cause },
+            Self::Storage(cause @ StorageError::Database { .. }) => {
+                if cause.is_corruption() {
+                    Self::Damaged { dir, cause }
+                } else {
+                    Self::Refused { cause }
+                }
+            }
+            error => error.or_refused(),
+        }
+    }
+}

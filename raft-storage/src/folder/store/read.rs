@@ -1,0 +1,123 @@
+//! Reading the log from any thread while it is being written.
+//!
+//! Invariants:
+//! - The entries of a read belong to the log of a single moment.
+//! - If a snapshot replaces the log, the old entries are marked as compacted before the write, and the new start is
+//!   published right after it.
+//! - The start of the log is published before any file before it is deleted or reused, and is checked after the read.
+//!   So if a read fails before the start, the entries were compacted; if it fails later, the disk has failed.
+
+use std::{
+    sync::{
+        Arc, PoisonError, RwLock, RwLockReadGuard,
+        atomic::{AtomicU64, Ordering},
+    },
+    time::Duration,
+};
+
+use raft_core::{Entry, LogIndex};
+
+use super::content::each_entry;
+use crate::{LogReader, StorageError, database::Database, outline::LogOutline};
+
+/// The state that the writer and the readers share.
+pub(super) struct SharedDatabase {
+    /// `None` after the store was closed.
+    db: RwLock<Option<Box<dyn Database>>>,
+    /// The last entry that was removed from the start of the log.
+    start: AtomicU64,
+    /// The last entry of the log, for errors.
+    last: AtomicU64,
+    /// While a snapshot replaces the log, the last entry that is removed. Otherwise 0.
+    replaced: AtomicU64,
+}
+
+impl SharedDatabase {
+    pub(super) fn new(db: Box<dyn Database>, log: &LogOutline) -> Arc<Self> {
+        Arc::new(Self {
+            db: Some(db).into(),
+            start: log.start().index.0.into(),
+            last: log.last().index.0.into(),
+            replaced: 0.into(),
+        })
+    }
+
+    pub(super) fn lock(&self) -> RwLockReadGuard<'_, Option<Box<dyn Database>>> {
+        self.db.read().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(super) fn close(&self) {
+        // This waits for the reads in progress, whose size is limited.
+        *self.db.write().unwrap_or_else(PoisonError::into_inner) = None;
+    }
+
+    /// Announces that the next write removes the whole log, which ends at `last`. From now on, missing entries are
+    /// reported as compacted, because readers can see the write before it returns.
+    pub(super) fn announce_replacement(&self, last: LogIndex) {
+        self.replaced.store(last.0, Ordering::Release);
+    }
+
+    /// Publishes the start and the end of the durable log.
+    pub(super) fn set_range(&self, log: &LogOutline) {
+        self.start.store(log.start().index.0, Ordering::Release);
+        self.last.store(log.last().index.0, Ordering::Release);
+        self.replaced.store(0, Ordering::Release);
+    }
+
+    /// Returns the error for an entry that was not found.
+    fn not_found(&self, index: LogIndex) -> StorageError {
+        let replaced = LogIndex(self.replaced.load(Ordering::Acquire));
+        let start = self.start().max(replaced);
+        if index <= start {
+            let first = start.next();
+            return StorageError::Compacted { first };
+        }
+        let last = LogIndex(self.last.load(Ordering::Acquire)).min(index.prev());
+        StorageError::Missing { index, last }
+    }
+
+    fn start(&self) -> LogIndex {
+        LogIndex(self.start.load(Ordering::Acquire))
+    }
+
+    /// Deletes the files before the start of the log.
+    pub(super) fn drop_files(&self) -> Result<(), StorageError> {
+        let guard = self.lock();
+        let db = guard.as_ref().ok_or(StorageError::Closed)?;
+        db.drop_before(self.start().next())
+    }
+
+    /// See [`Database::maintain`].
+    pub(super) fn maintain(&self, goes_on: &dyn Fn() -> bool) -> Result<Duration, StorageError> {
+        let guard = self.lock();
+        guard
+            .as_ref()
+            .ok_or(StorageError::Closed)?
+            .maintain(goes_on)
+    }
+}
+
+impl LogReader for SharedDatabase {
+    fn read(
+        &self,
+        from: LogIndex,
+        through: LogIndex,
+        bytes_max: usize,
+    ) -> Result<Vec<Entry>, StorageError> {
+        if from > through {
+            return Err(StorageError::EmptyRange { from, through });
+        }
+        let guard = self.lock();
+        let db = guard.as_deref().ok_or(StorageError::Closed)?;
+        let (mut entries, mut bytes) = (Vec::new(), 0);
+        let read = each_entry(db, from, through, |entry| {
+            bytes += entry.size_bytes();
+            entries.push(entry);
+            bytes < bytes_max
+        });
+        if from <= self.start() || read.is_ok() && entries.is_empty() {
+            return Err(self.not_found(from));
+        }
+        read.map(|()| entries)
+    }
+}

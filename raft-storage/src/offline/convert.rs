@@ -1,0 +1,93 @@
+//! Converts a data folder into a new one with the other store.
+//!
+//! The copy is the same node: it has the same id, the same incarnation and the same number of starts. If both folders
+//! were started, the node could vote twice. So the mark files are written in this order, each durably:
+//!
+//! 1. The copy is created disabled, with a random id of the conversion.
+//! 2. The original is disabled with the same id.
+//! 3. The copy is enabled.
+//!
+//! Invariants:
+//! - At no time can both folders be started, not even by older programs.
+//! - A disabled folder leads to at most one enabled folder: the copy with its id.
+
+use std::path::Path;
+
+use super::{
+    BackupSummary, OfflineError,
+    backup::{check_target, copy_folder},
+    consistent::{FolderSnapshot, check_is_data_folder, snapshot_of},
+};
+use crate::{
+    OpenError, StoreKind,
+    database::Purpose,
+    folder::{
+        Folder,
+        mark::{self, Mark, MarkRecord},
+        store::{
+            crash_point::{self, CrashPoint},
+            open::{inspect_folder, open_checked},
+        },
+    },
+    snapshot::random_id,
+};
+
+/// Copies the data folder `dir` of a stopped node to `to`, which must be missing or empty, and changes its store: from
+/// RocksDB to segments, or the other way round. The node continues with the new folder. The old one is disabled
+/// permanently, and can be deleted.
+///
+/// If this is interrupted, call it again with the same arguments.
+///
+/// # Errors
+/// See [`OfflineError`]. A damaged folder is not converted. Returns [`OpenError::Locked`] while the node is running,
+/// [`OpenError::Converted`] if the folder was converted before, and [`OpenError::NoRocksDb`] without the feature
+/// `rocksdb`.
+pub fn convert(dir: &Path, to: &Path) -> Result<BackupSummary, OfflineError> {
+    check_is_data_folder(dir)?;
+    let _original = Folder::open(dir)?;
+    let mut old = open_mark(dir)?;
+    let original = old.record();
+    let store = match original.store {
+        StoreKind::RocksDb => StoreKind::Segments,
+        StoreKind::Segments => StoreKind::RocksDb,
+    };
+    original.store.check_available(dir)?;
+    store.check_available(to)?;
+    let id = Some(random_id()? as u64);
+    let left = Mark::read(to).ok().flatten();
+    let left = left.filter(|copy| copy.incarnation == original.incarnation && copy.store == store);
+    let left = left.filter(|copy| copy.conversion.is_some());
+    if left.is_none_or(|copy| copy.conversion != original.conversion) {
+        let view = inspect_folder(Folder::unlocked(dir), Purpose::Read);
+        let view = view.map_err(|error| error.in_folder(dir))?;
+        // A copy that an interrupted conversion has left is outdated if the node has run since.
+        let content = view.content.as_ref();
+        let state = content.map(|(_, found, owner)| (owner.starts, found.state.records));
+        if left.is_none_or(|copy| Some((copy.claim.starts, copy.claim.records)) != state) {
+            check_target(dir, to)?;
+            let snapshot = snapshot_of(&view)?;
+            let mark = MarkRecord {
+                store,
+                conversion: id,
+                ..original
+            };
+            copy_folder(&FolderSnapshot { view, snapshot }, to, mark, |starts| {
+                starts
+            })?;
+            crash_point::reached(CrashPoint::CopyMade)?;
+        }
+    }
+    let copy = Folder::open(to)?;
+    let mut new = open_mark(to)?;
+    let checked = open_checked(&copy, new.record(), Purpose::Read);
+    let summary = BackupSummary::of(&checked.map_err(|error| error.in_folder(to))?);
+    old.write_conversion(new.record().conversion)?;
+    crash_point::reached(CrashPoint::OriginalDisabled)?;
+    new.write_conversion(None)?;
+    Ok(summary)
+}
+
+fn open_mark(dir: &Path) -> Result<Mark, OpenError> {
+    let mark = dir.join(mark::FILE);
+    Mark::open(dir)?.ok_or(OpenError::MarkMissing { mark })
+}
