@@ -14,7 +14,8 @@
 #![doc = include_str!("../examples/first.rs")]
 //! ```
 //!
-//! There are two interfaces to the same node. [`Raft`] is a handle with async methods, which work with any executor.
+//! There are two interfaces to the same node. [`Raft`] is a handle with async methods, which work with any executor,
+//! such as tokio or [`block_on`].
 //! [`RaftActor`] is an actor that accepts messages, for programs that use actix.
 //!
 //! | task | handle | message |
@@ -37,12 +38,14 @@
 //! has a limit. You can set the most important timeouts and limits in [`Config`]. A node that cannot continue safely
 //! stops, answers all waiting callers, and reports a [`NodeFailure`].
 //!
-//! The module [`metrics`] lists the metrics of a node, and [`testing`] sets up clusters for tests.
+//! The module [`metrics`] lists the metrics of a node, [`testing`] sets up clusters for tests, and [`store`] has the
+//! parts for a log store of your own.
 //!
 //! # Features
-//! - `rocksdb` (on by default): stores logs in [data folders](Config::data_dir). It needs a C++20 compiler and
-//!   libclang. Without it, nodes can keep their log only [in memory](Config::memory), for tests. Cargo allows only one
-//!   version of the crate `rocksdb` in a program, so this crate re-exports the version that it uses.
+//! - `rocksdb` (on by default): adds RocksDB as a [store](Config::store), and makes it the default for new data
+//!   folders. It needs a C++20 compiler and libclang. Without it, data folders use segments, a log that is written in
+//!   Rust. Cargo allows only one version of the crate `rocksdb` in a program, so this crate re-exports the version that
+//!   it uses.
 //! - `metrics-0-25` (on by default): also reports [`metrics`] to a recorder for version 0.25 of the crate `metrics`.
 //!   Version 0.24 is always supported.
 //! - `cli`: adds `ConfigArgs`, which reads the configuration from flags, environment variables and a file.
@@ -73,6 +76,7 @@ mod serialized;
 #[doc(hidden)]
 pub mod simulation;
 mod snapshots;
+pub mod store;
 pub mod testing;
 mod upgrade;
 mod view;
@@ -103,6 +107,8 @@ pub use error::{
     CodecError, MembershipError, NodeFailure, ProposeError, ReadError, ReadTimeoutReason,
     SnapshotError, StartError, SubscribeError, UnknownCause,
 };
+/// For programs without an async runtime, which can wait for the methods of [`Raft`] with it.
+pub use futures_executor::block_on;
 pub use group::leaderless::{GetMissingLeader, MissingLeader, MissingVoter};
 #[cfg(feature = "fuzzing")]
 #[doc(hidden)]
@@ -138,6 +144,6 @@ pub use raft_net::{
 /// this one if your program stores data in RocksDB too.
 #[cfg(feature = "rocksdb")]
 pub use raft_storage::rocksdb;
-pub use raft_storage::{MemoryDisk, OpenError, StorageError};
+pub use raft_storage::{MemoryDisk, OpenError, StorageError, StoreKind};
 pub use upgrade::{AllowUpgrade, GetVersions, VersionStatus, VersionSwitch};
 pub use view::formation::ClusterFormation;

@@ -10,8 +10,8 @@ use crate::{Config, NodeId};
 /// Addresses and data folders for the nodes of a cluster that runs in a single process.
 ///
 /// The nodes connect at [addresses inside the process](Config::peers), so tests need no free ports and can run in
-/// parallel. The data folders need the feature `rocksdb`. They are in a new temporary folder, which is deleted when
-/// this value is dropped. Shut down the nodes before that.
+/// parallel. The data folders are in a new temporary folder, which is deleted when this value is dropped. Shut down the
+/// nodes before that.
 ///
 /// ```
 /// use raft_actor::Raft;

@@ -9,6 +9,7 @@
 //!   either [kind of store](StoreKind). [`MemoryDisk`] is a store for tests, which can simulate a power failure.
 //! - [`Snapshots`] replace the beginning of the log. They are stored next to the log, and are written and read in
 //!   chunks.
+//! - [`StoreState`] and [`SnapshotFiles`] are parts for a store of your own.
 //! - [`suite`] contains the tests that every store must pass.
 //!
 //! Invariants:
@@ -36,6 +37,7 @@ pub mod offline;
 mod outline;
 mod snapshot;
 mod store;
+mod store_state;
 pub mod suite;
 
 /// The version of the crate `rocksdb` that this crate uses. Cargo allows only one version of it in a program.
@@ -54,8 +56,11 @@ pub use error::{Cause, Damage, DurableState, InvalidWrite, OpenError, StorageErr
 pub use folder::store::open::open_rocksdb;
 pub use folder::store::open::{open_folder, open_small_segments};
 pub use memory::MemoryDisk;
-pub use snapshot::{CHUNK_BYTES, SnapshotInfo, SnapshotSink, SnapshotSource, Snapshots};
+pub use snapshot::{
+    CHUNK_BYTES, SnapshotInfo, SnapshotSink, SnapshotSource, Snapshots, files::SnapshotFiles,
+};
 pub use store::{Identity, LogReader, LogStore, MetadataUpdate, OpenedStore};
+pub use store_state::StoreState;
 
 /// The first byte of a command that switches the cluster to versions which the first release does not support. Programs
 /// of the first release would misunderstand the commands after it. So they refuse a folder whose log contains one, and

@@ -430,7 +430,7 @@ pub enum ConfigError {
         /// The id of the node in the folder.
         id: NodeId,
     },
-    /// Neither a data folder ([`Config::data_dir`]) nor a [`MemoryDisk`](crate::MemoryDisk) is set.
+    /// None of [`Config::data_dir`], [`Config::custom_store`] and [`Config::memory`] was called.
     #[error("no data folder was given")]
     NoDataDir,
     /// The value of a setting is outside its range.

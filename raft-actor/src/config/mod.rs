@@ -5,13 +5,15 @@
 //! its field.
 
 use std::collections::BTreeMap;
+use std::panic::AssertUnwindSafe;
 use std::path::PathBuf;
+use std::sync::Arc;
 use std::time::Duration;
 
 use actix::ArbiterHandle;
 use raft_core::NodeId;
 use raft_net::{TlsFiles, TlsName};
-use raft_storage::MemoryDisk;
+use raft_storage::{MemoryDisk, OpenError, OpenedStore, StoreKind};
 
 use crate::config::step::Steps;
 use crate::{ConfigError, Step};
@@ -52,6 +54,7 @@ pub struct Config {
     pub(crate) listen: Option<String>,
     pub(crate) advertise: Option<String>,
     pub(crate) store: Store,
+    pub(crate) store_kind: Option<StoreKind>,
     pub(crate) current_thread: bool,
     pub(crate) sync_inline: bool,
     pub(crate) delivery_arbiter: Option<ArbiterHandle>,
@@ -139,11 +142,15 @@ impl Default for SnapshotPolicy {
 pub(crate) enum Store {
     /// None is configured.
     Missing,
-    /// RocksDB in this folder.
+    /// A data folder.
     Folder(PathBuf),
     /// A simulated disk in memory, for tests.
     Memory(MemoryDisk),
+    /// A store of the program. The wrapper keeps the auto traits of `Config`.
+    Custom(Arc<AssertUnwindSafe<Box<OpenStore>>>),
 }
+
+type OpenStore = dyn Fn(Option<NodeId>) -> Result<OpenedStore, OpenError> + Send + Sync;
 
 impl std::fmt::Debug for Store {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
@@ -151,6 +158,7 @@ impl std::fmt::Debug for Store {
             Self::Missing => f.write_str("Missing"),
             Self::Folder(dir) => f.debug_tuple("Folder").field(dir).finish(),
             Self::Memory(_) => f.write_str("Memory"),
+            Self::Custom(_) => f.write_str("Custom"),
         }
     }
 }
@@ -206,6 +214,7 @@ impl Config {
             listen: None,
             advertise: None,
             store: Store::Missing,
+            store_kind: None,
             current_thread: false,
             sync_inline: false,
             delivery_arbiter: None,
@@ -279,6 +288,31 @@ impl Config {
     #[must_use]
     pub fn data_dir(mut self, dir: impl Into<PathBuf>) -> Self {
         self.store = Store::Folder(dir.into());
+        self
+    }
+
+    /// Sets the store of a new [data folder](Self::data_dir). The default is RocksDB if the feature `rocksdb` is on,
+    /// and segments otherwise. The nodes of a cluster can use different stores.
+    ///
+    /// An existing folder keeps its store. If that differs from this setting, the node logs a warning; `raftctl
+    /// convert` changes the store. Without the feature `rocksdb`, a node that needs RocksDB does not start
+    /// ([`OpenError::NoRocksDb`]).
+    #[must_use]
+    pub fn store(mut self, store: StoreKind) -> Self {
+        self.store_kind = Some(store);
+        self
+    }
+
+    /// Stores the log in a [store of your own](crate::store), instead of a data folder.
+    ///
+    /// `open` is called once for each start of a node, and may block. It receives the configured [`id`](Self::id). If
+    /// it returns an error, the node does not start ([`StartError::Open`](crate::StartError::Open)).
+    #[must_use]
+    pub fn custom_store(
+        mut self,
+        open: impl Fn(Option<NodeId>) -> Result<OpenedStore, OpenError> + Send + Sync + 'static,
+    ) -> Self {
+        self.store = Store::Custom(Arc::new(AssertUnwindSafe(Box::new(open))));
         self
     }
 

@@ -4,6 +4,7 @@
 //! both.
 
 use raft_core::NodeId;
+use raft_storage::StoreKind;
 
 use super::check::words::Words;
 use super::{Config, Store, text};
@@ -60,6 +61,16 @@ pub(super) const SETTINGS: &[Setting] = &[
         default: "",
         help: "The data folder of this node. It is created if it does not exist. No other node may use it",
         set: |config, text| put(&mut config.store, text::path(text).map(Store::Folder)),
+    },
+    Setting {
+        name: "store",
+        value_name: "rocksdb|segments",
+        default: "",
+        help: "The store of a new data folder; an existing folder keeps its store. The default is rocksdb if the program includes it",
+        set: |config, text| {
+            let store = text.parse::<StoreKind>().map_err(|error| error.to_string());
+            put(&mut config.store_kind, store.map(Some))
+        },
     },
     Setting {
         name: "listen",

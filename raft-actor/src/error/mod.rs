@@ -91,8 +91,10 @@ pub enum StartError {
     /// loaded or does not match the log. The text is the reason.
     #[error("the state that the state machine stores itself cannot be used: {0}")]
     OwnDisk(String),
-    /// The configuration has a data folder, but the program was built without the feature `rocksdb` of this crate.
+    /// Never returned. A folder that needs RocksDB is reported as [`OpenError::NoRocksDb`].
+    // Programs with the feature match this enum exhaustively without this variant.
     #[cfg(not(feature = "rocksdb"))]
+    #[deprecated = "data folders no longer need the feature `rocksdb`: see `OpenError::NoRocksDb`"]
     #[error(
         "this program cannot use a data folder, because it was built without the feature `rocksdb` of raft-actor"
     )]

@@ -11,7 +11,9 @@ use raft_net::{
     Abilities, BoundListener, FrameEncoder, Limits, Listener, LocalNode, PeerEvent, Recipients,
     SnapshotSender, Tls, TlsFiles, TlsName,
 };
-use raft_storage::{LogReads, LogStorage, LogStore, MetadataUpdate, OpenedStore};
+use raft_storage::{
+    LogReads, LogStorage, LogStore, MetadataUpdate, OpenedStore, offline, open_folder,
+};
 use tokio::sync::watch;
 
 use crate::api::actor::RaftActor;
@@ -258,11 +260,22 @@ struct Start {
 fn open(config: &Config) -> Result<OpenedStore, StartError> {
     Ok(match &config.store {
         Store::Missing => return Err(ConfigError::NoDataDir.into()),
-        #[cfg(feature = "rocksdb")]
-        Store::Folder(dir) => raft_storage::open_rocksdb(dir, config.id)?,
-        #[cfg(not(feature = "rocksdb"))]
-        Store::Folder(_) => return Err(StartError::NoRocksDb),
+        Store::Folder(dir) => {
+            let opened = open_folder(dir, config.id, config.store_kind.unwrap_or_default())?;
+            if let Some(configured) = config.store_kind
+                && let Ok(found) = offline::store_kind(dir)
+                && found != configured
+            {
+                tracing::warn!(
+                    "data folder {} keeps its store {found}, because the setting `store` ({configured}) applies only to a \
+                     new folder: to change the store, stop the node and run `raftctl convert`",
+                    dir.display()
+                );
+            }
+            opened
+        }
         Store::Memory(disk) => disk.open(config.id)?,
+        Store::Custom(open) => (open.0)(config.id)?,
     })
 }
 

@@ -222,7 +222,6 @@ async fn the_margin_of_a_snapshot_is_limited_in_bytes() {
     }
 }
 
-#[cfg(feature = "rocksdb")]
 mod folders {
     use std::fs;
     use std::path::Path;

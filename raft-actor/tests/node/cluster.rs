@@ -226,7 +226,6 @@ async fn nodes_on_one_thread_deliver_in_one_order() {
 }
 
 /// The log has a thread of its own, or the node's thread syncs it. In both cases, it is complete after a restart.
-#[cfg(feature = "rocksdb")]
 #[actix::test]
 async fn a_node_on_one_thread_keeps_its_folder() {
     let folder = tempfile::tempdir().unwrap();

@@ -1,7 +1,5 @@
 //! The example `first`, which is also the first program in the README, as three processes.
 
-#![cfg(feature = "rocksdb")]
-
 use std::io::{BufRead as _, BufReader};
 use std::net::TcpListener;
 use std::path::{Path, PathBuf};

@@ -1,8 +1,6 @@
 //! The first node of a cluster starts with an old copy of its folder, from before others joined. According to this log,
 //! it needs no other node to lead.
 
-#![cfg(feature = "rocksdb")]
-
 use std::path::PathBuf;
 use std::process::Command;
 use std::time::Duration;

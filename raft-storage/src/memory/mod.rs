@@ -2,7 +2,7 @@
 //!
 //! Invariants:
 //! - Data that a write has made durable survives [`MemoryDisk::crash`]. A write that waits for its sync does not.
-//! - `log` contains exactly the entries after the start of `outline`.
+//! - `log` contains exactly the entries that `state` describes.
 //! - Only one store can have the disk open. A store that was open during a crash stays unusable, so that its late
 //!   writes do not reach a store that is opened later.
 
@@ -15,16 +15,9 @@ use std::{
     sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError},
 };
 
-use raft_core::{
-    ClusterId, Entry, EntryKind, HardState, Incarnation, LogId, LogIndex, NodeId, Recovered,
-    SnapshotMeta, membership::Configuration,
-};
+use raft_core::{Incarnation, LogId, LogIndex, NodeId};
 
-use crate::{
-    Damage, Identity, OpenError, OpenedStore, StorageError, StoredItem,
-    outline::LogOutline,
-    store::{check_id, random_incarnation},
-};
+use crate::{OpenError, OpenedStore, StoreState};
 use runs::EntryRuns;
 use snapshots::MemorySnapshot;
 use store::MemoryStore;
@@ -50,18 +43,10 @@ struct Shared {
 
 #[derive(Default)]
 struct Disk {
-    node: Option<NodeId>,
-    incarnation: Option<Incarnation>,
-    starts: u64,
-    cluster: Option<ClusterId>,
-    known: Option<Configuration>,
-    hard_state: HardState,
+    state: StoreState,
     log: EntryRuns,
-    outline: LogOutline,
-    snapshot: Option<SnapshotMeta>,
     /// All complete snapshots.
     snapshots: BTreeMap<LogId, Arc<MemorySnapshot>>,
-    cursors: BTreeMap<String, LogIndex>,
 
     in_use: bool,
     crashes: u64,
@@ -69,17 +54,6 @@ struct Disk {
     held: bool,
     waiting: bool,
     fail_in: Option<u64>,
-}
-
-impl Disk {
-    /// Returns whether the node has never taken part in a cluster. At most, it has an id from a list of peers, and has
-    /// not voted with it.
-    fn is_unused(&self) -> bool {
-        self.known.is_none()
-            && self.cluster.is_none()
-            && self.hard_state == HardState::default()
-            && self.outline == LogOutline::default()
-    }
 }
 
 impl MemoryDisk {
@@ -93,7 +67,7 @@ impl MemoryDisk {
     #[must_use]
     pub fn with_incarnation(incarnation: Incarnation) -> Self {
         let disk = Self::default();
-        disk.shared.lock().incarnation = Some(incarnation);
+        disk.shared.lock().state.incarnation = Some(incarnation);
         disk
     }
 
@@ -106,56 +80,19 @@ impl MemoryDisk {
     /// belongs to another node, [`Damaged`](OpenError::Damaged) if the log contains an invalid list of members, and
     /// [`Storage`](OpenError::Storage) if the id is 0.
     pub fn open(&self, node: Option<NodeId>) -> Result<OpenedStore, OpenError> {
-        check_id(node).map_err(StorageError::Refused)?;
-        let mut disk = self.shared.lock();
-        let dir = PLACE.into();
+        let disk = &mut *self.shared.lock();
         if disk.in_use {
-            return Err(OpenError::Locked { dir });
+            return Err(OpenError::Locked { dir: PLACE.into() });
         }
-        if let (Some(belongs_to), Some(asked)) = (disk.node, node)
-            && belongs_to != asked
-        {
-            return Err(OpenError::WrongNode {
-                dir,
-                belongs_to,
-                asked,
-            });
-        }
-        let incarnation = match disk.incarnation {
-            Some(incarnation) => incarnation,
-            None => *disk.incarnation.insert(random_incarnation()?),
-        };
-        let configurations = configurations(&disk.log);
-        let configurations = configurations.map_err(|cause| OpenError::Damaged { dir, cause })?;
-        disk.node = disk.node.or(node);
-        disk.starts += 1;
+        disk.state.path = PLACE.into();
+        disk.state.start(node)?;
         disk.in_use = true;
-        let named = disk.snapshot.as_ref().map(|meta| meta.last);
+        let named = disk.state.snapshot.as_ref().map(|meta| meta.last);
         disk.snapshots.retain(|last, _| Some(*last) == named);
-        let identity = Identity {
-            node: disk.node,
-            incarnation,
-            starts: disk.starts,
-            cluster: disk.cluster,
-            known: disk.known.clone(),
-        };
-        let recovered = Recovered {
-            hard_state: disk.hard_state,
-            snapshot: disk.snapshot.clone(),
-            log_start: disk.outline.start(),
-            last: disk.outline.last(),
-            terms: disk.outline.terms().to_vec(),
-            configurations,
-            tail: disk.log.iter().cloned().collect(),
-            applied: LogIndex::ZERO,
-        };
         let store = MemoryStore::new(self.shared.clone(), disk.crashes);
-        Ok(OpenedStore {
-            store: Box::new(store),
-            recovered,
-            identity,
-            cursors: disk.cursors.clone(),
-        })
+        let mut opened = disk.state.opened(store);
+        opened.recovered.tail = disk.log.iter().cloned().collect();
+        Ok(opened)
     }
 
     /// Simulates a power failure: writes that are not synced are lost. A node that uses the disk fails at its next
@@ -174,7 +111,7 @@ impl MemoryDisk {
     pub fn lose_from(&self, from: LogIndex) {
         let disk = &mut *self.shared.lock();
         disk.log.truncate(from);
-        disk.outline.truncate(from);
+        disk.state.truncate(from);
     }
 
     /// Makes the disk hang: from now on, no write is synced before [`release`](Self::release). If the disk
@@ -213,21 +150,6 @@ impl Shared {
     fn lock(&self) -> MutexGuard<'_, Disk> {
         self.disk.lock().unwrap_or_else(PoisonError::into_inner)
     }
-}
-
-/// Returns the configurations in a log, with their indexes.
-fn configurations(log: &EntryRuns) -> Result<Vec<(LogIndex, Configuration)>, StorageError> {
-    let of_that_kind = |entry: &&Entry| entry.kind == EntryKind::Configuration;
-    let decode = |entry: &Entry| {
-        let decoded = Configuration::decode(&entry.data);
-        let configuration = decoded.map_err(|error| StorageError::Damaged {
-            path: PLACE.into(),
-            item: StoredItem::Entry(entry.id.index),
-            damage: Damage::Configuration(error),
-        })?;
-        Ok((entry.id.index, configuration))
-    };
-    log.iter().filter(of_that_kind).map(decode).collect()
 }
 
 #[cfg(test)]

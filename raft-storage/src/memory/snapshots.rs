@@ -23,7 +23,7 @@ pub(super) struct MemorySnapshot {
 
 impl Snapshots for MemorySnapshots {
     fn create(&self, meta: &SnapshotMeta) -> Result<Box<dyn SnapshotSink>, StorageError> {
-        let cluster = self.view.disk()?.cluster;
+        let cluster = self.view.disk()?.state.cluster;
         let info = SnapshotInfo {
             meta: meta.clone(),
             cluster,
@@ -46,7 +46,7 @@ impl Snapshots for MemorySnapshots {
 
     fn remove(&self, last: LogId) -> Result<(), StorageError> {
         if let Ok(mut disk) = self.view.disk()
-            && disk.snapshot.as_ref().map(|meta| meta.last) != Some(last)
+            && disk.state.snapshot.as_ref().map(|meta| meta.last) != Some(last)
         {
             disk.snapshots.remove(&last);
         }

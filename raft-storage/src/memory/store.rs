@@ -80,21 +80,17 @@ impl MemoryStore {
     }
 
     fn try_write(&self, batch: &Batch) -> Result<(), StorageError> {
-        let disk = self.handle.disk()?;
-        let after = disk.outline.after(disk.hard_state, batch);
-        let after = after.map_err(StorageError::Refused)?;
+        if batch.is_empty() {
+            return self.handle.disk().map(drop);
+        }
+        let disk = &mut *self.handle.synced()?;
         if let Some((SnapshotMeta { last, .. }, _)) = batch.snapshot()
             && !disk.snapshots.contains_key(last)
         {
             let last = *last;
             return Err(StorageError::Refused(InvalidWrite::SnapshotAbsent { last }));
         }
-        if batch.is_empty() {
-            return Ok(());
-        }
-        drop(disk);
-        let disk = &mut *self.handle.synced()?;
-        disk.hard_state = batch.hard_state().unwrap_or(disk.hard_state);
+        disk.state.write(batch)?;
         if batch.replaced().is_some() {
             disk.log.clear();
         }
@@ -109,28 +105,9 @@ impl MemoryStore {
         disk.log.free(2 * count + FREED_MIN);
         if let Some((meta, log_start)) = batch.snapshot() {
             disk.log.cut(log_start.index);
-            disk.snapshot = Some(meta.clone());
             disk.snapshots
                 .retain(|last, _| *last == meta.last || last.index > meta.last.index);
         }
-        disk.outline = after;
-        Ok(())
-    }
-
-    fn try_record(&self, record: &MetadataUpdate) -> Result<(), StorageError> {
-        let disk = self.handle.disk()?;
-        let checked = record.check(disk.node.filter(|_| !disk.is_unused()), disk.cluster);
-        checked.map_err(StorageError::Refused)?;
-        let cursors = record.cursors_over(&disk.cursors);
-        let cursors = cursors.map_err(StorageError::Refused)?;
-        drop(disk);
-        let mut disk = self.handle.synced()?;
-        disk.node = record.node.or(disk.node);
-        if let Some(known) = &record.known {
-            disk.known = Some(known.clone());
-        }
-        disk.cluster = disk.cluster.or(record.cluster);
-        disk.cursors = cursors;
         Ok(())
     }
 }
@@ -144,7 +121,7 @@ impl LogStore for MemoryStore {
 
     fn record(&mut self, record: &MetadataUpdate) -> Result<(), StorageError> {
         self.alive()?;
-        let result = self.try_record(record);
+        let result = (self.handle.synced()).and_then(|mut disk| disk.state.record(record));
         self.remember_error(result)
     }
 
@@ -190,7 +167,7 @@ impl DiskHandle {
     fn view(&self) -> StoreView {
         StoreView {
             handle: self.clone(),
-            starts: self.shared.lock().starts,
+            starts: self.shared.lock().state.starts,
         }
     }
 }
@@ -198,7 +175,7 @@ impl DiskHandle {
 impl StoreView {
     pub(super) fn disk(&self) -> Result<MutexGuard<'_, Disk>, StorageError> {
         let disk = self.handle.disk()?;
-        if !disk.in_use || disk.starts != self.starts {
+        if !disk.in_use || disk.state.starts != self.starts {
             return Err(StorageError::Closed);
         }
         Ok(disk)
@@ -216,29 +193,8 @@ impl LogReader for MemoryReader {
         through: LogIndex,
         bytes_max: usize,
     ) -> Result<Vec<Entry>, StorageError> {
-        if from > through {
-            return Err(StorageError::EmptyRange { from, through });
-        }
         let disk = self.view.disk()?;
-        let (start, last) = (disk.outline.start().index, disk.outline.last().index);
-        if from <= start {
-            let first = start.next();
-            return Err(StorageError::Compacted { first });
-        }
-        if from > last {
-            let index = from;
-            return Err(StorageError::Missing { index, last });
-        }
-        let mut bytes = 0;
-        let mut entries = Vec::new();
-        let wanted = |entry: &&Entry| entry.id.index <= through;
-        for entry in disk.log.since(from).take_while(wanted) {
-            bytes += entry.size_bytes();
-            entries.push(entry.clone());
-            if bytes >= bytes_max {
-                break;
-            }
-        }
-        Ok(entries)
+        let stored = disk.log.since(from).cloned().map(Ok);
+        disk.state.read(from, through, bytes_max, stored)
     }
 }

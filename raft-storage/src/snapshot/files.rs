@@ -21,7 +21,7 @@ use super::{
     SnapshotInfo, SnapshotSink, SnapshotSource, Snapshots, random_id, reader::SnapshotReader,
     writer::SnapshotWriter,
 };
-use crate::{InvalidWrite, StorageError, folder::sync_folder};
+use crate::{Batch, InvalidWrite, OpenError, StorageError, StoreState, folder::sync_folder};
 
 /// The name of the folder within the data folder.
 pub(crate) const FOLDER: &str = "snapshots";
@@ -37,9 +37,12 @@ pub(crate) struct SnapshotFileId {
     pub(crate) bytes: u64,
 }
 
-/// The snapshots of a data folder. Clones refer to the same ones.
+/// [`Snapshots`] as files with checksums, in the subfolder `snapshots` of a folder. Clones refer to the same ones.
+///
+/// A store of your own calls [`load`](Self::load) when it is opened, [`before_write`](Self::before_write) and
+/// [`after_write`](Self::after_write) around its writes, and [`close`](Self::close) at its end.
 #[derive(Clone, Debug)]
-pub(crate) struct SnapshotFiles {
+pub struct SnapshotFiles {
     pub(super) dir: PathBuf,
     shared: Arc<Shared>,
 }
@@ -67,6 +70,51 @@ impl State {
 }
 
 impl SnapshotFiles {
+    /// Returns the snapshots in `data_dir`, and deletes all except the one to which `state` refers. The folder must
+    /// exist, and no other store may use it.
+    ///
+    /// # Errors
+    /// [`SnapshotMissing`](OpenError::SnapshotMissing), or an error of the snapshot file or the operating system.
+    pub fn load(data_dir: impl AsRef<Path>, state: &StoreState) -> Result<Self, OpenError> {
+        let files = Self::new(data_dir.as_ref(), state.cluster, None);
+        if let Some(SnapshotMeta { last, .. }) = state.snapshot {
+            files.set_named(files.name(last).map_err(|error| match error {
+                StorageError::Refused(_) => OpenError::SnapshotMissing {
+                    file: files.file(last),
+                },
+                error => error.into(),
+            })?);
+        }
+        files.remove_others()?;
+        Ok(files)
+    }
+
+    /// Checks the snapshot to which `batch` refers, if there is one, and protects it from deletion.
+    ///
+    /// # Errors
+    /// [`Refused`](StorageError::Refused) if it does not exist, or an error of its file.
+    pub fn before_write(&self, batch: &Batch) -> Result<(), StorageError> {
+        let snapshot = batch.snapshot();
+        snapshot.map_or(Ok(()), |(meta, _)| self.name(meta.last).map(drop))
+    }
+
+    /// Deletes the snapshots that `state` no longer needs, and notes its cluster for new ones. Call this whenever a
+    /// changed state is durable, also after a [`MetadataUpdate`](crate::MetadataUpdate).
+    ///
+    /// # Errors
+    /// An error of the snapshot file or the operating system.
+    pub fn after_write(&self, state: &StoreState) -> Result<(), StorageError> {
+        self.set_cluster(state.cluster);
+        let named = self.state().named.map(|named| named.last);
+        match &state.snapshot {
+            Some(meta) if named != Some(meta.last) => {
+                self.set_named(self.name(meta.last)?);
+                self.remove_older()
+            }
+            _ => Ok(()),
+        }
+    }
+
     pub(crate) fn new(
         data_dir: &Path,
         cluster: Option<ClusterId>,
@@ -97,7 +145,7 @@ impl SnapshotFiles {
     }
 
     /// From now on, no snapshot can be created, finished or opened.
-    pub(crate) fn close(&self) {
+    pub fn close(&self) {
         self.state().closed = true;
     }
 

@@ -100,6 +100,22 @@ fn the_file_can_contain_all_settings_and_a_variable_can_name_it() {
 }
 
 #[test]
+fn the_store_comes_from_any_source() {
+    use crate::StoreKind::{RocksDb, Segments};
+    let file = file("store = \"segments\"");
+    let (path, variables) = (Some(file.path()), [("RAFT_STORE", "rocksdb")]);
+    let store = |read: Result<Config, _>| read.unwrap().store_kind;
+    assert_eq!(store(read(&[], &[], None)), None);
+    assert_eq!(store(read(&[], &[], path)), Some(Segments));
+    assert_eq!(store(read(&[], &variables, path)), Some(RocksDb));
+    let flags = ["--store=segments"];
+    assert_eq!(store(read(&flags, &variables, None)), Some(Segments));
+    let error = error(&["--store=sqlite"], &[], None);
+    let names_both = error.contains("rocksdb") && error.contains("segments");
+    assert!(error.starts_with("--store: ") && names_both, "{error}");
+}
+
+#[test]
 fn off_overrides_a_lower_source() {
     let file = file("retention_entries = 100");
     let path = Some(file.path());

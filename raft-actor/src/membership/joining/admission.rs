@@ -70,7 +70,7 @@ impl Admissions {
             awaited: BTreeSet::new(),
             folder: match &config.store {
                 Store::Folder(folder) => Some(folder.clone()),
-                Store::Missing | Store::Memory(_) => None,
+                Store::Missing | Store::Memory(_) | Store::Custom(_) => None,
             },
             looked: now,
             described: None,

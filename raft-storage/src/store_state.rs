@@ -1,0 +1,393 @@
+//! The rules of a log store, without a disk: [`StoreState`].
+//!
+//! Invariants:
+//! - A call that returns an error changes nothing.
+//! - `configurations` contains exactly the entries of this kind that are in the log.
+
+use std::{collections::BTreeMap, path::Path, path::PathBuf, sync::Arc};
+
+use bytes::{BufMut as _, Bytes};
+use raft_core::{
+    ClusterId, Entry, EntryKind, HardState, Incarnation, LogIndex, NodeId, Recovered, SnapshotMeta,
+    membership::Configuration,
+};
+
+use crate::{
+    Batch, Damage, Identity, LogStore, MetadataUpdate, OpenError, OpenedStore, StorageError,
+    StoredItem,
+    format::{
+        checksummed::Fields,
+        records::{self, FolderOwner, RecordBody, put_id, read_id},
+    },
+    outline::LogOutline,
+    store::{check_id, random_incarnation},
+};
+
+/// The name of the encoded state, in its checksum and in errors.
+const RECORD: &str = "state";
+
+/// Everything that a [`LogStore`] keeps besides its entries and snapshots, and the rules for changing it.
+///
+/// Pass each call of your store to the method of the same name. If it succeeds, store the result of
+/// [`encode`](Self::encode) in the same atomic, synced write as the entries. It grows with the number of terms and
+/// membership changes in the log and with the number of cursors, but not with the number of entries.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct StoreState {
+    /// The place of the store, for errors.
+    pub(crate) path: PathBuf,
+    node: Option<NodeId>,
+    pub(crate) incarnation: Option<Incarnation>,
+    pub(crate) starts: u64,
+    pub(crate) cluster: Option<ClusterId>,
+    known: Option<Configuration>,
+    hard_state: HardState,
+    outline: LogOutline,
+    pub(crate) snapshot: Option<SnapshotMeta>,
+    configurations: Vec<(LogIndex, Bytes)>,
+    cursors: BTreeMap<String, LogIndex>,
+}
+
+impl StoreState {
+    /// Decodes the state of the store at `path`, which only appears in errors. A new store has no bytes yet.
+    ///
+    /// # Errors
+    /// [`Damaged`](StorageError::Damaged) if the bytes are not a result of [`encode`](Self::encode).
+    pub fn load(path: impl AsRef<Path>, stored: Option<&[u8]>) -> Result<Self, StorageError> {
+        let empty = Self {
+            path: path.as_ref().to_owned(),
+            ..Self::default()
+        };
+        match stored.map(|bytes| records::decode(RECORD.as_bytes(), bytes)) {
+            None => Ok(empty),
+            Some(Ok(state)) => Ok(Self {
+                path: empty.path,
+                ..state
+            }),
+            Some(Err(damage)) => Err(empty.damaged(StoredItem::Record(RECORD), damage)),
+        }
+    }
+
+    /// Returns the state as bytes with a version and a checksum. Later releases can [`load`](Self::load) them.
+    #[must_use]
+    pub fn encode(&self) -> Vec<u8> {
+        records::encode(RECORD.as_bytes(), self)
+    }
+
+    /// Counts a start. From now on, the store belongs to `node`, if that is given. Call this once when the store is
+    /// opened, and make the state durable before you return the store.
+    ///
+    /// # Errors
+    /// [`WrongNode`](OpenError::WrongNode) if the store belongs to another node, [`Damaged`](OpenError::Damaged) if the
+    /// log contains an invalid list of members, and [`Storage`](OpenError::Storage) if the id is 0.
+    pub fn start(&mut self, node: Option<NodeId>) -> Result<(), OpenError> {
+        check_id(node).map_err(StorageError::Refused)?;
+        let dir = self.path.clone();
+        if let (Some(belongs_to), Some(asked)) = (self.node, node)
+            && belongs_to != asked
+        {
+            return Err(OpenError::WrongNode {
+                dir,
+                belongs_to,
+                asked,
+            });
+        }
+        for (index, data) in &self.configurations {
+            if let Err(error) = Configuration::decode(data) {
+                let cause = self.damaged(StoredItem::Entry(*index), error.into());
+                return Err(OpenError::Damaged { dir, cause });
+            }
+        }
+        if self.incarnation.is_none() {
+            self.incarnation = Some(random_incarnation()?);
+        }
+        self.node = self.node.or(node);
+        self.starts += 1;
+        Ok(())
+    }
+
+    /// Returns what a node needs to run with `store`. Call this after [`start`](Self::start).
+    pub fn opened(&self, store: impl LogStore) -> OpenedStore {
+        let decode = |(index, data): &(_, Bytes)| Some((*index, Configuration::decode(data).ok()?));
+        OpenedStore {
+            store: Box::new(store),
+            recovered: Recovered {
+                hard_state: self.hard_state,
+                snapshot: self.snapshot.clone(),
+                log_start: self.outline.start(),
+                last: self.outline.last(),
+                terms: self.outline.terms().to_vec(),
+                configurations: self.configurations.iter().filter_map(decode).collect(),
+                ..Recovered::default()
+            },
+            identity: Identity {
+                node: self.node,
+                incarnation: self.owner().incarnation,
+                starts: self.starts,
+                cluster: self.cluster,
+                known: self.known.clone(),
+            },
+            cursors: self.cursors.clone(),
+        }
+    }
+
+    /// Checks a batch for [`LogStore::write`], and applies it. The store then adds [`Batch::entries`], which replace
+    /// entries with the same index, and can delete all entries outside of [`indexes`](Self::indexes).
+    ///
+    /// # Errors
+    /// [`Refused`](StorageError::Refused) if the batch contradicts the log, the term or the vote.
+    pub fn write(&mut self, batch: &Batch) -> Result<(), StorageError> {
+        let after = self.outline.after(self.hard_state, batch);
+        self.outline = after.map_err(StorageError::Refused)?;
+        self.hard_state = batch.hard_state().unwrap_or(self.hard_state);
+        if batch.replaced().is_some() {
+            self.configurations.clear();
+        }
+        if let Some(from) = batch.truncate_from() {
+            self.configurations.retain(|(index, _)| *index < from);
+        }
+        for entry in batch.entries() {
+            if entry.kind == EntryKind::Configuration {
+                let data = Bytes::copy_from_slice(&entry.data);
+                self.configurations.push((entry.id.index, data));
+            }
+        }
+        if let Some((meta, start)) = batch.snapshot() {
+            self.configurations.retain(|(at, _)| *at > start.index);
+            self.snapshot = Some(meta.clone());
+        }
+        Ok(())
+    }
+
+    /// Checks an update for [`LogStore::record`], and applies it.
+    ///
+    /// # Errors
+    /// [`Refused`](StorageError::Refused) if the update is invalid, or contradicts the stored node or cluster.
+    pub fn record(&mut self, update: &MetadataUpdate) -> Result<(), StorageError> {
+        // The id from a list of peers can change until the node has taken part in a cluster.
+        let is_unused = self.known.is_none()
+            && self.cluster.is_none()
+            && self.hard_state == HardState::default()
+            && self.outline == LogOutline::default();
+        let checked = update.check(self.node.filter(|_| !is_unused), self.cluster);
+        let cursors = checked.and_then(|()| update.cursors_over(&self.cursors));
+        self.cursors = cursors.map_err(StorageError::Refused)?;
+        self.node = update.node.or(self.node);
+        self.known = update.known.clone().or(self.known.take());
+        self.cluster = self.cluster.or(update.cluster);
+        Ok(())
+    }
+
+    /// Returns the result of [`LogReader::read`](crate::LogReader::read). `stored` iterates over the stored entries
+    /// from `from` on, and is consumed only as far as necessary. This state and these entries must be the result of the
+    /// same write.
+    ///
+    /// # Errors
+    /// Those of `LogReader::read`, and the first one in `stored`.
+    pub fn read(
+        &self,
+        from: LogIndex,
+        through: LogIndex,
+        bytes_max: usize,
+        mut stored: impl Iterator<Item = Result<Entry, StorageError>>,
+    ) -> Result<Vec<Entry>, StorageError> {
+        let (first, last) = self.indexes().into_inner();
+        if from > through {
+            return Err(StorageError::EmptyRange { from, through });
+        } else if from < first {
+            return Err(StorageError::Compacted { first });
+        } else if from > last {
+            return Err(StorageError::Missing { index: from, last });
+        }
+        let (mut entries, mut bytes) = (Vec::new(), 0);
+        for index in (from.0..=through.min(last).0).map(LogIndex) {
+            let entry = stored.next().transpose()?;
+            let entry = entry.filter(|entry| entry.id.index == index);
+            let entry =
+                entry.ok_or_else(|| self.damaged(StoredItem::Entry(index), Damage::Absent))?;
+            bytes += entry.size_bytes();
+            entries.push(entry);
+            if bytes >= bytes_max {
+                break;
+            }
+        }
+        Ok(entries)
+    }
+
+    /// Returns the indexes of the entries in the log. If it is empty, the start is one more than the end.
+    #[must_use]
+    pub fn indexes(&self) -> std::ops::RangeInclusive<LogIndex> {
+        self.outline.start().index.next()..=self.outline.last().index
+    }
+
+    /// Forgets the entries from `from` on, without any check.
+    pub(crate) fn truncate(&mut self, from: LogIndex) {
+        self.outline.truncate(from);
+        self.configurations.retain(|(index, _)| *index < from);
+    }
+
+    fn owner(&self) -> FolderOwner {
+        FolderOwner {
+            node: self.node,
+            incarnation: self.incarnation.unwrap_or(Incarnation(0)),
+            starts: self.starts,
+        }
+    }
+
+    fn damaged(&self, item: StoredItem, damage: Damage) -> StorageError {
+        let path = self.path.clone();
+        StorageError::Damaged { path, item, damage }
+    }
+}
+
+/// A list begins with its length, and an `Option` is a list of at most one item.
+impl RecordBody for StoreState {
+    fn write(&self, out: &mut Vec<u8>) {
+        self.owner().write(out);
+        self.hard_state.write(out);
+        put_list(out, self.cluster.iter(), |out, id| id.write(out));
+        put_list(out, self.known.iter(), |out, known| {
+            put_bytes(out, &known.encode());
+        });
+        put_list(out, self.snapshot.iter(), |out, meta| {
+            put_id(out, meta.last);
+            put_bytes(out, &meta.configuration.encode());
+        });
+        put_id(out, self.outline.start());
+        put_list(out, self.outline.terms().iter().copied(), put_id);
+        out.put_u64(self.outline.last().index.0);
+        put_list(out, self.configurations.iter(), |out, (index, data)| {
+            out.put_u64(index.0);
+            put_bytes(out, data);
+        });
+        put_list(out, self.cursors.iter(), |out, (name, index)| {
+            put_bytes(out, name.as_bytes());
+            out.put_u64(index.0);
+        });
+    }
+
+    fn read(fields: &mut Fields<'_>) -> Result<Self, Damage> {
+        let members = |fields: &mut Fields<'_>| Ok(Configuration::decode(&read_bytes(fields)?)?);
+        let owner = FolderOwner::read(fields)?;
+        let hard_state = HardState::read(fields)?;
+        let cluster = read_list(fields, ClusterId::read)?.pop();
+        let known = read_list(fields, members)?.pop();
+        let mut snapshot = read_list(fields, |fields| {
+            Ok(SnapshotMeta {
+                last: read_id(fields)?,
+                configuration: Arc::new(members(fields)?),
+            })
+        })?;
+        let covered = snapshot.last().map(|meta| meta.last).unwrap_or_default();
+        let mut outline = LogOutline::new(read_id(fields)?, covered);
+        let (terms, last) = (read_list(fields, read_id)?, LogIndex(fields.u64()?));
+        for first in terms {
+            outline.append(first, last);
+        }
+        let configurations = read_list(fields, |fields| {
+            Ok((LogIndex(fields.u64()?), read_bytes(fields)?))
+        })?;
+        let cursors = read_list(fields, |fields| {
+            let name = String::from_utf8_lossy(&read_bytes(fields)?).into_owned();
+            Ok((name, LogIndex(fields.u64()?)))
+        })?;
+        Ok(Self {
+            path: PathBuf::new(),
+            node: owner.node,
+            incarnation: (owner.starts > 0).then_some(owner.incarnation),
+            starts: owner.starts,
+            cluster,
+            known,
+            hard_state,
+            outline,
+            snapshot: snapshot.pop(),
+            configurations,
+            cursors: cursors.into_iter().collect(),
+        })
+    }
+}
+
+fn put_list<T>(
+    out: &mut Vec<u8>,
+    items: impl ExactSizeIterator<Item = T>,
+    put: impl Fn(&mut Vec<u8>, T),
+) {
+    out.put_u64(items.len() as u64);
+    items.for_each(|item| put(out, item));
+}
+
+fn read_list<T>(
+    fields: &mut Fields<'_>,
+    read: impl Fn(&mut Fields<'_>) -> Result<T, Damage>,
+) -> Result<Vec<T>, Damage> {
+    (0..fields.u64()?).map(|_| read(fields)).collect()
+}
+
+fn put_bytes(out: &mut Vec<u8>, bytes: &[u8]) {
+    out.put_u64(bytes.len() as u64);
+    out.put_slice(bytes);
+}
+
+fn read_bytes(fields: &mut Fields<'_>) -> Result<Bytes, Damage> {
+    let len = usize::try_from(fields.u64()?).map_err(|_| Damage::Length)?;
+    let bytes = fields.0.split_off(..len).ok_or(Damage::Length)?;
+    Ok(Bytes::copy_from_slice(bytes))
+}
+
+#[cfg(test)]
+mod tests {
+    use raft_core::{LogId, SnapshotWrite, Term};
+
+    use super::*;
+    use crate::suite::batch_of;
+
+    fn used() -> StoreState {
+        let mut state = StoreState::load("here", None).unwrap();
+        state.incarnation = Some(Incarnation(7));
+        state.start(Some(NodeId(2))).unwrap();
+        let members = Configuration::of([NodeId(1), NodeId(2)]);
+        let update = MetadataUpdate {
+            node: None,
+            known: Some(members.clone()),
+            cluster: Some(ClusterId(9)),
+            cursors: [("mail".to_owned(), Some(LogIndex(3)))].into(),
+        };
+        state.record(&update).unwrap();
+        let mut batch = batch_of(1, 1..=5);
+        let kind = EntryKind::Configuration;
+        let entry = Entry::new(Term(2), LogIndex(6), kind, members.encode());
+        let (term, voted_for) = (Term(2), Some(NodeId(1)));
+        batch.push(Some(HardState { term, voted_for }), None, [entry].into());
+        batch.push_snapshot(SnapshotWrite {
+            snapshot: SnapshotMeta {
+                last: LogId::new(Term(1), LogIndex(4)),
+                configuration: members.into(),
+            },
+            log_start: LogId::new(Term(1), LogIndex(2)),
+            replaces_log: false,
+        });
+        state.write(&batch).unwrap();
+        state
+    }
+
+    #[test]
+    fn the_encoding_is_stable_and_detects_damage() {
+        let mut bytes = used().encode();
+        assert_eq!(StoreState::load("here", Some(&bytes)).unwrap(), used());
+        assert_eq!(crc32c::crc32c(&bytes), 0, "users have stored these bytes");
+        bytes[20] ^= 1;
+        let error = StoreState::load("here", Some(&bytes)).unwrap_err();
+        let expected = "here: the record \"state\" does not match its checksum";
+        assert!(error.to_string().starts_with(expected), "{error}");
+    }
+
+    #[test]
+    fn a_read_reports_an_entry_that_the_store_has_lost() {
+        for kept in [&[3, 5][..], &[3]] {
+            let all = batch_of(1, 3..=5);
+            let stored = all.entries().filter(|e| kept.contains(&e.id.index.0));
+            let read = used().read(LogIndex(3), LogIndex(5), 1000, stored.cloned().map(Ok));
+            let error = read.unwrap_err().to_string();
+            assert!(error.starts_with("here: entry 4 is missing"), "{error}");
+        }
+    }
+}
