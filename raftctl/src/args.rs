@@ -11,7 +11,7 @@ Exit codes: 0 success; 1 the folder has a problem, or the operation was refused 
 
 Start with `raftctl log status DIR` for the data folder of each node. Without --yes, no data folder is changed.";
 
-/// Inspects, checks, backs up and recovers the data folders of nodes, and creates certificates.
+/// Inspects, checks, backs up, converts and recovers the data folders of nodes, and creates certificates.
 ///
 /// DIR is the data folder of a node. Commands that only read can be used while the node runs, and change nothing.
 #[derive(Debug, Parser)]
@@ -43,6 +43,12 @@ pub(crate) enum Command {
     /// resort, for `recover`. Never start it as the node while other members of the cluster run: it lacks the votes and
     /// the entries that the node has acknowledged since.
     Backup(BackupArgs),
+    /// Convert the data folder of a stopped node to the other store: from RocksDB to segments, or back.
+    ///
+    /// Everything is checked and copied to the folder TO, with which the node then continues as the same member. DIR is
+    /// disabled permanently. Convert one node at a time: the nodes of a cluster can use different stores. If the command is
+    /// interrupted, run it again with the same arguments. Without --yes, it only prints what it would do.
+    Convert(ConvertArgs),
     /// Let the remaining nodes continue after the permanent loss of a majority. This is the last resort.
     ///
     /// Stop all remaining nodes, run this on the data folder of EACH of them with the same --voters, and start them again.
@@ -189,6 +195,17 @@ pub(crate) struct BackupArgs {
     pub(crate) dir: PathBuf,
     /// The folder for the copy. It must be empty or not exist.
     pub(crate) to: PathBuf,
+}
+
+#[derive(Debug, clap::Args)]
+pub(crate) struct ConvertArgs {
+    /// The data folder.
+    pub(crate) dir: PathBuf,
+    /// The new data folder. It must be empty or not exist.
+    pub(crate) to: PathBuf,
+    /// Convert the folder. Without this flag, nothing is changed.
+    #[arg(long)]
+    pub(crate) yes: bool,
 }
 
 #[derive(Debug, clap::Args)]

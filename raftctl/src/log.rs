@@ -35,6 +35,7 @@ pub(crate) fn status(dir: &Path, out: &mut Out) -> anyhow::Result<Exit> {
 /// The status in words. `unknown` is the reason if it is unknown whether the folder is in use.
 fn status_lines(status: &FolderStatus, unknown: Option<&StorageError>) -> Vec<String> {
     let mut lines = vec![row("data folder", status.dir.display())];
+    lines.extend(store(status).map(|store| row("store", store)));
     lines.push(match unknown {
         Some(reason) => row("in use", format!("unknown: {reason}")),
         None => row("in use", in_use(status.used)),
@@ -75,6 +76,11 @@ fn status_lines(status: &FolderStatus, unknown: Option<&StorageError>) -> Vec<St
         (None, None) => "a node can start on this folder when it is no longer in use".to_owned(),
     });
     lines
+}
+
+/// The name of the folder's store. It is unknown without a valid mark file, which the refusal then reports.
+fn store(status: &FolderStatus) -> Option<String> {
+    Some(offline::store_kind(&status.dir).ok()?.to_string())
 }
 
 /// Whether the folder is a backup that was neither started nor recovered. Only a backup has an owner but no starts.
@@ -190,6 +196,7 @@ fn status_json(status: &FolderStatus, unknown: Option<&StorageError>) -> Value {
     };
     json!({
         "dir": status.dir.display().to_string(),
+        "store": store(status),
         // If this is unknown, scripts must not treat the folder as free.
         "in_use": in_use,
         "in_use_unknown": unknown.map(ToString::to_string),

@@ -10,6 +10,7 @@ mod args;
 mod backup;
 mod cert;
 mod command;
+mod convert;
 mod entries;
 mod log;
 mod members;
@@ -38,6 +39,7 @@ fn main() {
         Command::Snapshot(SnapshotCommand::Export(args)) => snapshot::export(args, &mut out),
         Command::Snapshot(SnapshotCommand::Import(args)) => snapshot::import(args, &mut out),
         Command::Backup(args) => backup::backup(args, &mut out),
+        Command::Convert(args) => convert::convert(args, &mut out),
         Command::Cert(CertCommand::Ca(args)) => cert::ca(args, &mut out),
         Command::Cert(CertCommand::Node(args)) => cert::node(args, &mut out),
         Command::Recover(args) => recover::recover(args, &mut out),

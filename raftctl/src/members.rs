@@ -81,6 +81,8 @@ pub(crate) fn refusal_line(refusal: &OpenError) -> String {
         OpenError::Refused { cause } if !is_read_only(refusal) => {
             format!("this folder cannot be read: {cause}")
         }
+        // The node can have the feature that this program lacks.
+        OpenError::NoRocksDb { .. } => format!("this folder cannot be read: {refusal}"),
         refusal => format!("a node would not start on this folder: {refusal}"),
     }
 }
@@ -103,6 +105,7 @@ pub(crate) fn opens(status: &FolderStatus) -> Option<bool> {
     match &status.refusal {
         None => Some(true),
         Some(refusal @ OpenError::Refused { .. }) if !is_read_only(refusal) => None,
+        Some(OpenError::NoRocksDb { .. }) => None,
         Some(_) => Some(false),
     }
 }
