@@ -8,6 +8,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context as _, Result, bail, ensure};
 use clap::ValueEnum;
 use processes::free_ports;
+use raft_storage::StoreKind;
 use serde::{Deserialize, Serialize};
 use tempfile::TempDir;
 
@@ -23,7 +24,7 @@ pub(crate) const FOLLOWERS_APART_FROM: usize = 64;
 pub(crate) const ALL_APART_FROM: usize = 1_024;
 /// Up to so many proposals under way it is quicker to sync the log than to wake another thread that does.
 pub(crate) const INLINE_UP_TO: usize = 16;
-/// Behind so many bytes of commands a log's third file is under way: RocksDB begins one with each memtable of 32 MiB.
+/// After this many bytes, RocksDB reuses its log files, and segments have their full size.
 const WARM_BYTES: u64 = 100 << 20;
 
 /// Where the clients run.
@@ -104,8 +105,11 @@ impl Load {
 }
 
 /// What a cluster is made of.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub(crate) struct Shape {
+    /// The log store, unless the logs are in memory.
+    #[serde(serialize_with = "as_text")]
+    pub(crate) store: StoreKind,
     /// How many voters.
     pub(crate) nodes: usize,
     /// Whether there is a learner in a process of its own, for clients outside.
@@ -126,7 +130,27 @@ pub(crate) struct Shape {
     pub(crate) sync_inline: Option<bool>,
 }
 
+fn as_text<S: serde::Serializer>(store: &StoreKind, serializer: S) -> Result<S::Ok, S::Error> {
+    serializer.collect_str(store)
+}
+
 impl Shape {
+    /// Three voters with the default settings and one subscriber each.
+    pub(crate) fn three(store: StoreKind) -> Self {
+        Self {
+            store,
+            nodes: 3,
+            outside: false,
+            memory: false,
+            apart: None,
+            tls: false,
+            subscribers: 1,
+            tally: false,
+            here: false,
+            sync_inline: None,
+        }
+    }
+
     /// The same for this load.
     pub(crate) fn under(&self, load: &Load) -> Self {
         let apart = self.apart.unwrap_or(Apart::under(load));
@@ -269,8 +293,7 @@ impl Cluster {
         })
     }
 
-    /// Proposes until the logs' files are written over old ones, as they are for good from the third of each start on: a
-    /// new one grows with each sync, for which the file system writes a second time.
+    /// Proposes until the stores write as they do for the rest of a node's life.
     pub(crate) fn warm(&mut self) -> Result<()> {
         let load = Load {
             node: 0,
@@ -461,6 +484,7 @@ fn start_node(
         format!("--id={id}"),
         format!("--peers={}", peers(voters)),
         format!("--data={}", data.display()),
+        format!("--store={}", shape.store),
         format!("--subscribers={}", shape.subscribers),
     ]);
     arguments.extend(threads(shape));
@@ -499,6 +523,7 @@ fn start_outside(
         format!("--join={}", voters.join(",")),
         "--learner=on".to_owned(),
         format!("--data={}", folder.join(name).display()),
+        format!("--store={}", shape.store),
         format!("--subscribers={}", shape.subscribers),
     ]);
     arguments.extend(threads(shape));

@@ -1,4 +1,4 @@
-//! Benchmarks raft-actor on one machine, with RocksDB and fsync. The nodes are child processes of this program. Clients
+//! Benchmarks raft-actor on one machine, with either store and fsync. The nodes are child processes of this program. Clients
 //! run on their own threads in the process of the leader, of a follower, or of a node that joins to serve them.
 //!
 //! - [`run`] the parent: starts a cluster, requests each measurement, prints the table, JSON and figures
@@ -69,6 +69,9 @@ enum Command {
     /// Fills a store.
     #[command(hide = true)]
     StorageFill(storage::Fill),
+    /// Opens a store.
+    #[command(hide = true)]
+    StorageOpen(storage::Folder),
     /// Writes many entries.
     #[command(hide = true)]
     StorageVolume(storage::Volume),
@@ -84,6 +87,7 @@ fn main() -> ExitCode {
         Some(Command::Nodes(options)) => node::run_all(&options).map(|()| true),
         Some(Command::Storage(options)) => storage::run(&options),
         Some(Command::StorageFill(options)) => storage::fill(&options).map(|()| true),
+        Some(Command::StorageOpen(folder)) => storage::open(&folder).map(|()| true),
         Some(Command::StorageVolume(options)) => storage::volume(&options).map(|()| true),
     };
     match result {

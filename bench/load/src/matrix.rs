@@ -2,7 +2,7 @@
 //!
 //! - [`plan`] the clusters and the measurements on each
 //! - [`beside`] compares two clusters that differ in one setting
-//! - [`logs`] replay, restart, and logs of different lengths
+//! - [`logs`] replay, restart, opening, and logs of different lengths
 //! - [`quiet`] repeats measurements that other processes disturbed
 //! - [`visits`] saves results so that an interrupted run can resume
 //! - [`ratios`] the figures
@@ -23,6 +23,7 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
 use processes::{Verdict, figures_folder, write_figures};
+use raft_storage::StoreKind;
 use serde::Serialize;
 
 use crate::cluster::Place;
@@ -30,22 +31,24 @@ use crate::clusters::Clusters;
 use crate::machine::Machine;
 use crate::physics::Physics;
 use crate::plot::{self, Point, Series};
-use crate::protocol::Operation;
 use crate::report::{Report, Row, target};
-use plan::{Cell, Group, Kind, PAYLOAD};
+use plan::{Cell, Group, Kind};
 use quiet::{Patience, quiet};
 use ratios::{BESIDE_RATIO, BOUND_US, QUORUM_US, median};
 use visits::{Visit, Visits};
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Options {
-    /// Use fewer clients and payload sizes, and one-second measurements. Takes two to three minutes.
+    /// Measure for one second each, and skip the long logs.
     #[arg(long)]
     quick: bool,
+    /// The stores to measure.
+    #[arg(long, value_delimiter = ',', default_value = "rocksdb,segments")]
+    store: Vec<StoreKind>,
     /// The number of rounds.
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u64).range(1..=100))]
     rounds: u64,
-    /// Seconds per measurement, after a warm-up [default: 5; 1 with --quick].
+    /// Seconds per measurement, after a warm-up [default: 3; 1 with --quick].
     #[arg(long, value_parser = clap::value_parser!(u64).range(1..=600))]
     secs: Option<u64>,
     /// Measure only the groups whose name contains one of these strings.
@@ -76,10 +79,10 @@ pub(crate) fn run(options: &Options) -> Result<bool> {
         let only = &options.only;
         only.is_empty() || only.iter().any(|part| group.name.contains(part))
     };
-    let mut groups = plan::groups(options.quick);
+    let mut groups = plan::groups(options.quick, &options.store);
     groups.retain(wanted);
     ensure!(!groups.is_empty(), "there is no such group");
-    let window_ms = options.secs.unwrap_or(if options.quick { 1 } else { 5 }) * 1_000;
+    let window_ms = options.secs.unwrap_or(if options.quick { 1 } else { 3 }) * 1_000;
     let form = format!("{} {window_ms}", options.quick);
     let mut visits = Visits::open(&target.join("bench-matrix"), &form)?;
     let machine = Machine::look(data)?;
@@ -100,7 +103,7 @@ pub(crate) fn run(options: &Options) -> Result<bool> {
             };
             let group = &groups[place];
             println!("round {} of {rounds}, {}", round + 1, group.name);
-            if let Some(visit) = visits.find(round, group.name) {
+            if let Some(visit) = visits.find(round, &group.name) {
                 for row in &visit.rows {
                     print!("{}", Report::lines(row));
                 }
@@ -110,8 +113,8 @@ pub(crate) fn run(options: &Options) -> Result<bool> {
             visits.add(visit.with_context(|| format!("measuring {}", group.name))?)?;
         }
     }
-    let figures = ratios::figures(&visits, rounds);
-    print!("\n{}", figures.text());
+    let figures = ratios::figures(&visits, rounds, &options.store);
+    print!("\n{}\n{}", medians(&groups, &visits), figures.text());
     write_figures("bench.txt", figures.text(), &target)?;
     let written = serde_json::to_string_pretty(&Written {
         machine: &machine,
@@ -137,17 +140,14 @@ fn visit(
             for cell in cells {
                 let load = cell.load(window_ms);
                 let cluster = clusters.of(shape.under(&load), data)?;
-                let alone = group.name == plan::THREE && cell.is_one_proposal();
-                let mut measure = || -> Result<_> {
+                let alone = !shape.memory && *cell == Cell::propose(Place::Leader, 1);
+                let measure = || -> Result<_> {
                     let before = alone.then(|| physics(data)).transpose()?;
                     let row = cluster.measure(cell.at, load)?;
                     let after = alone.then(|| physics(data)).transpose()?;
                     Ok((before, row, after))
                 };
-                let (before, row, after) = match group.judges(cell) {
-                    true => quiet(patience, measure, |(_, row, _)| row)?,
-                    false => measure()?,
-                };
+                let (before, row, after) = quiet(patience, measure, |(_, row, _)| row)?;
                 print!("{}", Report::lines(&row));
                 if let (Some(before), Some(after)) = (before, after) {
                     let bound = f64::midpoint(before.bound_us(), after.bound_us());
@@ -164,24 +164,20 @@ fn visit(
             clusters.end()?;
             delivered = clusters.delivered;
         }
-        Kind::Beside {
-            plain,
-            other,
-            cell,
-            times,
-        } => {
-            let both = beside::beside((plain, other), cell, *times, window_ms, data, patience)?;
+        Kind::Beside { plain, other, cell } => {
+            let both = beside::beside((plain, other), cell, round, window_ms, data, patience)?;
             numbers.insert(BESIDE_RATIO.to_owned(), both.ratio);
             (rows, delivered) = (both.rows, both.delivered);
         }
-        Kind::Log { entries } => numbers = logs::replay_and_restart(*entries, data)?,
-        Kind::Length { short, long } => {
-            numbers = logs::lengths(*short, *long, window_ms, data, patience)?;
+        Kind::Log { store, entries } => numbers = logs::replay_and_restart(*store, *entries, data)?,
+        Kind::Opening { store, entries } => numbers = logs::opening(*store, *entries, data)?,
+        Kind::Length { store, short, long } => {
+            numbers = logs::lengths(*store, (*short, *long), window_ms, data, patience)?;
         }
     }
     Ok(Visit {
         round,
-        group: group.name.to_owned(),
+        group: group.name.clone(),
         rows,
         numbers,
         delivered,
@@ -193,62 +189,67 @@ fn physics(data: &Path) -> Result<Physics> {
     Physics::measure(data, Duration::from_millis(400))
 }
 
-impl Cell {
-    fn is_one_proposal(&self) -> bool {
-        (self.at, self.operation, self.clients) == (Place::Leader, Operation::Propose, 1)
-            && self.payload == PAYLOAD
-    }
+/// Returns the rows of a cell in all rounds.
+fn rows<'a>(visits: &'a Visits, group: &Group, cell: &Cell) -> Vec<&'a Row> {
+    let visits = visits.done.iter().filter(|visit| visit.group == group.name);
+    visits.filter_map(|visit| visit.row(cell)).collect()
 }
 
-/// Proposals and reads over clients, and proposals by payload, each point the median of all rounds.
-fn draw(groups: &[Group], visits: &Visits, machine: &Machine, folder: &Path) -> Result<()> {
-    let mut proposals = Vec::new();
-    let mut reads = Vec::new();
+/// Returns a table of all cells, with the medians of all rounds.
+fn medians(groups: &[Group], visits: &Visits) -> String {
+    let mut text = format!(
+        "{:<46} clients  payload     per s  median ms   p99 ms   CPU µs\n",
+        "medians of all rounds"
+    );
     for group in groups {
-        let Kind::Loads(_, cells) = &group.kind else {
-            continue;
-        };
-        let rows_of = |cell: &Cell| -> Vec<&Row> {
-            let visits = visits.done.iter().filter(|visit| visit.group == group.name);
-            visits.filter_map(|visit| visit.row(cell)).collect()
-        };
-        for at in [Place::Leader, Place::Follower, Place::Outside] {
-            for (operation, plot) in [
-                (Operation::Propose, &mut proposals),
-                (Operation::Read, &mut reads),
-            ] {
-                let cells = cells.iter().filter(|cell| {
-                    let usual = operation == Operation::Read || cell.payload == PAYLOAD;
-                    (cell.at, cell.operation) == (at, operation) && usual
-                });
-                let points: Vec<_> = cells.filter_map(|cell| middle(&rows_of(cell))).collect();
-                if !points.is_empty() {
-                    let name = match at {
-                        Place::Follower => format!("{}, at a follower", group.name),
-                        Place::Leader | Place::Outside => group.name.to_owned(),
-                    };
-                    plot.push(Series { name, points });
-                }
-            }
+        for cell in group.cells() {
+            let rows = rows(visits, group, cell);
+            let over = |value: fn(&Row) -> f64| {
+                median(rows.iter().map(|row| value(row)).collect()).unwrap_or(f64::NAN)
+            };
+            text += &format!(
+                "{:<27} {:<18} {:>7} {:>8} {:>9.0} {:>10.3} {:>8.2} {:>8.1}\n",
+                group.name,
+                format!("{:?}, {}", cell.operation, cell.at.name()),
+                cell.clients,
+                cell.payload,
+                over(|row| row.commits_per_s as f64),
+                over(|row| row.measured.median_us as f64 / 1e3),
+                over(|row| row.measured.p99_us as f64 / 1e3),
+                over(|row| row.cpu_us_per_commit),
+            );
         }
     }
-    for (name, what, series) in [
-        (
-            "bench.svg",
-            "Proposals of 256 bytes, with fsync unless in memory",
-            proposals,
-        ),
-        ("bench-reads.svg", "Linearizable reads", reads),
-    ] {
-        if !series.is_empty() {
-            plot::draw(
-                &format!("{what}, {}", machine.date),
-                &series,
-                &folder.join(name),
-            )?;
+    text
+}
+
+/// Plots proposals at the leader by the number of clients. Each point is the median of all rounds.
+fn draw(groups: &[Group], visits: &Visits, machine: &Machine, folder: &Path) -> Result<()> {
+    let line = |group: &Group| {
+        let cells = group
+            .cells()
+            .iter()
+            .filter(|cell| **cell == Cell::propose(Place::Leader, cell.clients));
+        Series {
+            name: group.name.clone(),
+            points: cells
+                .filter_map(|cell| middle(&rows(visits, group, cell)))
+                .collect(),
         }
+    };
+    let series: Vec<_> = groups
+        .iter()
+        .map(line)
+        .filter(|line| line.points.len() > 1)
+        .collect();
+    if series.is_empty() {
+        return Ok(());
     }
-    Ok(())
+    let title = format!(
+        "Proposals of 256 bytes, with fsync unless in memory, {}",
+        machine.date
+    );
+    plot::draw(&title, &series, &folder.join("bench.svg"))
 }
 
 /// The medians of several measurements of the same.

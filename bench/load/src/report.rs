@@ -56,7 +56,7 @@ pub(crate) struct Share {
 }
 
 /// All that was measured on one cluster.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Serialize)]
 pub(crate) struct Report {
     pub(crate) machine: Machine,
     #[serde(flatten)]
@@ -96,6 +96,7 @@ impl Report {
     /// The line that says where this was measured.
     pub(crate) fn heading(&self) -> String {
         let Shape {
+            store,
             nodes,
             outside,
             memory,
@@ -142,7 +143,7 @@ impl Report {
                 (false, Some(true)) => ", on one thread",
                 _ => on,
             };
-            format!("{voters}{outside}, one process each{on}{synced}, fsync on{tls}")
+            format!("{voters}{outside}, one process each{on}{synced}, {store} with fsync{tls}")
         };
         let machine = &self.machine;
         format!("{what}; subscribers per node: {subscribers}\n{machine}")
@@ -316,29 +317,19 @@ pub(crate) mod tests {
         };
         Report {
             machine,
-            shape: Shape {
-                nodes: 3,
-                outside: false,
-                memory: false,
-                apart: None,
-                tls: false,
-                subscribers: 1,
-                tally: false,
-                here: false,
-                sync_inline: None,
-            },
+            shape: Shape::three(raft_storage::StoreKind::Segments),
             rows: clients.iter().map(row).collect(),
         }
     }
 
     #[test]
-    fn json_comes_back_as_it_went_and_keeps_the_names_that_others_read() {
+    fn json_keeps_the_names_that_others_read() {
         let report = report(&[1, 64]);
         let text = serde_json::to_string(&report).unwrap();
-        assert_eq!(serde_json::from_str::<Report>(&text).unwrap(), report);
         let value: serde_json::Value = serde_json::from_str(&text).unwrap();
         let row = &value["rows"][1];
         assert_eq!(value["nodes"], 3);
+        assert_eq!(value["store"], "segments");
         assert_eq!(row["clients"], 64);
         assert_eq!(row["commits_per_s"], 64_000);
         assert_eq!(row["cpu_us_per_commit"], 8.5);

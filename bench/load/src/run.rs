@@ -5,6 +5,7 @@ use std::path::PathBuf;
 use anyhow::{Context as _, Result};
 use clap::builder::RangedU64ValueParser;
 use processes::{Verdict, write_figures};
+use raft_storage::StoreKind;
 
 use crate::cluster::{Apart, Place, Shape};
 use crate::clusters::Clusters;
@@ -25,6 +26,9 @@ pub(crate) struct Options {
     /// The number of voters: 1 to 7.
     #[arg(long, default_value_t = 3, value_parser = RangedU64ValueParser::<usize>::new().range(1..=7))]
     nodes: usize,
+    /// The log store: rocksdb or segments.
+    #[arg(long, default_value_t, conflicts_with = "memory")]
+    store: StoreKind,
     /// The number of concurrent clients. Each value is measured separately.
     #[arg(long, value_delimiter = ',', default_value = "1,64,1024", value_parser = at_least_one())]
     clients: Vec<usize>,
@@ -83,6 +87,7 @@ pub(crate) struct Options {
 impl Options {
     fn shape(&self) -> Shape {
         Shape {
+            store: self.store,
             nodes: self.nodes,
             outside: self.reads.unwrap_or(self.at) == Place::Outside,
             memory: self.memory,

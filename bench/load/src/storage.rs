@@ -1,4 +1,4 @@
-//! Compares the log store alone ([`raft_storage`] on RocksDB) with a plain file that receives the same bytes and
+//! Compares the log store alone with a plain file that receives the same bytes and
 //! `fdatasync` calls. Both are measured in one run, because disk performance varies between runs.
 //!
 //! - [`batches`] synced batches of several sizes, alternating with the plain file
@@ -15,14 +15,16 @@ mod snapshot;
 mod volume;
 mod writer;
 
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
+use std::process::Command;
 
 use anyhow::{Context as _, Result};
 use processes::{Figures, Verdict, write_figures};
+use raft_storage::StoreKind;
 
 use crate::machine::Machine;
 use crate::report::target;
-pub(crate) use opening::{Fill, fill};
+pub(crate) use opening::{Fill, fill, growth, open};
 pub(crate) use volume::{Volume, volume};
 
 /// What each entry holds.
@@ -37,12 +39,45 @@ pub(crate) struct Options {
         default_value = "batches,reader,snapshot,opening,volume"
     )]
     parts: Vec<String>,
+    /// The stores to measure.
+    #[arg(long, value_delimiter = ',', default_value = "rocksdb,segments")]
+    store: Vec<StoreKind>,
     /// Use fewer rounds, and 10^6 entries instead of 10^7.
     #[arg(long)]
     quick: bool,
     /// Where to create the data folder, which is removed afterwards [default: the target folder].
     #[arg(long)]
     data: Option<PathBuf>,
+}
+
+/// The folder of a store.
+#[derive(Clone, Debug, clap::Args)]
+pub(crate) struct Folder {
+    /// The store's folder.
+    #[arg(long = "folder")]
+    pub(crate) path: PathBuf,
+    /// The kind of store.
+    #[arg(long, default_value_t)]
+    pub(crate) store: StoreKind,
+}
+
+impl Folder {
+    fn join(&self, name: &str) -> Self {
+        Self {
+            path: self.path.join(name),
+            store: self.store,
+        }
+    }
+
+    /// Returns a command that runs a subcommand of this program on this folder.
+    fn command(&self, subcommand: &str) -> Result<Command> {
+        let program = std::env::current_exe().context("cannot find the path of this program")?;
+        let mut command = processes::command(program);
+        command
+            .args([subcommand, "--store", &self.store.to_string(), "--folder"])
+            .arg(&self.path);
+        Ok(command)
+    }
 }
 
 /// True when no floor was missed.
@@ -55,23 +90,28 @@ pub(crate) fn run(options: &Options) -> Result<bool> {
         .tempdir_in(data)
         .with_context(|| format!("cannot create a folder in {}", data.display()))?;
     let machine = Machine::look(folder.path())?;
-    println!(
-        "raft-storage over RocksDB, one thread ({machine}), entries of {PAYLOAD} bytes, random"
-    );
-    let mut figures = Figures::of("storage");
-    for part in &options.parts {
-        let path = folder.path().join(part);
-        measure(part, &path, options.quick, &mut figures)
-            .with_context(|| format!("measuring {part}"))?;
-        std::fs::remove_dir_all(&path).with_context(|| format!("cannot remove {part}"))?;
+    let (mut text, mut ok) = (String::new(), true);
+    for &store in &options.store {
+        println!("{store}, one thread ({machine}), entries of {PAYLOAD} random bytes");
+        let mut figures = Figures::of(&format!("storage.{store}"));
+        for part in &options.parts {
+            let path = folder.path().join(part);
+            let folder = Folder { path, store };
+            measure(part, &folder, options.quick, &mut figures)
+                .with_context(|| format!("measuring {part}"))?;
+            std::fs::remove_dir_all(&folder.path)
+                .with_context(|| format!("cannot remove {part}"))?;
+        }
+        text += figures.text();
+        ok &= figures.verdict() == Verdict::Ok;
     }
-    print!("\n{}", figures.text());
-    write_figures("bench-storage.txt", figures.text(), &target)?;
-    Ok(figures.verdict() == Verdict::Ok)
+    print!("\n{text}");
+    write_figures("bench-storage.txt", &text, &target)?;
+    Ok(ok)
 }
 
-fn measure(part: &str, folder: &Path, quick: bool, figures: &mut Figures) -> Result<()> {
-    std::fs::create_dir(folder)?;
+fn measure(part: &str, folder: &Folder, quick: bool, figures: &mut Figures) -> Result<()> {
+    std::fs::create_dir(&folder.path)?;
     match part {
         "batches" => batches::measure(folder, quick, figures),
         "reader" => reader::measure(folder, quick, figures),
@@ -80,6 +120,15 @@ fn measure(part: &str, folder: &Path, quick: bool, figures: &mut Figures) -> Res
         "volume" => volume::measure(folder, quick, figures),
         _ => anyhow::bail!("there is no such part"),
     }
+}
+
+/// A number that the kernel gives under a name.
+fn field(path: &str, name: &str) -> Result<u64> {
+    let text = std::fs::read_to_string(path).with_context(|| path.to_owned())?;
+    let line = text.lines().find_map(|line| line.strip_prefix(name));
+    let number = line.and_then(|line| line.split_whitespace().next());
+    let number = number.with_context(|| format!("{path} does not contain {name}"))?;
+    Ok(number.parse()?)
 }
 
 /// The middle one.

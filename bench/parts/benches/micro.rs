@@ -18,6 +18,7 @@ use parts::mailbox::Mailbox;
 use parts::node::Nodes;
 use parts::protocol::Protocol;
 use parts::storage::Storage;
+use raft_storage::StoreKind;
 
 /// Commands to a batch: one alone, what a store puts into one value, what many clients make.
 const SIZES: [usize; 3] = [1, 64, 1024];
@@ -77,14 +78,17 @@ fn storage(criterion: &mut Criterion) {
     let target = std::path::Path::new(env!("CARGO_TARGET_TMPDIR"));
     let folder = tempfile::tempdir_in(target).unwrap();
     let next = std::cell::Cell::new(0);
-    let rocksdb = || {
+    let on_disk = |store| {
         next.set(next.get() + 1);
-        Storage::rocksdb(&folder.path().join(next.get().to_string())).unwrap()
+        Storage::in_folder(&folder.path().join(next.get().to_string()), store).unwrap()
     };
     for size in SIZES {
         let run = |store: &mut Storage, n| store.run(n, size).unwrap();
         part(criterion, ("storage", "memory", size), memory, run);
-        part(criterion, ("storage", "rocksdb_synced", size), rocksdb, run);
+        for store in [StoreKind::RocksDb, StoreKind::Segments] {
+            let name = format!("{store}_synced");
+            part(criterion, ("storage", &name, size), || on_disk(store), run);
+        }
     }
 }
 

@@ -3,7 +3,7 @@
 //!
 //! - [`protocol`] three cores on one thread
 //! - [`codec`] encoding and decoding the frames of a batch
-//! - [`storage`] writing a batch to memory and to RocksDB
+//! - [`storage`] writing a batch to memory, RocksDB or segments
 //! - [`node`] whole nodes (proposal queue, protocol, storage, ledger, delivery): one alone, or three over loopback
 //! - [`mailbox`] actor messages and other communication between threads
 //!

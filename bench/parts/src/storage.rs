@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use anyhow::Result;
 use raft_core::{LogIndex, NodeId};
-use raft_storage::{Batch, LogStore, MemoryDisk, open_rocksdb};
+use raft_storage::{Batch, LogStore, MemoryDisk, StoreKind, open_folder};
 
 use crate::Entries;
 
@@ -25,12 +25,12 @@ impl Storage {
         Ok(Self::of(MemoryDisk::new().open(Some(NodeId(1)))?.store))
     }
 
-    /// RocksDB in an empty folder.
+    /// A store in an empty folder.
     ///
     /// # Errors
     /// It could not be opened.
-    pub fn rocksdb(folder: &Path) -> Result<Self> {
-        Ok(Self::of(open_rocksdb(folder, Some(NodeId(1)))?.store))
+    pub fn in_folder(folder: &Path, store: StoreKind) -> Result<Self> {
+        Ok(Self::of(open_folder(folder, Some(NodeId(1)), store)?.store))
     }
 
     fn of(store: Box<dyn LogStore>) -> Self {

@@ -7,39 +7,73 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
 use processes::command;
-use serde::Deserialize;
+use serde::{Deserialize, Serialize};
 
 use crate::process::{Interrupted, Process};
 use crate::row::Row;
 
-/// Which of its modes.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+/// The log stores, as `bench` names them.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, clap::ValueEnum)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum Store {
+    Rocksdb,
+    Segments,
+}
+
+impl Store {
+    pub(crate) fn name(self) -> &'static str {
+        match self {
+            Self::Rocksdb => "rocksdb",
+            Self::Segments => "segments",
+        }
+    }
+}
+
+/// How raft-actor is run.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
 pub(crate) enum Mode {
-    /// Three processes, fsync on, clients on the leader's thread.
-    Leader,
-    /// The same, clients in a process of their own that joins and forwards.
-    Outside,
+    /// Three processes with the default settings, and clients in the leader's process.
+    Leader(Store),
+    /// The same, with clients in a process of their own that joins and forwards.
+    Outside(Store),
     /// Three nodes in one process, the log in memory, no wire.
     Memory,
 }
 
 impl Mode {
-    fn arguments(self) -> &'static [&'static str] {
+    fn arguments(self) -> Vec<&'static str> {
         match self {
-            Self::Leader => &["--here"],
-            Self::Outside => &["--here", "--at", "outside"],
-            Self::Memory => &["--memory"],
+            Self::Leader(store) => vec!["--store", store.name()],
+            Self::Outside(store) => vec!["--store", store.name(), "--at", "outside"],
+            Self::Memory => vec!["--memory"],
         }
     }
 
-    /// What it is, in a line.
-    pub(crate) fn what(self) -> &'static str {
+    /// Its name in tables.
+    pub(crate) fn name(self) -> String {
         match self {
-            Self::Leader => "raft-actor, three processes, fsync; clients on the leader's thread",
-            Self::Outside => {
-                "raft-actor, the same; clients in a separate process, which joins and forwards"
-            }
-            Self::Memory => "raft-actor, three nodes and the clients in one process, log in memory",
+            Self::Leader(store) => format!("ours_{}", store.name()),
+            Self::Outside(store) => format!("ours_{}_outside", store.name()),
+            Self::Memory => "ours_memory".to_owned(),
+        }
+    }
+
+    /// What it is, and what it is compared with.
+    pub(crate) fn description(self) -> (&'static str, &'static str) {
+        match self {
+            Self::Leader(_) => (
+                "raft-actor, three processes, default settings; clients in the leader's process",
+                "embedded, as applications use the library",
+            ),
+            Self::Outside(_) => (
+                "raft-actor, the same; clients in a separate process, which joins and forwards",
+                "requests cross a socket, as with the servers",
+            ),
+            Self::Memory => (
+                "raft-actor, three nodes and the clients in one process, log in memory",
+                "for comparison with openraft_memory",
+            ),
         }
     }
 }

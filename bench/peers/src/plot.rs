@@ -1,4 +1,4 @@
-//! Plots commits per second by number of clients, with logarithmic axes and one line per system.
+//! Plots commits per second by number of clients, with logarithmic axes and one line per comparable system.
 
 use anyhow::{Result, anyhow};
 use plotters::prelude::*;
@@ -7,38 +7,28 @@ use crate::report::Line;
 
 const SIZE: (u32, u32) = (900, 540);
 
-/// One for each line; told apart also by those who see few colours.
-const COLOURS: [RGBColor; 10] = [
-    RGBColor(0, 0, 0),
-    RGBColor(110, 110, 110),
-    RGBColor(0, 114, 178),
-    RGBColor(213, 94, 0),
-    RGBColor(0, 158, 115),
-    RGBColor(86, 180, 233),
-    RGBColor(204, 121, 167),
-    RGBColor(148, 103, 40),
-    RGBColor(230, 159, 0),
-    RGBColor(120, 60, 160),
+/// The systems that replicate each command and sync it before they acknowledge it, with their names in the
+/// documentation. The colours also differ for readers who see few colours.
+const SHOWN: [(&str, &str, RGBColor); 6] = [
+    (
+        "ours_segments",
+        "raft-actor, segments",
+        RGBColor(0, 114, 178),
+    ),
+    (
+        "ours_segments_outside",
+        "the same, separate clients",
+        RGBColor(86, 180, 233),
+    ),
+    ("ours_rocksdb", "raft-actor, RocksDB", RGBColor(213, 94, 0)),
+    (
+        "ours_rocksdb_outside",
+        "the same, separate clients",
+        RGBColor(230, 159, 0),
+    ),
+    ("nats", "NATS JetStream", RGBColor(0, 158, 115)),
+    ("etcd", "etcd", RGBColor(0, 0, 0)),
 ];
-
-/// Room for the names on the right: the axis ends at so many times the most clients.
-const ROOM: f64 = 24.0;
-
-/// The name of a system in the documentation.
-fn shown(name: &str) -> &str {
-    match name {
-        "ours" => "raft-actor",
-        "ours_outside" => "raft-actor, outside",
-        "ours_memory" => "raft-actor, memory",
-        "nats" => "NATS",
-        "nats_no_fsync" => "NATS, no fsync",
-        "redis" => "Redis",
-        "redis_pipelined" => "Redis, pipelined",
-        "d_engine" => "d-engine",
-        "openraft_memory" => "openraft",
-        other => other,
-    }
-}
 
 /// With a comma between thousands.
 fn number(value: f64) -> String {
@@ -73,7 +63,11 @@ fn draw(lines: &[Line], backend: SVGBackend) -> Result<(), Box<dyn std::error::E
             .map(|(clients, cell)| (*clients as f64, cell.commits_per_s))
             .collect()
     };
-    let all: Vec<_> = lines.iter().flat_map(points).collect();
+    let shown = SHOWN.iter().filter_map(|(name, label, colour)| {
+        let line = lines.iter().find(|line| line.name == *name)?;
+        Some((points(line), *label, colour))
+    });
+    let all: Vec<_> = shown.clone().flat_map(|(points, ..)| points).collect();
     if all.is_empty() {
         return Ok(area.present()?);
     }
@@ -86,35 +80,34 @@ fn draw(lines: &[Line], backend: SVGBackend) -> Result<(), Box<dyn std::error::E
     let mut chart = ChartBuilder::on(&area)
         .margin(12)
         .caption(
-            "commits per second, by the number of clients",
+            "Commits per second: three nodes, each command synced",
             ("sans-serif", 20),
         )
-        .x_label_area_size(36)
+        .x_label_area_size(44)
         .y_label_area_size(76)
         .build_cartesian_2d(
-            (1.0..most_clients * ROOM).log_scale().base(4.0),
+            (1.0..most_clients * 1.1).log_scale().base(4.0),
             (least * 0.7..most * 1.4).log_scale(),
         )?;
     chart
         .configure_mesh()
         .x_desc("clients")
-        .x_label_formatter(&|clients| match *clients <= most_clients {
-            true => number(*clients),
-            false => String::new(),
-        })
+        .x_label_formatter(&|clients| number(*clients))
         .y_label_formatter(&|commits| number(*commits))
+        .label_style(("sans-serif", 15))
         .light_line_style(WHITE)
         .draw()?;
-    for (line, colour) in lines.iter().zip(COLOURS.iter().cycle()) {
-        let style = colour.stroke_width(if line.name.starts_with("ours") { 4 } else { 2 });
+    for (points, label, colour) in shown {
+        let style = colour.stroke_width(2);
         chart
-            .draw_series(LineSeries::new(points(line), style).point_size(3))?
-            .label(shown(&line.name))
+            .draw_series(LineSeries::new(points, style).point_size(3))?
+            .label(label)
             .legend(move |(x, y)| PathElement::new(vec![(x, y), (x + 18, y)], style));
     }
     chart
         .configure_series_labels()
-        .position(SeriesLabelPosition::LowerRight)
+        .position(SeriesLabelPosition::UpperLeft)
+        .label_font(("sans-serif", 17))
         .background_style(WHITE.mix(0.85))
         .border_style(BLACK.mix(0.3))
         .draw()?;
@@ -148,9 +141,10 @@ mod tests {
     }
 
     #[test]
-    fn every_system_is_in_the_picture() {
+    fn only_systems_that_replicate_and_sync_are_in_the_picture() {
         let lines = [
-            line("ours", &[(1, 2_000.0), (1_024, 400_000.0)]),
+            line("openraft_memory", &[(4_096, 9.0)]),
+            line("ours_segments", &[(1, 2_000.0), (1_024, 400_000.0)]),
             line("etcd", &[(1, 900.0)]),
         ];
         let text = svg(&lines).unwrap();
@@ -162,6 +156,6 @@ mod tests {
     #[test]
     fn nothing_and_zero_draw_nothing_and_fail_not() {
         assert!(svg(&[]).unwrap().contains("<svg"));
-        assert!(svg(&[line("dead", &[(1, 0.0)])]).unwrap().contains("<svg"));
+        assert!(svg(&[line("etcd", &[(1, 0.0)])]).unwrap().contains("<svg"));
     }
 }

@@ -9,7 +9,7 @@ use anyhow::{Context as _, Result};
 use processes::{figures_folder, write_figures};
 use serde::Serialize;
 
-use crate::ours::Mode;
+use crate::ours::{Mode, Store};
 use crate::plot;
 use crate::process::this_program;
 use crate::row::{Row, Side, Turn};
@@ -69,28 +69,17 @@ impl Report {
         turns: &[Turn],
         figures: Vec<Figure>,
     ) -> Self {
-        let ours = [
-            (
-                "ours",
-                Mode::Leader,
-                "embedded, as applications use the library",
-            ),
-            (
-                "ours_outside",
-                Mode::Outside,
-                "requests cross a socket, as with the servers",
-            ),
-            (
-                "ours_memory",
-                Mode::Memory,
-                "for comparison with openraft_memory",
-            ),
-        ];
-        let ours = ours.map(|(name, mode, differs)| System {
-            name: name.to_owned(),
-            what: mode.what().to_owned(),
-            differs: differs.to_owned(),
-        });
+        let stores = [Store::Rocksdb, Store::Segments];
+        let modes = [stores.map(Mode::Leader), stores.map(Mode::Outside)];
+        let ours = modes
+            .into_iter()
+            .flatten()
+            .chain([Mode::Memory])
+            .map(|mode| System {
+                name: mode.name(),
+                what: mode.description().0.to_owned(),
+                differs: mode.description().1.to_owned(),
+            });
         systems.splice(0..0, ours);
         let lines: Vec<_> = systems
             .iter()
@@ -215,8 +204,8 @@ impl Report {
             .systems
             .iter()
             .find(|system| system.name == figure.peer);
-        let differs = match figure.side {
-            Side::Outside => {
+        let differs = match figure.mode {
+            Mode::Outside(_) => {
                 "the clients of both connect over a socket, ours through their own learner"
             }
             _ => theirs.map_or("", |system| &system.differs),
@@ -289,12 +278,10 @@ fn thousands(number: f64) -> String {
 }
 
 /// The name under which a side of a turn is shown.
-fn shown(turn: &Turn) -> &str {
-    match (turn.side, turn.peer.as_str()) {
-        (Side::Peer, peer) => peer,
-        (Side::Outside, _) => "ours_outside",
-        (Side::Ours, "openraft_memory") => "ours_memory",
-        (Side::Ours, _) => "ours",
+fn shown(turn: &Turn) -> String {
+    match turn.side {
+        Side::Peer => turn.peer.clone(),
+        Side::Ours(mode) => mode.name(),
     }
 }
 
@@ -337,7 +324,7 @@ fn cell(rows: &[&Row]) -> Cell {
 
 /// What is said when a side of a turn is over.
 pub(crate) fn progress(turn: &Turn, rounds: usize, took: Duration) -> String {
-    let mut text = format!("{}/{rounds} {:<16}", turn.round + 1, shown(turn));
+    let mut text = format!("{}/{rounds} {:<21}", turn.round + 1, shown(turn));
     for row in &turn.rows {
         let _ = write!(
             text,
@@ -395,11 +382,15 @@ mod tests {
             failed: None,
         };
         vec![
-            turn(0, Side::Ours, vec![row(64, 90_000.0, 0)]),
+            turn(
+                0,
+                Side::Ours(Mode::Leader(Store::Segments)),
+                vec![row(64, 90_000.0, 0)],
+            ),
             turn(0, Side::Peer, vec![row(64, 5_000.0, 1)]),
             turn(
                 1,
-                Side::Ours,
+                Side::Ours(Mode::Leader(Store::Segments)),
                 vec![row(64, 110_000.0, 0), row(4_096, 1_234_567.0, 0)],
             ),
             turn(1, Side::Peer, vec![row(64, 7_000.0, 2)]),
@@ -429,7 +420,7 @@ mod tests {
     fn a_cell_is_the_median_of_its_rounds_and_adds_the_errors() {
         let report = report();
         let names: Vec<_> = report.lines.iter().map(|line| line.name.as_str()).collect();
-        assert_eq!(names, ["ours", "etcd"]);
+        assert_eq!(names, ["ours_segments", "etcd"]);
         assert_eq!(report.lines[0].cells[&64].commits_per_s, 100_000.0);
         let etcd = &report.lines[1].cells[&64];
         assert_eq!(
@@ -442,7 +433,7 @@ mod tests {
     fn the_text_says_who_was_skipped_what_differs_and_what_is_not_reached() {
         let text = report().text();
         assert!(
-            text.contains("| ours | 100,000 (1.50) | 1,234,567 (1.50) |"),
+            text.contains("| ours_segments | 100,000 (1.50) | 1,234,567 (1.50) |"),
             "{text}"
         );
         assert!(text.contains("| etcd | 6,000 (1.50) |  |"), "{text}");
@@ -461,7 +452,7 @@ mod tests {
         let line = progress(&turns()[3], 2, Duration::from_secs(9));
         assert_eq!(
             line,
-            "2/2 etcd             64: 7,000/s 1.50 ms (2 errors: busy); 9 s"
+            "2/2 etcd                  64: 7,000/s 1.50 ms (2 errors: busy); 9 s"
         );
     }
 

@@ -3,6 +3,7 @@
 use serde::{Deserialize, Serialize};
 
 use crate::load::Measured;
+use crate::ours::Mode;
 
 /// One measurement of one system.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -41,13 +42,11 @@ impl Row {
 }
 
 /// Which side of a turn was measured.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum Side {
-    /// Ours, clients in the leader's process; or the memory mode, beside a peer that has only that.
-    Ours,
-    /// Ours, clients in a process of their own.
-    Outside,
+    /// raft-actor.
+    Ours(Mode),
     /// The peer.
     Peer,
 }

@@ -18,18 +18,12 @@ use processes::{command, free_ports};
 use serde::{Deserialize, Serialize};
 
 use crate::load::{Load, Measured};
-use crate::ours::{self, Mode};
+use crate::ours::{self, Mode, Store};
 use crate::peer::{self, Ground, Peer};
 use crate::process::{Interrupted, Process, this_program};
 use crate::report::{self, Report, System};
 use crate::row::{Row, Side, Turn};
 use crate::verdict;
-
-/// How many clients the mode with clients outside is measured with.
-const OUTSIDE: usize = 1_024;
-
-/// What only ours is measured with: the others would show errors.
-const OURS_ALONE: usize = 4_096;
 
 /// The share of the processors that others may take of any measurement of a side; else it is measured again.
 const TAKEN_MAX: f64 = 0.15;
@@ -39,7 +33,7 @@ const TIMES: usize = 3;
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Options {
-    /// How many times each peer is measured [default: 5, with --quick 1].
+    /// How many times each peer is measured [default: 3, with --quick 1].
     #[arg(long)]
     rounds: Option<usize>,
     /// Seconds per measurement, after a warm-up that is a third as long [default: 3, with --quick 1].
@@ -54,6 +48,9 @@ pub(crate) struct Options {
     /// Send commands that repeat one letter, instead of random bytes.
     #[arg(long)]
     compressible: bool,
+    /// The stores of raft-actor.
+    #[arg(long, value_delimiter = ',', default_value = "rocksdb,segments")]
+    store: Vec<Store>,
     /// Run one round of short measurements.
     #[arg(long)]
     quick: bool,
@@ -75,8 +72,7 @@ struct Plan {
     rounds: usize,
     secs: u64,
     clients: Vec<usize>,
-    /// Beside these, for ours alone.
-    ours_alone: Vec<usize>,
+    stores: Vec<Store>,
     payload: usize,
     compressible: bool,
     /// Of the programs: what was measured with others is not gone on with.
@@ -96,17 +92,13 @@ impl Plan {
             !clients.is_empty() && !clients.contains(&0),
             "at least one client is required"
         );
-        let rounds = options.rounds.unwrap_or(if options.quick { 1 } else { 5 });
+        let rounds = options.rounds.unwrap_or(if options.quick { 1 } else { 3 });
         ensure!(rounds > 0, "at least one round is required");
         Ok(Self {
             rounds,
             secs: options.secs.unwrap_or(if options.quick { 1 } else { 3 }),
             clients,
-            ours_alone: if options.quick || options.clients.is_some() {
-                Vec::new()
-            } else {
-                vec![OURS_ALONE]
-            },
+            stores: options.store.clone(),
             payload: options.payload,
             compressible: options.compressible,
             programs: vec![fingerprint(bench)?, fingerprint(&this_program()?)?],
@@ -123,15 +115,6 @@ impl Plan {
             window_ms: self.secs * 1_000,
         }
     }
-
-    /// What ours is measured with.
-    fn our_clients(&self, mode: Mode) -> Vec<usize> {
-        match mode {
-            Mode::Outside => vec![OUTSIDE],
-            Mode::Leader => [&self.clients[..], &self.ours_alone].concat(),
-            Mode::Memory => self.clients.clone(),
-        }
-    }
 }
 
 fn fingerprint(program: &Path) -> Result<(PathBuf, u64, u128)> {
@@ -144,21 +127,11 @@ fn fingerprint(program: &Path) -> Result<(PathBuf, u64, u128)> {
     Ok((program.to_path_buf(), data.len(), age))
 }
 
-/// The mode of ours that stands beside a peer.
-fn beside(peer: &str) -> Mode {
-    if peer == "openraft_memory" {
-        Mode::Memory
-    } else {
-        Mode::Leader
-    }
-}
-
 /// The sides of a turn, in the order of this round.
 fn sides(peer: &str, round: usize, plan: &Plan) -> Vec<Side> {
-    let mut sides = vec![Side::Ours, Side::Peer];
-    if ["etcd", "nats"].contains(&peer) && plan.clients.contains(&OUTSIDE) {
-        sides.push(Side::Outside);
-    }
+    let modes = verdict::modes(peer, &plan.stores);
+    let mut sides: Vec<_> = modes.into_iter().map(Side::Ours).collect();
+    sides.insert(sides.len().div_ceil(2), Side::Peer);
     if round % 2 == 1 {
         sides.reverse();
     }
@@ -408,8 +381,7 @@ impl Runner<'_> {
         fs::create_dir(&folder).with_context(|| format!("cannot create {}", folder.display()))?;
         let mut rows = Vec::new();
         let outcome = match side {
-            Side::Ours => self.ours(beside(peer.name()), &folder, &mut rows),
-            Side::Outside => self.ours(Mode::Outside, &folder, &mut rows),
+            Side::Ours(mode) => self.ours(mode, &folder, &mut rows),
             Side::Peer => self.theirs(peer, &folder, &mut rows),
         };
         fs::remove_dir_all(&folder)
@@ -426,11 +398,10 @@ impl Runner<'_> {
     }
 
     fn ours(&mut self, mode: Mode, folder: &Path, rows: &mut Vec<Row>) -> Result<()> {
-        let clients = self.plan.our_clients(mode);
         let asked = ours::Asked {
             program: &self.bench,
             mode,
-            clients: &clients,
+            clients: &self.plan.clients,
             payload: self.plan.payload,
             compressible: self.plan.compressible,
             secs: self.plan.secs,
@@ -568,7 +539,7 @@ mod tests {
             rounds,
             secs: 1,
             clients: vec![1, 1_024],
-            ours_alone: vec![4_096],
+            stores: vec![Store::Segments],
             payload: 256,
             compressible: false,
             programs: Vec::new(),
@@ -577,19 +548,10 @@ mod tests {
 
     #[test]
     fn who_is_first_alternates() {
-        let first = |round| sides("etcd", round, &plan(2))[0];
-        assert_eq!(
-            (first(0), first(1), first(2)),
-            (Side::Ours, Side::Outside, Side::Ours)
-        );
-        assert_eq!(sides("redis", 1, &plan(2)), [Side::Peer, Side::Ours]);
-    }
-
-    #[test]
-    fn only_ours_in_the_leader_has_more_clients() {
-        assert_eq!(plan(5).our_clients(Mode::Leader), [1, 1_024, 4_096]);
-        assert_eq!(plan(5).our_clients(Mode::Outside), [1_024]);
-        assert_eq!(plan(5).our_clients(Mode::Memory), [1, 1_024]);
+        let [leader, outside] =
+            [Mode::Leader, Mode::Outside].map(|mode| Side::Ours(mode(Store::Segments)));
+        assert_eq!(sides("etcd", 0, &plan(2)), [leader, Side::Peer, outside]);
+        assert_eq!(sides("etcd", 1, &plan(2)), [outside, Side::Peer, leader]);
     }
 
     #[test]

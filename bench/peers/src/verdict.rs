@@ -7,6 +7,7 @@ use std::fmt::Write as _;
 
 use serde::Serialize;
 
+use crate::ours::{Mode, Store};
 use crate::row::{Row, Side, Turn};
 
 /// What is compared.
@@ -26,7 +27,8 @@ enum By {
 struct Asked {
     figure: &'static str,
     peer: &'static str,
-    side: Side,
+    /// Whether our clients run in a process of their own.
+    outside: bool,
     clients: usize,
     by: By,
     floor: Option<f64>,
@@ -43,7 +45,7 @@ const fn asked(
     Asked {
         figure,
         peer,
-        side: Side::Ours,
+        outside: false,
         clients,
         by: By::Throughput,
         floor: Some(floor),
@@ -69,11 +71,11 @@ const ASKED: [Asked; 17] = [
         ..asked("redis_pipelined_1024", "redis_pipelined", 1_024, 0.0, 1.0)
     },
     Asked {
-        side: Side::Outside,
+        outside: true,
         ..asked("etcd_outside_1024", "etcd", 1_024, 10.0, 15.0)
     },
     Asked {
-        side: Side::Outside,
+        outside: true,
         ..asked("nats_outside_1024", "nats", 1_024, 4.0, 5.0)
     },
     Asked {
@@ -91,13 +93,30 @@ const ASKED: [Asked; 17] = [
     asked("openraft_memory_1024", "openraft_memory", 1_024, 1.0, 1.5),
 ];
 
+/// Returns the modes in which raft-actor is measured beside a peer: those for which a ratio is computed.
+pub(crate) fn modes(peer: &str, stores: &[Store]) -> Vec<Mode> {
+    if peer == "openraft_memory" {
+        return vec![Mode::Memory];
+    }
+    let mut modes = Vec::new();
+    for (outside, mode) in [(false, Mode::Leader as fn(_) -> _), (true, Mode::Outside)] {
+        if ASKED
+            .iter()
+            .any(|asked| asked.peer == peer && asked.outside == outside)
+        {
+            modes.extend(stores.iter().copied().map(mode));
+        }
+    }
+    modes
+}
+
 /// One figure.
 #[derive(Clone, Debug, PartialEq, Serialize)]
 pub(crate) struct Figure {
     pub(crate) name: String,
     pub(crate) peer: String,
-    /// Which of our sides it is of.
-    pub(crate) side: Side,
+    /// How raft-actor was run.
+    pub(crate) mode: Mode,
     /// The median of the rounds. None where a side was never measured.
     pub(crate) ratio: Option<f64>,
     /// The ratio of each round, from the least to the greatest.
@@ -137,15 +156,29 @@ impl Figure {
 pub(crate) fn figures(turns: &[Turn], clients: &[usize]) -> Vec<Figure> {
     ASKED
         .iter()
-        .filter(|asked| turns.iter().any(|turn| turn.peer == asked.peer))
         .filter(|asked| clients.contains(&asked.clients))
-        .map(|asked| {
-            let mut of_rounds = ratios(turns, asked);
+        .flat_map(|asked| {
+            let modes = modes(asked.peer, &[Store::Rocksdb, Store::Segments]);
+            modes.into_iter().map(move |mode| (asked, mode))
+        })
+        .filter(|(asked, mode)| asked.outside == matches!(mode, Mode::Outside(_)))
+        .filter(|(asked, mode)| {
+            turns
+                .iter()
+                .any(|turn| turn.peer == asked.peer && turn.side == Side::Ours(*mode))
+        })
+        .map(|(asked, mode)| {
+            let mut of_rounds = ratios(turns, asked, mode);
             of_rounds.sort_by(f64::total_cmp);
             Figure {
-                name: asked.figure.to_owned(),
+                name: match mode {
+                    Mode::Leader(store) | Mode::Outside(store) => {
+                        format!("{}.{}", store.name(), asked.figure)
+                    }
+                    Mode::Memory => asked.figure.to_owned(),
+                },
                 peer: asked.peer.to_owned(),
-                side: asked.side,
+                mode,
                 ratio: median(&of_rounds),
                 of_rounds,
                 floor: asked.floor,
@@ -156,7 +189,7 @@ pub(crate) fn figures(turns: &[Turn], clients: &[usize]) -> Vec<Figure> {
 }
 
 /// The ratio of each round in which both sides were measured.
-fn ratios(turns: &[Turn], asked: &Asked) -> Vec<f64> {
+fn ratios(turns: &[Turn], asked: &Asked, mode: Mode) -> Vec<f64> {
     let row = |round, side| {
         turns
             .iter()
@@ -166,7 +199,13 @@ fn ratios(turns: &[Turn], asked: &Asked) -> Vec<f64> {
     };
     let rounds = turns.iter().map(|turn| turn.round + 1).max().unwrap_or(0);
     (0..rounds)
-        .filter_map(|round| ratio(row(round, asked.side)?, row(round, Side::Peer)?, asked.by))
+        .filter_map(|round| {
+            ratio(
+                row(round, Side::Ours(mode))?,
+                row(round, Side::Peer)?,
+                asked.by,
+            )
+        })
         .collect()
 }
 
@@ -220,6 +259,8 @@ pub(crate) fn lines(figures: &[Figure], turns: &[Turn]) -> (String, bool) {
 mod tests {
     use super::*;
 
+    const OURS: Side = Side::Ours(Mode::Leader(Store::Segments));
+
     fn row(clients: usize, commits_per_s: f64, median_us: u64) -> Row {
         Row {
             clients,
@@ -247,7 +288,7 @@ mod tests {
     fn figure(figures: &[Figure], name: &str) -> Figure {
         figures
             .iter()
-            .find(|figure| figure.name == name)
+            .find(|figure| figure.name == format!("segments.{name}"))
             .unwrap()
             .clone()
     }
@@ -261,21 +302,21 @@ mod tests {
             (1, 1_300.0, 100.0),
             (2, 90_000.0, 1_000.0),
         ] {
-            turns.push(turn(round, "etcd", Side::Ours, vec![row(64, ours, 1)]));
+            turns.push(turn(round, "etcd", OURS, vec![row(64, ours, 1)]));
             turns.push(turn(round, "etcd", Side::Peer, vec![row(64, theirs, 1)]));
         }
         let etcd = figure(&figures(&turns, &[64]), "etcd_64");
         assert_eq!(etcd.of_rounds, [12.0, 13.0, 90.0]);
         assert_eq!(
             etcd.line(),
-            "FIGURE peers.etcd_64 13.00 ratio 10 ok target 15"
+            "FIGURE peers.segments.etcd_64 13.00 ratio 10 ok target 15"
         );
     }
 
     #[test]
     fn below_the_floor_is_missed() {
         let turns = [
-            turn(0, "nats", Side::Ours, vec![row(64, 499.0, 1)]),
+            turn(0, "nats", OURS, vec![row(64, 499.0, 1)]),
             turn(0, "nats", Side::Peer, vec![row(64, 100.0, 1)]),
         ];
         let all = figures(&turns, &[64]);
@@ -286,8 +327,13 @@ mod tests {
     #[test]
     fn outside_is_not_taken_for_inside() {
         let turns = [
-            turn(0, "nats", Side::Ours, vec![row(1_024, 900.0, 1)]),
-            turn(0, "nats", Side::Outside, vec![row(1_024, 450.0, 1)]),
+            turn(0, "nats", OURS, vec![row(1_024, 900.0, 1)]),
+            turn(
+                0,
+                "nats",
+                Side::Ours(Mode::Outside(Store::Segments)),
+                vec![row(1_024, 450.0, 1)],
+            ),
             turn(0, "nats", Side::Peer, vec![row(1_024, 100.0, 1)]),
         ];
         let all = figures(&turns, &[1_024]);
@@ -298,7 +344,7 @@ mod tests {
     #[test]
     fn latencies_are_better_when_they_are_less() {
         let turns = [
-            turn(0, "d_engine", Side::Ours, vec![row(1, 1.0, 300)]),
+            turn(0, "d_engine", OURS, vec![row(1, 1.0, 300)]),
             turn(0, "d_engine", Side::Peer, vec![row(1, 1.0, 330)]),
         ];
         assert_eq!(
@@ -314,16 +360,13 @@ mod tests {
             ..row(1_024, 1.0, 1)
         };
         let turns = [
-            turn(0, "nats", Side::Ours, vec![costs(8.0)]),
+            turn(0, "nats", OURS, vec![costs(8.0)]),
             turn(0, "nats", Side::Peer, vec![costs(60.0)]),
         ];
         let all = figures(&turns, &[1_024]);
         assert_eq!(figure(&all, "nats_cpu_1024").ratio, Some(7.5));
         // What was not measured is no ratio.
-        let free = [
-            turn(0, "nats", Side::Ours, vec![costs(0.0)]),
-            turns[1].clone(),
-        ];
+        let free = [turn(0, "nats", OURS, vec![costs(0.0)]), turns[1].clone()];
         assert_eq!(
             figure(&figures(&free, &[1_024]), "nats_cpu_1024").ratio,
             None
@@ -333,14 +376,14 @@ mod tests {
     #[test]
     fn who_was_skipped_has_no_figure_and_who_failed_a_missed_one() {
         let turns = [
-            turn(0, "etcd", Side::Ours, vec![row(64, 900.0, 1)]),
+            turn(0, "etcd", OURS, vec![row(64, 900.0, 1)]),
             turn(0, "etcd", Side::Peer, Vec::new()),
         ];
         let all = figures(&turns, &[64]);
         assert_eq!(all.len(), 1);
         assert_eq!(
             all[0].line(),
-            "FIGURE peers.etcd_64 none ratio 10 missed target 15"
+            "FIGURE peers.segments.etcd_64 none ratio 10 missed target 15"
         );
         // A peer that did nothing is not infinitely slower.
         let still = [
@@ -358,7 +401,7 @@ mod tests {
         };
         let theirs = [turn(0, "redis", Side::Peer, vec![failing()])];
         assert!(lines(&[], &theirs).1);
-        let ours = [turn(0, "redis", Side::Ours, vec![failing()])];
+        let ours = [turn(0, "redis", OURS, vec![failing()])];
         let (text, ok) = lines(&[], &ours);
         assert!(!ok);
         assert_eq!(text, "FIGURE peers.our_errors 2 count 0 missed\n");

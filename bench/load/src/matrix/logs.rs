@@ -2,33 +2,19 @@
 
 use std::collections::BTreeMap;
 use std::path::Path;
-use std::time::Duration;
 
 use anyhow::Result;
+use raft_storage::StoreKind;
 
 use super::plan::PAYLOAD;
 use super::quiet::{Patience, quiet};
-use super::ratios::{LENGTH_RATIO, REPLAY_PER_S, RESTART_S, median};
+use super::ratios::{LENGTH_RATIO, MB_PER_GB, OPEN_RATIO, REPLAY_PER_S, RESTART_S, median};
 use crate::cluster::{Cluster, Place, Shape};
 use crate::protocol::{Load, Operation};
+use crate::storage::{Folder, growth};
 
 /// So often each is done.
 const TIMES: usize = 3;
-
-/// A cluster that never takes a snapshot.
-fn shape(tally: bool) -> Shape {
-    Shape {
-        nodes: 3,
-        outside: false,
-        memory: false,
-        apart: None,
-        tls: false,
-        subscribers: usize::from(!tally),
-        tally,
-        here: false,
-        sync_inline: None,
-    }
-}
 
 fn load(clients: usize, warm_up_ms: u64, window_ms: u64) -> Load {
     Load {
@@ -54,8 +40,17 @@ fn fill(cluster: &mut Cluster, entries: u64) -> Result<()> {
 
 /// How fast a new subscriber is handed the log from the disk, and how long a node that was killed takes until its state
 /// machine, which has no snapshot, has applied all of it again.
-pub(super) fn replay_and_restart(entries: u64, data: &Path) -> Result<BTreeMap<String, f64>> {
-    let mut cluster = Cluster::start(shape(true), data)?;
+pub(super) fn replay_and_restart(
+    store: StoreKind,
+    entries: u64,
+    data: &Path,
+) -> Result<BTreeMap<String, f64>> {
+    let shape = Shape {
+        subscribers: 0,
+        tally: true,
+        ..Shape::three(store)
+    };
+    let mut cluster = Cluster::start(shape, data)?;
     fill(&mut cluster, entries)?;
     let mut replays = Vec::new();
     let mut restarts = Vec::new();
@@ -81,36 +76,40 @@ pub(super) fn replay_and_restart(entries: u64, data: &Path) -> Result<BTreeMap<S
         .collect())
 }
 
-/// Throughput with a log of `long` entries, for each that there is with one of `short`.
+/// Throughput with a log of `long` entries, divided by the throughput with one of `short`.
 pub(super) fn lengths(
-    short: u64,
-    long: u64,
+    store: StoreKind,
+    (short, long): (u64, u64),
     window_ms: u64,
     data: &Path,
     patience: &mut Patience,
 ) -> Result<BTreeMap<String, f64>> {
-    let mut big = Cluster::start(shape(false), data)?;
-    fill(&mut big, long)?;
-    let mut ratios = Vec::new();
-    for _ in 0..TIMES {
-        let load = load(1_024, 1_000, window_ms);
-        // Anew each time: what is measured again would make the short log a longer one.
-        let with_short = || {
-            let mut small = Cluster::start(shape(false), data)?;
-            fill(&mut small, short)?;
-            let row = small.measure(Place::Leader, load)?;
-            small.end()?;
-            Ok(row)
-        };
-        let with_short = quiet(patience, with_short, |row| row)?.commits_per_s;
-        let with_long = || big.measure(Place::Leader, load);
-        let with_long = quiet(patience, with_long, |row| row)?.commits_per_s;
-        println!("           {with_short}/s with {short} entries, {with_long}/s with {long}");
-        ratios.push(with_long as f64 / with_short as f64);
-        // What one has left to do must not fall on the other.
-        std::thread::sleep(Duration::from_secs(1));
-    }
-    big.end()?;
-    let ratio = median(ratios).map(|ratio| (LENGTH_RATIO.to_owned(), ratio));
-    Ok(ratio.into_iter().collect())
+    let mut cluster = Cluster::start(Shape::three(store), data)?;
+    let mut rate = |entries| -> Result<f64> {
+        fill(&mut cluster, entries)?;
+        let measure = || cluster.measure(Place::Leader, load(1_024, 500, window_ms));
+        let rate = quiet(patience, measure, |row| row)?.commits_per_s;
+        println!("           {rate}/s with at least {entries} entries");
+        Ok(rate as f64)
+    };
+    let with_short = rate(short)?;
+    let ratio = rate(long)? / with_short;
+    cluster.end()?;
+    Ok([(LENGTH_RATIO.to_owned(), ratio)].into())
+}
+
+/// How the time to open a log, and the memory that it needs, grow with its length.
+pub(super) fn opening(
+    store: StoreKind,
+    entries: u64,
+    data: &Path,
+) -> Result<BTreeMap<String, f64>> {
+    let folder = tempfile::tempdir_in(data)?;
+    let path = folder.path().join("store");
+    let (time, memory) = growth(&Folder { path, store }, entries)?;
+    Ok([
+        (OPEN_RATIO.to_owned(), time),
+        (MB_PER_GB.to_owned(), memory),
+    ]
+    .into())
 }

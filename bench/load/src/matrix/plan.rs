@@ -1,32 +1,27 @@
 //! The groups of the matrix. Each consists of a new cluster and the cells measured on it.
 
+use raft_storage::StoreKind;
+
 use crate::cluster::{Place, Shape};
 use crate::protocol::{Load, Operation};
 
 /// What most is measured with.
 pub(super) const PAYLOAD: usize = 256;
-/// No load has more bytes on their way: a node would be busy with its bound.
-const BYTES_MAX: usize = 32 << 20;
 
 /// A cluster, and what is measured on it, one after the other.
 #[derive(Clone, Debug)]
 pub(super) struct Group {
-    pub(super) name: &'static str,
+    /// Includes the store.
+    pub(super) name: String,
     pub(super) kind: Kind,
 }
 
 impl Group {
-    /// Whether a figure that has a floor is made of this cell.
-    pub(super) fn judges(&self, cell: &Cell) -> bool {
-        let clients: &[usize] = match (self.name, cell.at, cell.operation) {
-            (THREE, Place::Leader, Operation::Propose) if cell.payload == PAYLOAD => {
-                &[1, 64, 256, 1024, 4096]
-            }
-            (THREE, _, Operation::Read) => &[256],
-            (THREE, Place::Follower, Operation::Propose) | (FIVE, ..) => &[1024],
+    pub(super) fn cells(&self) -> &[Cell] {
+        match &self.kind {
+            Kind::Loads(_, cells) => cells,
             _ => &[],
-        };
-        clients.contains(&cell.clients)
+        }
     }
 }
 
@@ -35,17 +30,22 @@ impl Group {
 pub(super) enum Kind {
     /// Loads.
     Loads(Shape, Vec<Cell>),
-    /// One load on two clusters in turns, so many times: what the difference between them costs.
+    /// One load on two clusters in turns: what the difference between them costs.
     Beside {
         plain: Shape,
         other: Shape,
         cell: Cell,
-        times: usize,
     },
     /// Replay and restart, with so many entries behind the last snapshot.
-    Log { entries: u64 },
+    Log { store: StoreKind, entries: u64 },
     /// A log of so many entries beside one of so many.
-    Length { short: u64, long: u64 },
+    Length {
+        store: StoreKind,
+        short: u64,
+        long: u64,
+    },
+    /// Opening a log of so many entries, and one of ten times as many.
+    Opening { store: StoreKind, entries: u64 },
 }
 
 /// One load.
@@ -75,6 +75,14 @@ impl Cell {
         }
     }
 
+    /// Commands of 16 KiB.
+    pub(super) fn large() -> Self {
+        Self {
+            payload: 16 << 10,
+            ..Self::propose(Place::Leader, 64)
+        }
+    }
+
     pub(super) fn load(&self, window_ms: u64) -> Load {
         Load {
             node: 0,
@@ -96,122 +104,99 @@ pub(super) const FIVE: &str = "five nodes";
 pub(super) const ONE: &str = "one node";
 pub(super) const OUTSIDE: &str = "clients outside";
 pub(super) const TLS: &str = "TLS";
-pub(super) const THREADS: &str = "a thread for each node";
+pub(super) const CURRENT_THREAD: &str = "current thread";
 pub(super) const SUBSCRIBERS: &str = "ten more subscribers";
 pub(super) const MEMORY: &str = "memory";
 pub(super) const LOG: &str = "log";
 pub(super) const LENGTH: &str = "length";
+pub(super) const OPENING: &str = "opening";
 
-/// All groups, in the order of a first round.
-pub(super) fn groups(quick: bool) -> Vec<Group> {
-    let all: &[usize] = match quick {
-        true => &[1, 64, 256, 1024, 4096],
-        false => &[1, 4, 16, 64, 256, 1024, 4096],
-    };
-    let few: &[usize] = if quick { &[1, 1024] } else { all };
-    let many: &[usize] = if quick { &[1024] } else { all };
-    let reads: &[usize] = if quick { &[256] } else { all };
-    let payloads: &[usize] = match quick {
-        true => &[16, 16 << 10],
-        false => &[16, 64, 1 << 10, 4 << 10, 16 << 10, 64 << 10],
-    };
-    let proposals = |at, clients: &[usize]| -> Vec<Cell> {
-        let cells = clients.iter().map(|clients| Cell::propose(at, *clients));
-        cells.collect()
-    };
-    // What is compared stands side by side, and what leaves the disks and RocksDB with work for a while behind it.
-    let (few_clients, many_clients) = all.split_at(all.partition_point(|clients| *clients <= 256));
-    let mut three = proposals(Place::Leader, few_clients);
-    for at in [Place::Leader, Place::Follower] {
-        three.extend(reads.iter().map(|clients| Cell::read(at, *clients)));
-    }
-    three.extend(proposals(Place::Leader, many_clients));
-    three.extend(proposals(Place::Follower, many));
-    for payload in payloads {
-        let clients = if quick { &[1024][..] } else { &[64, 1024][..] };
-        three.extend(
-            clients
-                .iter()
-                .filter(|clients| *clients * payload <= BYTES_MAX)
-                .map(|clients| Cell {
-                    payload: *payload,
-                    ..Cell::propose(Place::Leader, *clients)
-                }),
-        );
-    }
-    // Those of few proposals have a cluster of their own.
-    three.sort_by_key(|cell| !cell.load(0).is_few());
-    let shape = Shape {
-        nodes: 3,
-        outside: false,
-        memory: false,
-        apart: None,
-        tls: false,
-        subscribers: 1,
-        tally: false,
-        here: true,
-        sync_inline: None,
-    };
-    let loads = |name, shape, cells| Group {
-        name,
-        kind: Kind::Loads(shape, cells),
-    };
-    let with = |nodes| Shape {
-        nodes,
-        ..shape.clone()
-    };
-    let outside = Shape {
-        outside: true,
-        ..shape.clone()
-    };
-    let tls = Shape {
-        tls: true,
-        ..shape.clone()
-    };
-    let subscribers = Shape {
-        subscribers: 11,
-        ..shape.clone()
-    };
-    let threads = Shape {
-        here: false,
-        ..shape.clone()
-    };
+/// Returns the name of a group with a store.
+pub(super) fn name(group: &str, store: StoreKind) -> String {
+    format!("{group}, {store}")
+}
+
+/// All groups, in the order of a first round. The stores alternate, so that they are compared at nearly the same time.
+pub(super) fn groups(quick: bool, stores: &[StoreKind]) -> Vec<Group> {
+    let of_stores = stores
+        .iter()
+        .flat_map(|store| with_store(quick, *store).into_iter().enumerate());
+    let mut groups: Vec<_> = of_stores.collect();
+    groups.sort_by_key(|(place, _)| *place);
     let memory = Shape {
         memory: true,
-        ..shape.clone()
+        here: true,
+        ..Shape::three(StoreKind::default())
     };
-    let mut groups = vec![
-        loads(THREE, shape.clone(), three),
-        loads(FIVE, with(5), proposals(Place::Leader, many)),
-        loads(OUTSIDE, outside, proposals(Place::Outside, many)),
-        Group {
-            name: SUBSCRIBERS,
-            kind: Kind::Beside {
-                plain: shape.clone(),
-                other: subscribers,
+    let memory = Group {
+        name: MEMORY.to_owned(),
+        kind: Kind::Loads(memory, proposals(Place::Leader, &[1, 1024])),
+    };
+    groups
+        .into_iter()
+        .map(|(_, group)| group)
+        .chain([memory])
+        .collect()
+}
+
+fn proposals(at: Place, clients: &[usize]) -> Vec<Cell> {
+    let cells = clients.iter().map(|clients| Cell::propose(at, *clients));
+    cells.collect()
+}
+
+fn with_store(quick: bool, store: StoreKind) -> Vec<Group> {
+    // What is compared is adjacent, and what leaves the disk with the most work comes last.
+    let three = vec![
+        Cell::propose(Place::Leader, 1),
+        Cell::propose(Place::Leader, 64),
+        Cell::read(Place::Leader, 256),
+        Cell::read(Place::Follower, 256),
+        Cell::propose(Place::Leader, 256),
+        Cell::propose(Place::Follower, 1024),
+        Cell::propose(Place::Leader, 1024),
+        Cell::propose(Place::Leader, 4096),
+        Cell::large(),
+    ];
+    let with = |change: fn(&mut Shape)| {
+        let mut shape = Shape::three(store);
+        change(&mut shape);
+        shape
+    };
+    let loads = |change, at, clients| Kind::Loads(with(change), proposals(at, clients));
+    let entries = 1_000_000;
+    let mut kinds = vec![
+        (THREE, Kind::Loads(Shape::three(store), three)),
+        (
+            CURRENT_THREAD,
+            loads(|shape| shape.here = true, Place::Leader, &[1, 1024]),
+        ),
+        (FIVE, loads(|shape| shape.nodes = 5, Place::Leader, &[1024])),
+        (ONE, loads(|shape| shape.nodes = 1, Place::Leader, &[1024])),
+        (
+            OUTSIDE,
+            loads(|shape| shape.outside = true, Place::Outside, &[1024]),
+        ),
+        (TLS, loads(|shape| shape.tls = true, Place::Leader, &[1024])),
+        (
+            SUBSCRIBERS,
+            Kind::Beside {
+                plain: Shape::three(store),
+                other: with(|shape| shape.subscribers = 11),
                 cell: Cell::propose(Place::Leader, 1024),
-                times: if quick { 1 } else { 3 },
             },
-        },
-        loads(TLS, tls, proposals(Place::Leader, few)),
-        loads(THREADS, threads, proposals(Place::Leader, few)),
-        loads(ONE, with(1), proposals(Place::Leader, few)),
-        loads(MEMORY, memory, proposals(Place::Leader, few)),
-        Group {
-            name: LOG,
-            kind: Kind::Log { entries: 1_000_000 },
-        },
+        ),
+        (LOG, Kind::Log { store, entries }),
     ];
     if !quick {
-        groups.push(Group {
-            name: LENGTH,
-            kind: Kind::Length {
-                short: 1_000_000,
-                long: 10_000_000,
-            },
-        });
+        let (short, long) = (entries, 5 * entries);
+        kinds.push((LENGTH, Kind::Length { store, short, long }));
+        kinds.push((OPENING, Kind::Opening { store, entries }));
     }
-    groups
+    let group = |(group, kind)| Group {
+        name: name(group, store),
+        kind,
+    };
+    kinds.into_iter().map(group).collect()
 }
 
 #[cfg(test)]
@@ -221,7 +206,7 @@ mod tests {
     #[test]
     fn no_load_asks_for_more_than_a_node_takes_in() {
         for quick in [true, false] {
-            for group in groups(quick) {
+            for group in groups(quick, &[StoreKind::Segments]) {
                 if let Kind::Loads(_, cells) = group.kind {
                     assert!(!cells.is_empty(), "{}", group.name);
                     for cell in &cells {

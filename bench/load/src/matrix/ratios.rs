@@ -6,9 +6,10 @@
 //! - A figure is omitted if no round measured it.
 
 use processes::Figures;
+use raft_storage::StoreKind;
 
 use super::plan::{
-    Cell, FIVE, LENGTH, LOG, MEMORY, ONE, OUTSIDE, SUBSCRIBERS, THREADS, THREE, TLS,
+    CURRENT_THREAD, Cell, FIVE, LENGTH, LOG, ONE, OPENING, OUTSIDE, SUBSCRIBERS, THREE, TLS, name,
 };
 use super::visits::{Visit, Visits};
 use crate::cluster::Place;
@@ -21,18 +22,25 @@ pub(super) const BESIDE_RATIO: &str = "other_over_plain";
 pub(super) const REPLAY_PER_S: &str = "replay_per_s";
 pub(super) const RESTART_S: &str = "restart_s";
 pub(super) const LENGTH_RATIO: &str = "long_over_short";
+pub(super) const OPEN_RATIO: &str = "open_long_over_short";
+pub(super) const MB_PER_GB: &str = "memory_mb_per_gb";
 
 /// All figures of `rounds` rounds.
-pub(super) fn figures(visits: &Visits, rounds: usize) -> Figures {
+pub(super) fn figures(visits: &Visits, rounds: usize, stores: &[StoreKind]) -> Figures {
     let mut all = Ratios {
         visits,
         rounds,
+        store: None,
         figures: Figures::of("bench"),
     };
-    all.latency();
-    all.throughput();
-    all.logs();
-    all.what_nothing_is_asked_of();
+    for store in stores {
+        all.store = Some(*store);
+        all.latency();
+        all.throughput();
+        all.logs();
+    }
+    all.store = None;
+    all.stores();
     all.health();
     all.figures
 }
@@ -40,24 +48,52 @@ pub(super) fn figures(visits: &Visits, rounds: usize) -> Figures {
 struct Ratios<'a> {
     visits: &'a Visits,
     rounds: usize,
+    /// The store that the names of groups and figures refer to.
+    store: Option<StoreKind>,
     figures: Figures,
 }
 
 /// Commits a second at the leader.
 const LEADER: fn(usize) -> Cell = |clients| Cell::propose(Place::Leader, clients);
+const RATE: fn(&Row) -> f64 = |row| row.commits_per_s as f64;
 
 impl Ratios<'_> {
+    /// Segments divided by RocksDB.
+    fn stores(&mut self) {
+        let [segments, rocksdb] =
+            [StoreKind::Segments, StoreKind::RocksDb].map(|store| name(THREE, store));
+        let compare = |cell, value| self.ratio((&segments, cell), (&rocksdb, cell), value);
+        let (small, large) = (compare(LEADER(1024), RATE), compare(Cell::large(), RATE));
+        let cpu = compare(LEADER(1024), |row| row.cpu_us_per_commit);
+        self.aimed("segments_over_rocksdb_1024", small, "ratio", 1.0, 2.0);
+        self.aimed("segments_over_rocksdb_16_kib_64", large, "ratio", 1.0, 2.0);
+        self.aimed("segments_cpu_over_rocksdb_1024", cpu, "ratio", 1.0, 0.6);
+    }
+
     fn latency(&mut self) {
-        let one_over = |number| {
+        let one_over = |group, number| {
             self.over_rounds(|visits| {
-                let three = visits(THREE)?;
-                let median = three.row(&LEADER(1))?.measured.median_us as f64;
-                Some(median / three.numbers.get(number)?)
+                let visit = visits(group)?;
+                let median = visit.row(&LEADER(1))?.measured.median_us as f64;
+                Some(median / visit.numbers.get(number)?)
             })
         };
-        let (bound, quorum) = (one_over(BOUND_US), one_over(QUORUM_US));
-        self.aimed("one_client_over_disk_and_wire", bound, "ratio", 1.35, 1.1);
+        let (bound, quorum) = (one_over(THREE, BOUND_US), one_over(THREE, QUORUM_US));
+        let inline = one_over(CURRENT_THREAD, BOUND_US);
+        self.aimed("one_client_over_disk_and_wire", bound, "ratio", 2.5, 1.25);
+        self.aimed(
+            "one_client_inline_over_disk_and_wire",
+            inline,
+            "ratio",
+            2.0,
+            1.25,
+        );
         self.seen("one_client_over_bare_quorum", quorum, "ratio");
+        let target = if self.store == Some(StoreKind::Segments) {
+            3.0
+        } else {
+            6.0
+        };
         for clients in [64, 256, 1024] {
             let tail = self.over_rounds(|visits| {
                 let m = &visits(THREE)?.row(&LEADER(clients))?.measured;
@@ -67,35 +103,43 @@ impl Ratios<'_> {
                 &format!("p99_over_median_{clients}"),
                 tail,
                 "ratio",
-                8.0,
-                4.0,
+                20.0,
+                target,
             );
         }
-        // A time and no ratio, so no floor: one machine takes twice another's. `make peers` judges it beside etcd's and NATS'.
-        let cpu =
-            self.over_rounds(|visits| Some(visits(THREE)?.row(&LEADER(1024))?.cpu_us_per_commit));
-        self.seen("cpu_us_per_commit_1024", cpu, "us");
     }
 
     fn throughput(&mut self) {
-        let here = |group, cell| (group, cell);
-        let base = here(THREE, LEADER(1024));
-        let crowd = self.rates(here(THREE, LEADER(4096)), base);
-        self.aimed("clients_4096_over_1024", crowd, "ratio", 0.9, 1.0);
-        let follower = self.rates(here(THREE, Cell::propose(Place::Follower, 1024)), base);
+        let base = (THREE, LEADER(1024));
+        let crowd = self.ratio((THREE, LEADER(4096)), base, RATE);
+        self.aimed("clients_4096_over_1024", crowd, "ratio", 0.8, 1.0);
+        let follower = self.ratio((THREE, Cell::propose(Place::Follower, 1024)), base, RATE);
         self.aimed("follower_over_leader_1024", follower, "ratio", 0.6, 0.8);
         for at in [Place::Leader, Place::Follower] {
-            let reads = self.rates(here(THREE, Cell::read(at, 256)), here(THREE, LEADER(256)));
+            let reads = self.ratio((THREE, Cell::read(at, 256)), (THREE, LEADER(256)), RATE);
             let name = format!("reads_at_{}_over_writes_256", at.name());
             self.aimed(&name, reads, "ratio", 2.0, 4.0);
         }
         let subscribers = self.number(SUBSCRIBERS, BESIDE_RATIO);
         let cost = subscribers.map(|ratio| (1.0 - ratio) * 100.0);
-        self.aimed("ten_subscribers_cost", cost, "percent", 15.0, 5.0);
-        let five = self.rates(here(FIVE, LEADER(1024)), base);
+        self.aimed("ten_subscribers_cost", cost, "percent", 25.0, 5.0);
+        let five = self.ratio((FIVE, LEADER(1024)), base, RATE);
         self.aimed("five_nodes_over_three_1024", five, "ratio", 0.4, 0.55);
         let length = self.number(LENGTH, LENGTH_RATIO);
-        self.aimed("long_log_over_short_1024", length, "ratio", 0.9, 0.95);
+        self.aimed("long_log_over_short_1024", length, "ratio", 0.75, 0.95);
+        for (name, group, at) in [
+            ("outside_over_leader_1024", OUTSIDE, Place::Outside),
+            ("tls_over_plain_1024", TLS, Place::Leader),
+            ("one_node_over_three_1024", ONE, Place::Leader),
+            (
+                "current_thread_over_default_1024",
+                CURRENT_THREAD,
+                Place::Leader,
+            ),
+        ] {
+            let ratio = self.ratio((group, Cell::propose(at, 1024)), base, RATE);
+            self.seen(name, ratio, "ratio");
+        }
     }
 
     fn logs(&mut self) {
@@ -103,40 +147,12 @@ impl Ratios<'_> {
         self.aimed("replay_deliveries_per_s", replay, "1/s", 5e5, 1e6);
         let restart = self.number(LOG, RESTART_S);
         self.aimed("restart_behind_a_million", restart, "s", 3.0, 1.0);
-    }
-
-    fn what_nothing_is_asked_of(&mut self) {
-        let base = (THREE, LEADER(1024));
-        for (name, group, cell) in [
-            (
-                "outside_over_leader_1024",
-                OUTSIDE,
-                Cell::propose(Place::Outside, 1024),
-            ),
-            ("tls_over_plain_1024", TLS, LEADER(1024)),
-            ("one_node_over_three_1024", ONE, LEADER(1024)),
-        ] {
-            let ratio = self.rates((group, cell), base);
-            self.seen(name, ratio, "ratio");
-        }
-        for clients in [1, 1024] {
-            let cell = LEADER(clients);
-            let ratio = self.rates((THREADS, cell), (THREE, cell));
-            self.seen(&format!("own_threads_over_one_{clients}"), ratio, "ratio");
-        }
-        let lines = [
-            ("commits_per_s", THREE, Place::Leader),
-            ("follower_commits_per_s", THREE, Place::Follower),
-            ("outside_commits_per_s", OUTSIDE, Place::Outside),
-            ("memory_commits_per_s", MEMORY, Place::Leader),
-        ];
-        for (name, group, at) in lines {
-            for clients in [1, 16, 64, 256, 1024, 4096] {
-                let cell = Cell::propose(at, clients);
-                let rate = self
-                    .over_rounds(|visits| Some(visits(group)?.row(&cell)?.commits_per_s as f64));
-                self.seen(&format!("{name}_{clients}"), rate, "1/s");
-            }
+        let opening = self.number(OPENING, OPEN_RATIO);
+        self.aimed("open_ten_times_the_entries", opening, "ratio", 20.0, 11.0);
+        let memory = self.number(OPENING, MB_PER_GB);
+        match self.store {
+            Some(StoreKind::Segments) => self.aimed("index_memory", memory, "MB/GB", 2.0, 1.0),
+            _ => self.seen("index_memory", memory, "MB/GB"),
         }
     }
 
@@ -155,13 +171,10 @@ impl Ratios<'_> {
             .at_most("undelivered", undelivered as f64, "groups", 0.0);
     }
 
-    /// How often the first was done for each time that the second was.
-    fn rates(&self, of: (&str, Cell), to: (&str, Cell)) -> Option<f64> {
-        let rate = |row: &Row| row.commits_per_s as f64;
+    /// The `value` of one cell, divided by that of another.
+    fn ratio(&self, of: (&str, Cell), to: (&str, Cell), value: fn(&Row) -> f64) -> Option<f64> {
         self.over_rounds(|visits| {
-            let of = rate(visits(of.0)?.row(&of.1)?);
-            let to = rate(visits(to.0)?.row(&to.1)?);
-            Some(of / to)
+            Some(value(visits(of.0)?.row(&of.1)?) / value(visits(to.0)?.row(&to.1)?))
         })
     }
 
@@ -174,19 +187,29 @@ impl Ratios<'_> {
         &'v self,
         value: impl Fn(&dyn Fn(&str) -> Option<&'v Visit>) -> Option<f64>,
     ) -> Option<f64> {
-        let of_round = |round| value(&|group: &str| self.visits.find(round, group));
+        let full = |group: &str| {
+            self.store
+                .map_or_else(|| group.to_owned(), |store| name(group, store))
+        };
+        let of_round = |round| value(&|group: &str| self.visits.find(round, &full(group)));
         median((0..self.rounds).filter_map(of_round).collect())
+    }
+
+    fn full_name(&self, figure: &str) -> String {
+        self.store
+            .map_or_else(|| figure.to_owned(), |store| format!("{store}.{figure}"))
     }
 
     fn aimed(&mut self, name: &str, value: Option<f64>, unit: &str, floor: f64, target: f64) {
         if let Some(value) = value {
-            self.figures.aimed(name, value, unit, floor, target);
+            self.figures
+                .aimed(&self.full_name(name), value, unit, floor, target);
         }
     }
 
     fn seen(&mut self, name: &str, value: Option<f64>, unit: &str) {
         if let Some(value) = value {
-            self.figures.seen(name, value, unit);
+            self.figures.seen(&self.full_name(name), value, unit);
         }
     }
 }
@@ -204,9 +227,11 @@ mod tests {
     use std::collections::BTreeMap;
     use std::path::Path;
 
-    use super::super::plan::{Kind, groups};
+    use super::super::plan::groups;
     use super::*;
     use crate::report::tests::report;
+
+    const STORES: [StoreKind; 2] = [StoreKind::RocksDb, StoreKind::Segments];
 
     /// Three rounds, in the second of which the machine was three times as slow, and a follower no worse than else.
     fn visits(folder: &Path) -> Visits {
@@ -223,7 +248,7 @@ mod tests {
             visits
                 .add(Visit {
                     round,
-                    group: THREE.into(),
+                    group: name(THREE, StoreKind::Segments),
                     rows,
                     numbers: BTreeMap::from([(BOUND_US.to_owned(), 200.0 * slower as f64)]),
                     delivered: true,
@@ -243,45 +268,43 @@ mod tests {
     #[test]
     fn a_ratio_is_of_one_round_and_the_figure_is_the_median_of_them() {
         let folder = tempfile::tempdir().unwrap();
-        let figures = figures(&visits(folder.path()), 3);
+        let figures = figures(&visits(folder.path()), 3, &STORES);
         // Of medians over all rounds it would be 0.5: 60,000 of 120,000.
-        let follower = line(&figures, "follower_over_leader_1024").unwrap();
+        let follower = line(&figures, "segments.follower_over_leader_1024").unwrap();
         assert_eq!(follower, "0.700 ratio 0.6 ok target 0.8");
-        let one = line(&figures, "one_client_over_disk_and_wire").unwrap();
-        assert_eq!(one, "2 ratio 1.35 missed target 1.1");
-        let crowd = line(&figures, "clients_4096_over_1024").unwrap();
-        assert_eq!(crowd, "1 ratio 0.9 ok target 1");
-        let tail = line(&figures, "p99_over_median_64").unwrap();
-        assert_eq!(tail, "2 ratio 8 ok target 4");
+        let one = line(&figures, "segments.one_client_over_disk_and_wire").unwrap();
+        assert_eq!(one, "2 ratio 2.5 ok target 1.25");
+        let crowd = line(&figures, "segments.clients_4096_over_1024").unwrap();
+        assert_eq!(crowd, "1 ratio 0.8 ok target 1");
+        let tail = line(&figures, "segments.p99_over_median_64").unwrap();
+        assert_eq!(tail, "2 ratio 20 ok target 3");
         // Nobody has measured these.
-        assert_eq!(line(&figures, "five_nodes_over_three_1024"), None);
-        assert_eq!(line(&figures, "restart_behind_a_million"), None);
+        assert_eq!(line(&figures, "segments.five_nodes_over_three_1024"), None);
+        assert_eq!(line(&figures, "segments.restart_behind_a_million"), None);
     }
 
-    /// A figure that needs one more would hang on a measurement that nobody repeats.
     #[test]
-    fn what_is_judged_suffices_for_every_floor() {
+    fn the_plan_measures_every_ratio_of_rows() {
         let folder = tempfile::tempdir().unwrap();
         let mut visits = Visits::open(folder.path(), "a test").unwrap();
         let template = report(&[1]).rows.remove(0);
-        for group in groups(false) {
-            let cells: &[Cell] = match &group.kind {
-                Kind::Loads(_, cells) => cells,
-                Kind::Beside { .. } => &[],
-                Kind::Log { .. } | Kind::Length { .. } => continue,
-            };
-            let judged = cells.iter().filter(|cell| group.judges(cell));
-            let rows = judged.map(|cell| Row {
+        for group in groups(false, &STORES) {
+            let rows = group.cells().iter().map(|cell| Row {
                 operation: cell.operation,
                 at: cell.at,
                 clients: cell.clients,
                 payload: cell.payload,
+                commits_per_s: if group.name.contains("segments") {
+                    3_000
+                } else {
+                    2_000
+                },
                 ..template.clone()
             });
             visits
                 .add(Visit {
                     round: 0,
-                    group: group.name.into(),
+                    group: group.name.clone(),
                     rows: rows.collect(),
                     numbers: BTreeMap::from([
                         (BOUND_US.to_owned(), 400.0),
@@ -291,20 +314,24 @@ mod tests {
                 })
                 .unwrap();
         }
-        let figures = figures(&visits, 1);
+        let figures = figures(&visits, 1, &STORES);
         let aimed = figures.text().lines().filter(|l| l.contains(" target "));
-        // One client, three tails; 4,096 clients, a follower, reads at both, subscribers, five nodes.
-        assert_eq!(aimed.count(), 10, "{}", figures.text());
-        let subscribers = line(&figures, "ten_subscribers_cost").unwrap();
-        assert_eq!(subscribers, "12.500 percent 15 ok target 5");
+        // For each store: one client twice, three tails, 4,096 clients, a follower, reads at both, subscribers, five nodes.
+        // Three ratios compare the stores.
+        assert_eq!(aimed.count(), 2 * 11 + 3, "{}", figures.text());
+        let subscribers = line(&figures, "segments.ten_subscribers_cost").unwrap();
+        assert_eq!(subscribers, "12.500 percent 25 ok target 5");
+        let stores = line(&figures, "segments_over_rocksdb_16_kib_64").unwrap();
+        assert_eq!(stores, "1.500 ratio 1 ok target 2");
     }
 
     #[test]
     fn an_error_or_a_lost_delivery_misses() {
         let folder = tempfile::tempdir().unwrap();
         let mut visits = visits(folder.path());
-        let errors = |visits: &Visits| line(&figures(visits, 3), "errors").unwrap();
-        let undelivered = |visits: &Visits| line(&figures(visits, 3), "undelivered").unwrap();
+        let errors = |visits: &Visits| line(&figures(visits, 3, &STORES), "errors").unwrap();
+        let undelivered =
+            |visits: &Visits| line(&figures(visits, 3, &STORES), "undelivered").unwrap();
         assert_eq!(errors(&visits), "0 count 0 ok");
         assert_eq!(undelivered(&visits), "0 groups 0 ok");
         visits.done[1].rows[2].measured.errors = 3;

@@ -1,10 +1,9 @@
 //! Measures synced batches, alternating between the store and a plain file.
 
-use std::path::Path;
-
 use anyhow::Result;
 use processes::Figures;
 
+use super::Folder;
 use super::median;
 use super::writer::{Plain, Round, Store, Writer};
 
@@ -21,14 +20,14 @@ const TURNS: usize = 16;
 /// the table.
 const LIVED: u64 = 1_000_000;
 
-pub(crate) fn measure(folder: &Path, quick: bool, figures: &mut Figures) -> Result<()> {
+pub(crate) fn measure(folder: &Folder, quick: bool, figures: &mut Figures) -> Result<()> {
     println!(
         "\n  batch    writer         entries/s   median µs      p99 µs   (medians of rounds; ratios: ours to plain)"
     );
     for (entries, batches) in SIZES {
         let rounds = if quick { 3 } else { 9 };
-        let mut store = Store::open(&folder.join(format!("store{entries}")))?;
-        let mut plain = Plain::create(&folder.join(format!("plain{entries}")))?;
+        let mut store = Store::open(&folder.join("store"))?;
+        let mut plain = Plain::create(&folder.path.join("plain"))?;
         let (fresh, _) = round(&mut store, &mut plain, entries, batches)?;
         store.fill(LIVED, 1_024)?;
         let (mut ours, mut theirs) = (Vec::new(), Vec::new());
@@ -54,8 +53,8 @@ pub(crate) fn measure(folder: &Path, quick: bool, figures: &mut Figures) -> Resu
             64 => figures.at_least("throughput_64", throughput, "ratio", 0.6),
             _ => figures.at_least("throughput_1024", throughput, "ratio", 0.4),
         }
-        std::fs::remove_file(folder.join(format!("plain{entries}")))?;
-        std::fs::remove_dir_all(folder.join(format!("store{entries}")))?;
+        std::fs::remove_file(folder.path.join("plain"))?;
+        std::fs::remove_dir_all(folder.path.join("store"))?;
     }
     Ok(())
 }

@@ -4,24 +4,22 @@
 
 use std::fs::{self, File};
 use std::io::{BufRead as _, BufReader, Write as _};
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::process::Stdio;
 use std::time::{Duration, Instant};
 
-use anyhow::{Context as _, Result, ensure};
+use anyhow::{Result, ensure};
 use processes::Figures;
-use processes::{Process, command};
-use raft_storage::open_rocksdb;
+use processes::{Process, run};
 
-use super::median;
-use super::writer::{NODE, Store};
+use super::writer::Store;
+use super::{Folder, PAYLOAD, field, median};
 
 /// Options of the child process that fills a store.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Fill {
-    /// The store's folder.
-    #[arg(long)]
-    folder: PathBuf,
+    #[command(flatten)]
+    folder: Folder,
     /// The number of entries to write.
     #[arg(long)]
     entries: u64,
@@ -49,7 +47,7 @@ pub(crate) fn fill(options: &Fill) -> Result<()> {
     }
 }
 
-pub(crate) fn measure(folder: &Path, quick: bool, figures: &mut Figures) -> Result<()> {
+pub(crate) fn measure(folder: &Folder, quick: bool, figures: &mut Figures) -> Result<()> {
     let rounds = if quick { 3 } else { 5 };
     println!("\n  opening                                     seconds (median)   slowest");
     let mut slowest_kind: f64 = 0.0;
@@ -63,16 +61,16 @@ pub(crate) fn measure(folder: &Path, quick: bool, figures: &mut Figures) -> Resu
         let mut times = Vec::new();
         for _ in 0..rounds {
             let copied = folder.join("copy");
-            copy(&made, &copied)?;
+            copy(&made.path, &copied.path)?;
             let before = Instant::now();
-            let opened = open_rocksdb(&copied, Some(NODE))?;
+            let opened = Store::open(&copied)?;
             times.push(before.elapsed().as_secs_f64());
-            let found = opened.recovered.last.index.0;
+            let found = opened.last().index.0;
             ensure!(found == entries, "found {found} of {entries} entries");
             drop(opened);
-            fs::remove_dir_all(&copied)?;
+            fs::remove_dir_all(&copied.path)?;
         }
-        fs::remove_dir_all(&made)?;
+        fs::remove_dir_all(&made.path)?;
         let end = if close { "closed" } else { "killed" };
         let what = format!("{entries} entries, {batch} at once, {end}");
         let slowest = times.iter().copied().fold(0.0, f64::max);
@@ -87,14 +85,53 @@ pub(crate) fn measure(folder: &Path, quick: bool, figures: &mut Figures) -> Resu
     Ok(())
 }
 
+/// The child that opens a store. It prints the seconds that this takes, and the bytes of memory that it uses then.
+pub(crate) fn open(folder: &Folder) -> Result<()> {
+    let before = Instant::now();
+    let store = Store::open(folder)?;
+    let seconds = before.elapsed().as_secs_f64();
+    let memory = 1024 * field("/proc/self/status", "RssAnon:")?;
+    println!("[{seconds}, {memory}]");
+    store.close()
+}
+
+/// Opens a log of `entries` entries, and one of ten times as many. Returns the ratio of the times, and the additional
+/// memory in MB for each additional GB of commands.
+pub(crate) fn growth(folder: &Folder, entries: u64) -> Result<(f64, f64)> {
+    let grow_and_open = |more| -> Result<(f64, f64)> {
+        make(folder, more, 1_024, true)?;
+        let open = |_| -> Result<(f64, f64)> {
+            let mut command = folder.command("storage-open")?;
+            // tcmalloc would keep the buffers that were freed.
+            command.env_remove("LD_PRELOAD");
+            let ended = run(
+                "the process that opens the store",
+                command,
+                Duration::from_secs(600),
+            )?;
+            ensure!(
+                ended.status.success(),
+                "cannot open the store: {}",
+                ended.errors
+            );
+            Ok(serde_json::from_str(&ended.output)?)
+        };
+        let (seconds, memory) = (0..3).map(open).collect::<Result<_>>()?;
+        Ok((median(seconds), median(memory)))
+    };
+    let (short, long) = (grow_and_open(entries)?, grow_and_open(9 * entries)?);
+    println!(
+        "           opening {entries} entries takes {:.3} s, and ten times as many {:.3} s",
+        short.0, long.0
+    );
+    let added = (9 * entries * PAYLOAD as u64) as f64;
+    Ok((long.0 / short.0, (long.1 - short.1) / added * 1e3))
+}
+
 /// Fills a store in a process of its own.
-fn make(folder: &Path, entries: u64, batch: u64, close: bool) -> Result<()> {
-    let mut command =
-        command(std::env::current_exe().context("cannot find the path of this program")?);
+fn make(folder: &Folder, entries: u64, batch: u64, close: bool) -> Result<()> {
+    let mut command = folder.command("storage-fill")?;
     command
-        .arg("storage-fill")
-        .arg("--folder")
-        .arg(folder)
         .args(["--entries", &entries.to_string()])
         .args(["--batch", &batch.to_string()])
         .args(close.then_some("--close"))

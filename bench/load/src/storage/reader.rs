@@ -1,6 +1,5 @@
 //! Measures how much the writer slows down while a lagging reader repeatedly reads the whole log.
 
-use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
@@ -11,6 +10,7 @@ use processes::Figures;
 use raft_core::LogIndex;
 use raft_storage::LogReader;
 
+use super::Folder;
 use super::median;
 use super::writer::{Round, Store, Writer};
 
@@ -22,7 +22,7 @@ const TURNS: usize = 12;
 /// What the reader reads at once.
 const PIECE: usize = 1 << 20;
 
-pub(crate) fn measure(folder: &Path, quick: bool, figures: &mut Figures) -> Result<()> {
+pub(crate) fn measure(folder: &Folder, quick: bool, figures: &mut Figures) -> Result<()> {
     let (rounds, before) = if quick { (3, 200_000) } else { (9, 1_000_000) };
     let mut store = Store::open(&folder.join("store"))?;
     store.fill(before, 1_024)?;

@@ -1,6 +1,5 @@
 //! Measures how much the writer slows down while a snapshot is streamed to disk.
 
-use std::path::Path;
 use std::thread;
 use std::time::{Duration, Instant};
 
@@ -8,13 +7,14 @@ use anyhow::{Result, anyhow};
 use processes::Figures;
 use raft_core::LogId;
 
+use super::Folder;
 use super::median;
 use super::writer::{Round, Store, Writer, write_snapshot};
 
 /// What the writer writes at once.
 const BATCH: usize = 64;
 
-pub(crate) fn measure(folder: &Path, quick: bool, figures: &mut Figures) -> Result<()> {
+pub(crate) fn measure(folder: &Folder, quick: bool, figures: &mut Figures) -> Result<()> {
     let (rounds, bytes) = if quick { (3, 64 << 20) } else { (7, 256 << 20) };
     let mut store = Store::open(&folder.join("store"))?;
     store.fill(1_000_000, 1_024)?;

@@ -1,24 +1,23 @@
 //! Writes and compacts many entries in a separate process, and measures write amplification, disk use and memory use.
 
 use std::fs;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::time::{Duration, Instant};
 
-use anyhow::{Context as _, Result, ensure};
+use anyhow::{Result, ensure};
 use processes::Figures;
-use processes::{command, run};
+use processes::run;
 use raft_core::LogId;
 use serde::{Deserialize, Serialize};
 
-use super::PAYLOAD;
 use super::writer::{Store, write_snapshot};
+use super::{Folder, PAYLOAD, field};
 
 /// Options of the child process that writes the entries.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Volume {
-    /// The store's folder.
-    #[arg(long)]
-    folder: PathBuf,
+    #[command(flatten)]
+    folder: Folder,
     /// The number of entries to write.
     #[arg(long)]
     entries: u64,
@@ -46,15 +45,10 @@ const COMPACT_EVERY: u64 = 100_000;
 /// How large the snapshots are: the log's own bytes are what is looked at.
 const SNAPSHOT: usize = 64 << 10;
 
-pub(crate) fn measure(folder: &Path, quick: bool, figures: &mut Figures) -> Result<()> {
+pub(crate) fn measure(folder: &Folder, quick: bool, figures: &mut Figures) -> Result<()> {
     let entries: u64 = if quick { 1_000_000 } else { 10_000_000 };
-    let mut command =
-        command(std::env::current_exe().context("cannot find the path of this program")?);
-    command
-        .arg("storage-volume")
-        .arg("--folder")
-        .arg(folder.join("store"))
-        .args(["--entries", &entries.to_string()]);
+    let mut command = folder.join("store").command("storage-volume")?;
+    command.args(["--entries", &entries.to_string()]);
     let ended = run("the writer", command, TIMEOUT)?;
     ensure!(
         ended.status.success(),
@@ -101,7 +95,7 @@ pub(crate) fn volume(options: &Volume) -> Result<()> {
         store.compact(last, start)?;
         slowest = slowest.max(compaction.elapsed());
         start = last;
-        disk_peak = disk_peak.max(size(&options.folder)?);
+        disk_peak = disk_peak.max(size(&options.folder.path)?);
     }
     let seconds = before.elapsed().as_secs_f64();
     let rss = 1024 * field("/proc/self/status", "VmRSS:")?;
@@ -112,20 +106,11 @@ pub(crate) fn volume(options: &Volume) -> Result<()> {
         peak_rss: 1024 * field("/proc/self/status", "VmHWM:")?,
         rss,
         disk_peak,
-        disk: size(&options.folder)?,
+        disk: size(&options.folder.path)?,
         slowest_compaction: slowest.as_secs_f64(),
     };
     println!("{}", serde_json::to_string(&seen)?);
     Ok(())
-}
-
-/// A number that the kernel gives under a name.
-fn field(path: &str, name: &str) -> Result<u64> {
-    let text = fs::read_to_string(path).with_context(|| path.to_owned())?;
-    let line = text.lines().find_map(|line| line.strip_prefix(name));
-    let number = line.and_then(|line| line.split_whitespace().next());
-    let number = number.with_context(|| format!("{path} does not contain {name}"))?;
-    Ok(number.parse()?)
 }
 
 /// The bytes of a folder's files.

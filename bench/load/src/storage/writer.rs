@@ -14,9 +14,9 @@ use raft_core::membership::Configuration;
 use raft_core::{
     Entry, EntryKind, HardState, LogId, LogIndex, NodeId, SnapshotMeta, SnapshotWrite, Term,
 };
-use raft_storage::{Batch, LogReader, LogStore, Snapshots, open_rocksdb};
+use raft_storage::{Batch, LogReader, LogStore, Snapshots, open_folder};
 
-use super::{PAYLOAD, median};
+use super::{Folder, PAYLOAD, median};
 
 pub(crate) const NODE: NodeId = NodeId(1);
 /// In each batch of so many the term changes: far more often than in earnest.
@@ -62,8 +62,8 @@ pub(crate) struct Store {
 
 impl Store {
     /// Opens the store in `folder`, made if it is missing.
-    pub(crate) fn open(folder: &Path) -> Result<Self> {
-        let opened = open_rocksdb(folder, Some(NODE))?;
+    pub(crate) fn open(folder: &Folder) -> Result<Self> {
+        let opened = open_folder(&folder.path, Some(NODE), folder.store)?;
         Ok(Self {
             store: opened.store,
             term: opened.recovered.hard_state.term,

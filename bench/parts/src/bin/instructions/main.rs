@@ -82,7 +82,7 @@ fn count(arguments: &Arguments) -> Result<bool> {
         ))
         .arg(&program)
         .arg("run")
-        // Where RocksDB's data goes.
+        // Where the stores' data goes.
         .env("TMPDIR", folder.path())
         .stdin(Stdio::null())
         .status()

@@ -10,6 +10,7 @@ use parts::codec::Codec;
 use parts::node::Nodes;
 use parts::protocol::Protocol;
 use parts::storage::Storage;
+use raft_storage::StoreKind;
 
 use crate::callgrind::boundary;
 
@@ -19,16 +20,17 @@ const BATCHES: usize = 200;
 pub(crate) const COMMITS: u64 = (BATCHES * BATCH) as u64;
 
 /// The parts, in the order in which they are run.
-pub(crate) const PARTS: [&str; 6] = [
+pub(crate) const PARTS: [&str; 7] = [
     // Three cores: a commit is handed out on all three.
     "protocol",
     // The frame that carries a batch to two followers, encoded and decoded.
     "append_entries",
     // The frames that carry a batch from a follower to the leader, and its outcomes back.
     "forwarded",
-    // A batch's write to memory, and the synced one to RocksDB.
+    // A batch's write to memory, and the synced one to each store.
     "storage_memory",
     "storage_rocksdb",
+    "storage_segments",
     // A node alone with one subscriber: all but the network.
     "node",
 ];
@@ -48,9 +50,10 @@ pub(crate) fn run() -> Result<()> {
     let mut memory = Storage::memory()?;
     counted(|batches| memory.run(batches, BATCH))?;
     let folder = tempfile::tempdir()?;
-    let mut rocksdb = Storage::rocksdb(&folder.path().join("data"))?;
-    counted(|batches| rocksdb.run(batches, BATCH))?;
-    drop(rocksdb);
+    for store in [StoreKind::RocksDb, StoreKind::Segments] {
+        let mut storage = Storage::in_folder(&folder.path().join(store.to_string()), store)?;
+        counted(|batches| storage.run(batches, BATCH))?;
+    }
 
     let mut node = Nodes::start(1, 1)?;
     // In few large batches: the ticks that fall into the run count with it, and the shorter it is the fewer they are.
