@@ -146,13 +146,13 @@ order: programs
 
 .PHONY: kill
 kill: programs
-	$(HARNESS) kill $(if $(ROUNDS),--rounds $(ROUNDS)) $(FORM)
+	$(HARNESS) kill $(if $(STORE),--store $(STORE)) $(if $(ROUNDS),--rounds $(ROUNDS)) $(FORM)
 
 # Mounting needs root, and failing system calls need strace. The short form skips by name what it cannot do.
 .PHONY: crash
 crash: programs
 	@scripts/setup crash$(if $(QUICK), || true)
-	$(HARNESS) crash $(PART) $(FORM)
+	$(HARNESS) crash $(PART) $(if $(STORE),--store $(STORE)) $(FORM)
 
 .PHONY: api
 api: programs

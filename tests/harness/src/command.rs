@@ -7,6 +7,7 @@ use std::process::ExitCode;
 
 use anyhow::Result;
 use clap::{Parser, Subcommand};
+use raft_storage::StoreKind;
 
 use crate::report::Form;
 use crate::{api, catchup, chat, crash, docs, failover, hostile, membership, replicas, upgrade};
@@ -39,6 +40,9 @@ enum Command {
     },
     /// Repeatedly kills a random node under load.
     Kill {
+        /// The store of all nodes, `rocksdb` or `segments` [default: the cluster mixes both].
+        #[arg(long)]
+        store: Option<StoreKind>,
         /// The number of rounds [default: 50, with --quick: 5].
         #[arg(long)]
         rounds: Option<u64>,
@@ -49,6 +53,9 @@ enum Command {
     Crash {
         /// Runs only this part [default: all].
         part: Option<crash::Part>,
+        /// Tests only this store, `rocksdb` or `segments` [default: both].
+        #[arg(long)]
+        store: Option<StoreKind>,
         /// With `unsynced`: the disk confirms syncs without performing them. The run must detect this and fail.
         #[arg(long)]
         lie: bool,
@@ -152,18 +159,30 @@ pub fn main() -> ExitCode {
     }
 }
 
+/// The chosen store, or all that this build has.
+fn stores(chosen: Option<StoreKind>) -> Vec<StoreKind> {
+    let mut all = vec![StoreKind::default(), StoreKind::Segments];
+    all.dedup();
+    chosen.map_or(all, |store| vec![store])
+}
+
 /// Returns whether all checks passed.
 fn run(command: Command) -> Result<bool> {
     match command {
         Command::Demo { port, data } => chat::demo::run(port, data),
         Command::Order { messages, form } => chat::order::run(messages, form),
-        Command::Kill { rounds, form } => chat::kill::run(rounds, form),
+        Command::Kill {
+            store,
+            rounds,
+            form,
+        } => chat::kill::run(&stores(store), rounds, form),
         Command::Crash {
             part,
+            store,
             lie,
             rounds,
             form,
-        } => crash::run(part, lie, rounds, form),
+        } => crash::run(part, &stores(store), lie, rounds, form),
         Command::Api { part, form } => api::run(part, form),
         Command::Cluster { part, runs, form } => membership::run(part, runs, form),
         Command::Upgrade {

@@ -24,6 +24,14 @@ impl Random {
     pub fn below(&mut self, bound: u64) -> u64 {
         self.number() % bound
     }
+
+    /// The numbers from 1 to `count`. If they are more than `max`, one from each of `max` equal parts of them.
+    pub fn spread(&mut self, count: u64, max: u64) -> Vec<u64> {
+        let parts = count.min(max);
+        let start = |part| part * count / parts;
+        let choose = |part| 1 + start(part) + self.below(start(part + 1) - start(part));
+        (0..parts).map(choose).collect()
+    }
 }
 
 /// A seed that differs from run to run.

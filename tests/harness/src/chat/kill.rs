@@ -1,5 +1,7 @@
 //! Three nodes, all under load. Each round kills (-9) and restarts a random node, the leader, two nodes, or all three.
 //!
+//! The nodes use different stores, unless one is chosen.
+//!
 //! Each process is driven at its own rate. In one round out of six, the leader is first paused (SIGSTOP) and resumes
 //! when it may have been replaced, so that a node survives to report refusals and unknown outcomes.
 //!
@@ -15,6 +17,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result};
 use processes::{Signal, free_ports};
+use raft_storage::StoreKind;
 
 use crate::chat::audit::Findings;
 use crate::chat::cluster::{Cluster, RECOVERY};
@@ -23,16 +26,22 @@ use crate::programs;
 use crate::random::Random;
 use crate::report::{self, Form, Report};
 
-pub(crate) fn run(rounds: Option<u64>, form: Form) -> Result<bool> {
+pub(crate) fn run(stores: &[StoreKind], rounds: Option<u64>, form: Form) -> Result<bool> {
     report::run("kill", form, |report| {
         report.rounds = rounds;
-        kill(report)
+        kill(report, stores)
     })
 }
 
-fn kill(report: &mut Report) -> Result<()> {
+fn kill(report: &mut Report, stores: &[StoreKind]) -> Result<()> {
     let rounds = report.rounds(50, 5);
     let mut cluster = Cluster::new(&programs::demo_chat()?, &report.dir(), &free_ports(3)?)?;
+    // The seed decides which store the majority has.
+    let stores = stores.iter().cycle().skip(report.seed as usize % 2);
+    for (id, store) in cluster.ids().into_iter().zip(stores) {
+        cluster.spec(id)?.args = vec![format!("--store={store}")];
+        report.say(&format!("node {id} uses {store}"));
+    }
     let mut done = 0;
     let run = Run::start(&mut cluster, report.seed);
     let found = run.and_then(|run| run.rounds(rounds, &mut done));

@@ -1,17 +1,18 @@
 //! Reads a folder's contents in a separate process, so that an unexpected exit, a panic or a hang is detected too.
 
 use std::path::Path;
+use std::process::Command;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result};
-use processes::{command, run};
+use processes::run;
 use raft_core::{EntryKind, LogIndex, NodeId, Recovered};
-use raft_storage::{OpenedStore, Snapshots, StorageError, open_rocksdb};
+use raft_storage::{OpenedStore, Snapshots, StorageError};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use crate::crash::held::{Held, Id, entry, snapshot};
-use crate::programs;
+use crate::crash::store::Store;
 
 /// A folder that is not judged by then never is.
 const TIMEOUT: Duration = Duration::from_secs(60);
@@ -38,8 +39,8 @@ pub enum Found {
 
 /// Opens the folder, reads all, closes. For a process of its own, which prints it.
 #[must_use]
-pub fn check(dir: &Path, node: u64) -> Found {
-    match open_rocksdb(dir, Some(NodeId(node))) {
+pub fn check(store: Store, dir: &Path, node: u64) -> Found {
+    match store.open(dir, Some(NodeId(node))) {
         Err(error) => Found::Refused(error.to_string()),
         Ok(opened) => read_all(opened).unwrap_or_else(|error| Found::Refused(error.to_string())),
     }
@@ -134,20 +135,15 @@ fn read_snapshot(
 }
 
 /// Lets a process look into the folder.
-pub fn look(dir: &Path, node: u64) -> Result<Found> {
-    let asked = ask("check", dir, &["--node", &node.to_string()])?;
-    Ok(asked.unwrap_or_else(Found::Died))
+pub fn look(store: Store, dir: &Path, node: u64) -> Result<Found> {
+    let mut command = store.command(&[], "check", dir)?;
+    command.arg(format!("--node={node}"));
+    Ok(ask(command)?.unwrap_or_else(Found::Died))
 }
 
-/// Starts this program with a subcommand for `dir` and reads its answer; or how it died.
-pub fn ask<T: DeserializeOwned>(
-    subcommand: &str,
-    dir: &Path,
-    arguments: &[&str],
-) -> Result<Result<T, String>> {
-    let mut command = command(programs::harness()?);
-    command.arg(subcommand).arg(dir).args(arguments);
-    let ended = match run(subcommand, command, TIMEOUT) {
+/// Runs a subcommand of this program and reads its answer; or how it died.
+pub fn ask<T: DeserializeOwned>(command: Command) -> Result<Result<T, String>> {
+    let ended = match run("a check", command, TIMEOUT) {
         Ok(ended) => ended,
         Err(error) => return Ok(Err(format!("{error:#}"))),
     };

@@ -7,6 +7,12 @@
 //! - Each unsynced page (or 512-byte sector) survives or is lost independently, in any order. A file that grew without
 //!   a sync may or may not have its new size, with zeros where pages were lost.
 //!
+//! Two more faults can be switched on:
+//! - [Unordered names](Disk::with_unordered_names), which is all that POSIX promises. Only a sync of its folder makes
+//!   a change of a name durable. A power loss keeps any subset of the other changes.
+//! - A [failed sync](Disk::fail_sync). As on Linux, the pages stay readable and count as clean, so no later sync
+//!   writes them.
+//!
 //! Invariant: the surviving bytes are the only trace of a power loss, and they become the synced state.
 
 mod file;
@@ -52,7 +58,7 @@ impl Loss {
 /// Why a call is refused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Refusal {
-    /// The power is off.
+    /// The power is off, or a sync has failed.
     Off,
     /// There is no such file or folder.
     Missing,
@@ -87,6 +93,8 @@ struct Inode {
     content: Content,
     /// The journal is durable for it when it is so far.
     concerned: usize,
+    /// The length of the journal at its last sync.
+    synced: usize,
 }
 
 /// One change of names or sizes, as the journal has it.
@@ -94,13 +102,14 @@ struct Inode {
 enum Change {
     Make(u64, String, u64),
     Remove(u64, String),
-    Rename(u64, String, u64, String),
+    /// The old folder and name, the new ones, and what is renamed.
+    Rename(u64, String, u64, String, u64),
     /// Its size stands with the file.
     Resize,
 }
 
 /// The disk.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub struct Disk {
     inodes: BTreeMap<u64, Inode>,
     next: u64,
@@ -113,6 +122,9 @@ pub struct Disk {
     cut_at: Option<u64>,
     off: bool,
     lies: bool,
+    has_unordered_names: bool,
+    syncs: u64,
+    failing_sync: Option<u64>,
     logs_reused: u64,
 }
 
@@ -122,6 +134,7 @@ impl Default for Disk {
             mode: 0o755,
             content: Content::Folder(Folder::new()),
             concerned: 0,
+            synced: 0,
         };
         Self {
             inodes: [(ROOT, root)].into(),
@@ -133,6 +146,9 @@ impl Default for Disk {
             cut_at: None,
             off: false,
             lies: false,
+            has_unordered_names: false,
+            syncs: 0,
+            failing_sync: None,
             logs_reused: 0,
         }
     }
@@ -141,6 +157,25 @@ impl Default for Disk {
 type Answer<T> = Result<T, Refusal>;
 
 impl Disk {
+    /// An empty disk on which only a sync of its folder makes a name durable.
+    #[must_use]
+    pub fn with_unordered_names() -> Self {
+        Self {
+            has_unordered_names: true,
+            ..Self::default()
+        }
+    }
+
+    /// Lets the sync with this number fail, or none. The first sync of the disk has number 1.
+    pub fn fail_sync(&mut self, number: Option<u64>) {
+        self.failing_sync = number;
+    }
+
+    /// How many syncs were called.
+    #[must_use]
+    pub fn syncs(&self) -> u64 {
+        self.syncs
+    }
     /// Lets the power fail at the `calls`-th call from now that changes or syncs something, instead of it.
     pub fn cut_after(&mut self, calls: u64) {
         self.cut_at = Some(self.calls + calls.max(1));
@@ -163,7 +198,7 @@ impl Disk {
         self.calls
     }
 
-    /// How often a log file was renamed to become a newer one.
+    /// How often a log file was renamed to be reused.
     #[must_use]
     pub fn logs_reused(&self) -> u64 {
         self.logs_reused
@@ -270,6 +305,7 @@ impl Disk {
             mode,
             content,
             concerned: 0,
+            synced: 0,
         };
         self.inodes.insert(number, inode);
         self.folder_mut(parent)?.insert(name.to_owned(), number);
@@ -309,13 +345,13 @@ impl Disk {
     /// Gives another name, over whatever has that now.
     pub fn rename(&mut self, from: u64, name: &str, to: u64, new_name: &str) -> Answer<()> {
         self.counted()?;
-        self.logs_reused += u64::from([name, new_name].iter().all(|name| name.ends_with(".log")));
+        self.logs_reused += u64::from(name.ends_with(".log") || name.ends_with(".segment"));
         let number = self
             .folder_mut(from)?
             .remove(name)
             .ok_or(Refusal::Missing)?;
         self.folder_mut(to)?.insert(new_name.to_owned(), number);
-        let change = Change::Rename(from, name.to_owned(), to, new_name.to_owned());
+        let change = Change::Rename(from, name.to_owned(), to, new_name.to_owned(), number);
         self.log(change, &[from, to]);
         Ok(())
     }
@@ -357,7 +393,17 @@ impl Disk {
             return Ok(());
         }
         let inode = self.inodes.get_mut(&number).ok_or(Refusal::Missing)?;
-        self.committed = self.committed.max(inode.concerned);
+        self.syncs += 1;
+        if self.failing_sync == Some(self.syncs) {
+            if let Content::File(file) = &mut inode.content {
+                file.fail_sync();
+            }
+            return Err(Refusal::Off);
+        }
+        inode.synced = self.journal.len();
+        if !self.has_unordered_names {
+            self.committed = self.committed.max(inode.concerned);
+        }
         if let Content::File(file) = &mut inode.content {
             file.sync();
         }
@@ -375,7 +421,21 @@ impl Disk {
         let journal = std::mem::take(&mut self.journal);
         let mut folders = std::mem::take(&mut self.durable);
         let durable = self.committed + kept;
-        for change in journal.into_iter().take(durable) {
+        for (at, change) in journal.into_iter().enumerate() {
+            let survives = match change {
+                Change::Make(folder, ..)
+                | Change::Remove(folder, _)
+                | Change::Rename(_, _, folder, ..)
+                    if self.has_unordered_names =>
+                {
+                    let is_synced = self.inode(folder).is_ok_and(|folder| at < folder.synced);
+                    is_synced || random.below(open as u64) < kept as u64
+                }
+                _ => at < durable,
+            };
+            if !survives {
+                continue;
+            }
             match change {
                 Change::Make(parent, name, number) => {
                     let is_folder = matches!(
@@ -390,10 +450,9 @@ impl Disk {
                 Change::Remove(parent, name) => {
                     folders.entry(parent).or_default().remove(&name);
                 }
-                Change::Rename(from, name, to, new_name) => {
-                    if let Some(number) = folders.entry(from).or_default().remove(&name) {
-                        folders.entry(to).or_default().insert(new_name, number);
-                    }
+                Change::Rename(from, name, to, new_name, number) => {
+                    folders.entry(from).or_default().remove(&name);
+                    folders.entry(to).or_default().insert(new_name, number);
                 }
                 Change::Resize => {}
             }
@@ -405,7 +464,7 @@ impl Disk {
             let Some(mut inode) = self.inodes.remove(&number) else {
                 continue;
             };
-            inode.concerned = 0;
+            (inode.concerned, inode.synced) = (0, 0);
             match &mut inode.content {
                 Content::Folder(folder) => {
                     *folder = folders.get(&number).cloned().unwrap_or_default();

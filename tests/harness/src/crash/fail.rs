@@ -2,7 +2,7 @@
 //!
 //! After a failed write or sync, the node must exit within a second, report the cause and acknowledge nothing more. Its
 //! folder must contain everything it acknowledged. While a sync stalls, the node acknowledges nothing; afterwards it
-//! resumes.
+//! resumes. A node that cannot prepare spare segments continues without them.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -13,24 +13,32 @@ use processes::free_ports;
 
 use super::check::ask;
 use super::node::{Command, FAILED, NOT_STARTED};
-use super::strace::{Ended, Injection, Tampered, Traced, missing};
+use super::store::Store;
+use super::strace::{Ended, Files, Injection, Tampered, Traced, missing};
 use crate::random::Random;
 use crate::report::Report;
 
 /// The calls that fail. Their k-th call fails for each k up to 50.
-const KINDS: [Injection; 3] = [
-    injection("fdatasync", "error=EIO", false),
-    injection("write", "error=ENOSPC", true),
-    injection("pwrite64", "error=EIO", false),
+const ROCKSDB: &[Injection] = &[
+    injection("fdatasync", "error=EIO", Files::Needed),
+    injection("write", "error=ENOSPC", Files::Log),
+    injection("pwrite64", "error=EIO", Files::Needed),
+];
+/// The same for segments. Each change of segments syncs their folder with `fsync`.
+const SEGMENTS: &[Injection] = &[
+    injection("fdatasync", "error=EIO", Files::Needed),
+    injection("pwrite64", "error=ENOSPC", Files::Log),
+    injection("pwrite64", "error=EIO", Files::Needed),
+    injection("fsync", "error=EIO", Files::Needed),
 ];
 /// Calls that a node makes when it starts, and seldom later.
-const AT_START: Injection = injection("fsync", "error=EIO", false);
+const AT_START: Injection = injection("fsync", "error=EIO", Files::Needed);
 /// So many of them a new node makes at least.
 const AT_START_MAX: u64 = 8;
 /// A stall of ten seconds, once the node is well on its way.
 const STALL: Injection = Injection {
     when: 60,
-    ..injection("fdatasync", "delay_enter=10s", false)
+    ..injection("fdatasync", "delay_enter=10s", Files::Needed)
 };
 
 const K_MAX: u64 = 50;
@@ -41,16 +49,16 @@ const END_WITHIN_MICROS: u64 = 1_000_000;
 /// A call that has not come by then never does.
 const PATIENCE: Duration = Duration::from_secs(15);
 
-const fn injection(call: &'static str, how: &'static str, logs_only: bool) -> Injection {
+const fn injection(call: &'static str, how: &'static str, files: Files) -> Injection {
     Injection {
         call,
         how,
         when: 1,
-        logs_only,
+        files,
     }
 }
 
-pub(crate) fn run(report: &mut Report, mut random: Random) -> Result<()> {
+pub(crate) fn run(report: &mut Report, mut random: Random, store: Store) -> Result<()> {
     if let Some(missing) = missing() {
         report.skip(&format!("needs {missing}"));
         return Ok(());
@@ -58,8 +66,15 @@ pub(crate) fn run(report: &mut Report, mut random: Random) -> Result<()> {
     // In the short form a few of each, from the start's calls on.
     let each = report.rounds(K_MAX, 5);
     let (mut failed, mut stalled) = (0, 0);
-    for kind in KINDS {
-        let mut node = Node::new(report, kind.call)?;
+    let kinds = if store.has_segments() {
+        SEGMENTS
+    } else {
+        ROCKSDB
+    };
+    let small = store.small(8192);
+    for &kind in kinds {
+        let name = format!("{}-{:?}", kind.call, kind.files);
+        let mut node = Node::new(report, small, &name)?;
         let mut starts = 0;
         for nth in 1..=each {
             let when = if each == K_MAX {
@@ -68,14 +83,14 @@ pub(crate) fn run(report: &mut Report, mut random: Random) -> Result<()> {
                 nth * nth * 2 - 1
             };
             if nth % LIVES == 0 {
-                node = Node::new(report, &format!("{}-{nth}", kind.call))?;
+                node = Node::new(report, small, &format!("{name}-{nth}"))?;
             }
             match node.fail(report, Injection { when, ..kind })? {
                 Some(end) => {
                     failed += 1;
                     starts += u64::from(end == NOT_STARTED);
                 }
-                None => node = Node::new(report, &format!("{}-{nth}-next", kind.call))?,
+                None => node = Node::new(report, small, &format!("{name}-{nth}-next"))?,
             }
         }
         report.say(&format!(
@@ -85,17 +100,21 @@ pub(crate) fn run(report: &mut Report, mut random: Random) -> Result<()> {
     }
     let mut extra = 0;
     for when in 1..=if report.quick { 2 } else { AT_START_MAX } {
-        let mut node = Node::new(report, &format!("{}-{when}", AT_START.call))?;
+        let mut node = Node::new(report, small, &format!("start-{when}"))?;
         extra += u64::from(node.fail(report, Injection { when, ..AT_START })?.is_some());
     }
     report.say(&format!("fsync: {extra} calls failed"));
-    let stalls = if report.quick { 1 } else { 5 };
+    // A stall takes long, and the code that waits for it is the same for both stores.
+    let stalls = report.form(5, u64::from(!store.has_segments()));
     for nth in 0..stalls {
-        let mut node = Node::new(report, &format!("stall-{nth}"))?;
+        let mut node = Node::new(report, store, &format!("stall-{nth}"))?;
         let when = STALL.when + random.below(100);
         stalled += u64::from(node.stall(report, Injection { when, ..STALL })?);
     }
-    let kinds = KINDS.len() as u64;
+    if store.has_segments() {
+        Node::new(report, store.small(64 << 10), "spares")?.fail_spares(report)?;
+    }
+    let kinds = kinds.len() as u64;
     report
         .figures
         .exactly("failed_calls", failed, "count", each * kinds);
@@ -107,6 +126,7 @@ pub(crate) fn run(report: &mut Report, mut random: Random) -> Result<()> {
 
 /// A node's folder, and what was acknowledged there.
 struct Node {
+    store: Store,
     dir: PathBuf,
     port: u16,
     acked: Vec<Command>,
@@ -114,9 +134,10 @@ struct Node {
 }
 
 impl Node {
-    fn new(report: &Report, name: &str) -> Result<Self> {
+    fn new(report: &Report, store: Store, name: &str) -> Result<Self> {
         let port = free_ports(1)?;
         Ok(Self {
+            store,
             dir: report.dir().join(name),
             port: *port.first().context("a port")?,
             acked: Vec::new(),
@@ -125,7 +146,23 @@ impl Node {
     }
 
     fn start(&self, injection: Injection) -> Result<Traced> {
-        Traced::start(&self.dir, self.port, self.next, injection)
+        Traced::start(self.store, &self.dir, self.port, self.next, injection)
+    }
+
+    /// Fails every write to a spare segment, while the node fills several segments.
+    fn fail_spares(&mut self, report: &mut Report) -> Result<()> {
+        let mut traced = self.start(injection("write,pwrite64", "error=ENOSPC", Files::Spares))?;
+        let is_done = |traced: &mut Traced| traced.acks().len() >= 300;
+        traced.wait(super::PATIENCE, is_done);
+        let has_continued = is_done(&mut traced);
+        let ended = traced.end()?;
+        let what = "no space for spare segments";
+        self.take(report, &ended, what)?;
+        if !has_continued || ended.tampered.is_none() {
+            let words = format!("{what}: {:?}: {}", ended.tampered, ended.words);
+            report.fault_of("other_faults", &words, Some(&self.dir));
+        }
+        Ok(())
     }
 
     /// Fails one call. The exit code, if all went as it must.
@@ -245,13 +282,14 @@ impl Node {
         // Those that were under way were never answered; no number is used twice.
         self.next = self.acked.last().map_or(self.next, |last| last.n + 1) + 1000;
         let dir: &Path = &self.dir;
-        let found: Result<Vec<Command>, String> = match ask("commands", dir, &[])? {
-            Ok(answer) => answer,
-            Err(died) => {
-                report.fault_of("died", &format!("{what}: {died}"), Some(dir));
-                return Ok(false);
-            }
-        };
+        let found: Result<Vec<Command>, String> =
+            match ask(self.store.command(&[], "commands", dir)?)? {
+                Ok(answer) => answer,
+                Err(died) => {
+                    report.fault_of("died", &format!("{what}: {died}"), Some(dir));
+                    return Ok(false);
+                }
+            };
         let found: BTreeSet<_> = match found {
             Ok(found) => found
                 .iter()

@@ -1,8 +1,9 @@
 //! Ways to damage a file. Each is chosen by a seed and returns a description.
 
+use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::ops::Range;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, Result};
 
@@ -72,7 +73,10 @@ pub fn damage(file: &Path, random: &mut Random) -> Result<Option<String>> {
     }
     let mut bytes = before.clone();
     let length = bytes.len();
-    let at = spot(length, random);
+    // Most of a segment can be zeros that were written ahead.
+    let used = bytes.iter().rposition(|byte| *byte != 0);
+    let used = used.map_or(length, |last| length.min(last + 100));
+    let at = spot(used, random);
     let size_max = [8, 512, 8192][random.below(3) as usize];
     let size = (1 + random.below(size_max) as usize).min(length - at);
     let how = match random.below(5) {
@@ -90,7 +94,7 @@ pub fn damage(file: &Path, random: &mut Random) -> Result<Option<String>> {
             format!("cut to {at} bytes")
         }
         _ => {
-            let other = spot(length, random);
+            let other = spot(used, random);
             let size = size.min(length - other).min(at.abs_diff(other));
             for offset in 0..size {
                 bytes.swap(at + offset, other + offset);
@@ -140,7 +144,7 @@ pub fn copy(from: &Path, to: &Path) -> Result<()> {
 }
 
 /// All files below a folder, in order.
-pub fn files(dir: &Path) -> Result<Vec<std::path::PathBuf>> {
+pub fn files(dir: &Path) -> Result<Vec<PathBuf>> {
     let mut found = Vec::new();
     for file in fs::read_dir(dir).with_context(|| format!("list {}", dir.display()))? {
         let file = file?;
@@ -151,6 +155,19 @@ pub fn files(dir: &Path) -> Result<Vec<std::path::PathBuf>> {
         }
     }
     found.sort();
+    Ok(found)
+}
+
+/// The length and the checksum of each file below a folder, to see whether something changes it. Empty files, which
+/// serve as locks, are left out.
+pub fn fingerprint(dir: &Path) -> Result<BTreeMap<PathBuf, (usize, u32)>> {
+    let mut found = BTreeMap::new();
+    for file in files(dir)? {
+        let bytes = fs::read(&file).with_context(|| format!("read {}", file.display()))?;
+        if !bytes.is_empty() {
+            found.insert(file, (bytes.len(), crc32c::crc32c(&bytes)));
+        }
+    }
     Ok(found)
 }
 

@@ -64,6 +64,8 @@ pub enum Step {
         /// How many entries of the (new) term are appended.
         append: u64,
     },
+    /// Several writes in one batch.
+    Writes(Vec<Step>),
     /// What is known of the cluster.
     Record {
         /// Another list of members.
@@ -123,6 +125,9 @@ impl Held {
                 for index in held.last() + 1..=held.last() + append {
                     held.push(held.term, index);
                 }
+            }
+            Step::Writes(ref steps) => {
+                return steps.iter().fold(held, |held, step| held.after(step));
             }
             Step::Record {
                 members,

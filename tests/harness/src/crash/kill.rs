@@ -6,16 +6,16 @@ use std::time::Duration;
 use anyhow::Result;
 
 use super::check::look;
-use super::verdict::{Verdict, judge};
+use super::store::Store;
 use super::watch::{Known, Writer};
-use super::{PATIENCE, accept, consistent};
+use super::{PATIENCE, consistent, reopens};
 use crate::random::Random;
 use crate::report::Report;
 
 /// A folder is used so often; then the next begins with an empty one.
 const LIVES: u64 = 10;
 
-pub(crate) fn run(report: &mut Report, mut random: Random) -> Result<()> {
+pub(crate) fn run(report: &mut Report, mut random: Random, mut store: Store) -> Result<()> {
     let rounds = report.rounds(200, 25);
     let (mut killed, mut opened, mut acks, mut within_writes) = (0, 0, 0, 0);
     let mut known = Known::default();
@@ -25,9 +25,9 @@ pub(crate) fn run(report: &mut Report, mut random: Random) -> Result<()> {
             dir = report.dir().join(format!("{round}"));
             known = Known::default();
         }
-        let seed = random.number().to_string();
+        store = store.varied(&mut random);
         let before = known.acks;
-        let writer = Writer::start(&dir, known.clone(), &["--seed".to_owned(), seed])?;
+        let writer = Writer::start(store, &dir, known.clone(), random.number(), &[])?;
         // The opening takes some tens of milliseconds, and is to be hit too.
         let within_ms = if random.below(4) == 0 { 80 } else { 500 };
         thread::sleep(Duration::from_micros(random.below(within_ms * 1000)));
@@ -43,20 +43,9 @@ pub(crate) fn run(report: &mut Report, mut random: Random) -> Result<()> {
         within_writes += u64::from(known.pending.is_some());
         acks += known.acks - before;
         consistent(report, &mut known, &what);
-        let verdict = judge(look(&dir, 1)?, &known, &dir);
-        match &verdict {
-            Verdict::Whole { starts, held } => {
-                opened += 1;
-                known.opened(*starts, held.clone());
-            }
-            Verdict::Refused(why) => {
-                report.fault_of("wrong_refusals", &format!("{what}: {why}"), Some(&dir));
-            }
-            Verdict::Faulty(..) => {
-                accept(report, &verdict, &what, &dir);
-            }
-        }
-        if !matches!(verdict, Verdict::Whole { .. }) {
+        if reopens(report, look(store, &dir, 1)?, &mut known, &dir, &what) {
+            opened += 1;
+        } else {
             dir = report.dir().join(format!("{round}-next"));
             known = Known::default();
         }

@@ -48,6 +48,12 @@ fn size(bytes: u64) -> Result<std::ffi::CString> {
 pub struct Tmpfs(PathBuf);
 
 impl Tmpfs {
+    /// Resizes it so that exactly `bytes` are free.
+    pub fn leave_free(&self, bytes: u64) -> Result<()> {
+        let disk = rustix::fs::statvfs(&self.0)?;
+        self.resize((disk.f_blocks - disk.f_bfree) * disk.f_frsize + bytes)
+    }
+
     /// Gives it another size.
     pub fn resize(&self, bytes: u64) -> Result<()> {
         mount_remount(&self.0, MountFlags::empty(), size(bytes)?.as_c_str())

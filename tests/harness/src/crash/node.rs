@@ -11,9 +11,10 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use anyhow::{Context as _, Result};
 use raft_actor::{Config, LogEntryData, NodeId, Propose, RaftActor, WaitForEnd};
 use raft_core::{EntryKind, LogIndex};
-use raft_storage::{StorageError, open_rocksdb};
+use raft_storage::StorageError;
 use serde::{Deserialize, Serialize};
 
+use crate::crash::store::Store;
 use crate::random::Random;
 
 /// Exit code: the node did not start.
@@ -38,7 +39,7 @@ fn command(n: u64) -> Vec<u8> {
 }
 
 /// Runs the node until it fails, or until its standard input ends. Returns its exit code.
-pub fn run(dir: &Path, port: u16, first: u64) -> i32 {
+pub fn run(store: Store, dir: &Path, port: u16, first: u64) -> i32 {
     // Under strace a node would outlive whoever started both.
     std::thread::spawn(|| {
         let _ = std::io::stdin().read_to_end(&mut Vec::new());
@@ -51,8 +52,12 @@ pub fn run(dir: &Path, port: u16, first: u64) -> i32 {
             .heartbeat_interval(Duration::from_millis(20))
             .election_timeout(Duration::from_millis(100), Duration::from_millis(200))
             // The leader's own entries would be written beside the commands.
-            .automatic_upgrade(false)
-            .data_dir(dir);
+            .automatic_upgrade(false);
+        let dir = dir.to_owned();
+        let config = match store.segment_bytes {
+            Some(_) => config.custom_store(move |node| store.open(&dir, node)),
+            None => config.data_dir(dir).store(store.kind),
+        };
         let raft = match RaftActor::spawn(config) {
             Ok(raft) => raft,
             Err(error) => {
@@ -154,8 +159,10 @@ impl Command {
 
 /// All commands in a stopped node's folder, each with its bytes as they were proposed; or why it is refused. For a
 /// process of its own, which prints it.
-pub fn commands(dir: &Path) -> Result<Vec<Command>, String> {
-    let opened = open_rocksdb(dir, Some(NodeId(1))).map_err(|error| error.to_string())?;
+pub fn commands(store: Store, dir: &Path) -> Result<Vec<Command>, String> {
+    let opened = store
+        .open(dir, Some(NodeId(1)))
+        .map_err(|error| error.to_string())?;
     let (reader, last) = (opened.store.reader(), opened.recovered.last.index);
     let mut found = Vec::new();
     let mut next = LogIndex(1);

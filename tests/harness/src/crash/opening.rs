@@ -1,4 +1,5 @@
 //! Opens folders that belong to another node or to none, have a newer format, or are in use. Each must be identified.
+//! A folder with more segments than the process can open at once must work.
 
 use std::fs;
 use std::path::Path;
@@ -7,9 +8,10 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, ensure};
 
-use super::PATIENCE;
 use super::check::{Found, look};
+use super::store::Store;
 use super::watch::{Known, Writer};
+use super::{PATIENCE, reopens};
 use crate::random::Random;
 use crate::report::Report;
 
@@ -18,19 +20,12 @@ const SLOT_LEN: usize = 512;
 const SLOT_AT: [usize; 2] = [0, 4096];
 const MAGIC: &[u8] = b"raftmark";
 
-pub(crate) fn run(report: &mut Report, mut random: Random) -> Result<()> {
+pub(crate) fn run(report: &mut Report, mut random: Random, store: Store) -> Result<()> {
     let mut right = 0;
     let dir = report.dir().join("node");
-    let mut arguments =
-        ["--steps", "25", "--seed", &random.number().to_string()].map(str::to_owned);
-    let ended = Writer::start(&dir, Known::default(), &arguments)?.end(PATIENCE)?;
-    ensure!(
-        ended.known.closed,
-        "an undisturbed writer failed: {}",
-        ended.words
-    );
+    Writer::complete(store, &dir, Known::default(), &mut random, &["--steps=25"])?;
 
-    let found = look(&dir, 7)?;
+    let found = look(store, &dir, 7)?;
     right += refused(
         report,
         found,
@@ -41,7 +36,7 @@ pub(crate) fn run(report: &mut Report, mut random: Random) -> Result<()> {
 
     let empty = report.dir().join("empty");
     fs::create_dir(&empty)?;
-    let found = look(&empty, 1)?;
+    let found = look(store, &empty, 1)?;
     let is_fresh =
         matches!(&found, Found::Opened { starts: 1, held } if *held == Default::default());
     right += said(
@@ -53,7 +48,7 @@ pub(crate) fn run(report: &mut Report, mut random: Random) -> Result<()> {
     let strange = report.dir().join("strange");
     fs::create_dir(&strange)?;
     fs::write(strange.join("thesis.tex"), "x")?;
-    let found = look(&strange, 1)?;
+    let found = look(store, &strange, 1)?;
     right += refused(
         report,
         found,
@@ -65,7 +60,7 @@ pub(crate) fn run(report: &mut Report, mut random: Random) -> Result<()> {
     let newer = report.dir().join("newer");
     super::harm::copy(&dir, &newer)?;
     make_newer(&newer.join("mark"))?;
-    let found = look(&newer, 1)?;
+    let found = look(store, &newer, 1)?;
     right += refused(
         report,
         found,
@@ -75,13 +70,12 @@ pub(crate) fn run(report: &mut Report, mut random: Random) -> Result<()> {
     );
 
     let used = report.dir().join("used");
-    arguments[1] = "1000000".to_owned();
-    let mut writer = Writer::start(&used, Known::default(), &arguments)?;
+    let mut writer = Writer::start(store, &used, Known::default(), random.number(), &[])?;
     let started = Instant::now();
     while writer.known().acks == 0 && started.elapsed() < PATIENCE {
         thread::sleep(Duration::from_millis(5));
     }
-    let found = look(&used, 1)?;
+    let found = look(store, &used, 1)?;
     let acks = writer.known().acks;
     right += refused(report, found, &used, "a folder in use", &["in use"]);
     let looked = Instant::now();
@@ -94,6 +88,40 @@ pub(crate) fn run(report: &mut Report, mut random: Random) -> Result<()> {
     writer.end(PATIENCE)?;
 
     report.figures.exactly("openings", right, "count", 6);
+    if store.has_segments() {
+        many_segments(report, &mut random, store)?;
+    }
+    Ok(())
+}
+
+/// Writes, reopens, reads and verifies a folder with far more segments than a process can have open files.
+fn many_segments(report: &mut Report, random: &mut Random, store: Store) -> Result<()> {
+    let wanted = report.form(2000, 200);
+    let store = Store {
+        max_files: Some(128),
+        ..store.small(4096)
+    };
+    let dir = report.dir().join("many");
+    let steps = format!("--steps={}", wanted * 3 / 2);
+    let arguments = [&steps, "--full", "--batch=24", "--snapshot-every=0"];
+    let mut known = Writer::complete(store, &dir, Known::default(), random, &arguments)?;
+    reopens(
+        report,
+        look(store, &dir, 1)?,
+        &mut known,
+        &dir,
+        "128 open files",
+    );
+    let verify = store.raftctl(&["log", "verify"], &[&dir])?;
+    said(
+        report,
+        verify.status.success(),
+        &format!("128 open files: {verify:?}"),
+    );
+    let segments = store.logs(&dir).map_or(0, |segments| segments.len());
+    report
+        .figures
+        .at_least("segments_with_128_files", segments, "count", wanted);
     Ok(())
 }
 
@@ -124,14 +152,14 @@ fn said(report: &mut Report, is_so: bool, what: &str) -> u64 {
     u64::from(is_so)
 }
 
-/// Writes the mark as the next version would: the number is higher, and the checksum right.
+/// Writes the mark as a later version would: the number is higher, and the checksum right.
 fn make_newer(mark: &Path) -> Result<()> {
     let mut bytes = fs::read(mark).with_context(|| format!("read {}", mark.display()))?;
     for at in SLOT_AT {
         let slot = &mut bytes[at..at + SLOT_LEN];
         let (magic, sealed) = slot.split_at_mut(MAGIC.len());
         ensure!(magic == MAGIC, "this part does not know the mark's format");
-        sealed[0] += 1;
+        sealed[0] = 99;
         let sum = crc32c::crc32c_append(crc32c::crc32c(MAGIC), &sealed[..1]);
         let sum = crc32c::crc32c_append(sum, &sealed[5..]);
         sealed[1..5].copy_from_slice(&sum.to_be_bytes());

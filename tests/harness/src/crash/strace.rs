@@ -8,13 +8,10 @@ use std::process::{ChildStdin, Command as Program, ExitStatus, Stdio};
 use std::time::Duration;
 
 use anyhow::{Context as _, Result};
-use processes::{Capture, Process, command, wait_for};
+use processes::{Capture, Process, wait_for};
 
 use crate::crash::node::{Command, now_micros};
-use crate::programs;
-
-/// Log files and manifests have lower numbers, if a folder is not opened more than a few times.
-const LOG_NUMBERS: u32 = 200;
+use crate::crash::store::{Store, numbered};
 
 /// Which call fails, and how.
 #[derive(Clone, Copy, Debug)]
@@ -25,8 +22,50 @@ pub struct Injection {
     pub how: &'static str,
     /// The how-manieth call of a thread.
     pub when: u64,
-    /// Of the calls, only those on log files and manifests.
-    pub logs_only: bool,
+    /// The files whose calls count.
+    pub files: Files,
+}
+
+/// A part of a data folder.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Files {
+    /// The log files and manifests, or the segments.
+    Log,
+    /// Everything that a node cannot do without, which is all but the spare segments.
+    Needed,
+    /// The spare segments. All later calls fail too.
+    Spares,
+}
+
+impl Files {
+    /// Their paths, or none for all files.
+    fn paths(self, store: Store, dir: &Path) -> Vec<PathBuf> {
+        match self {
+            Self::Log => store.log_paths(dir),
+            Self::Spares => numbered(dir, |n| format!("{n:012}.spare")),
+            Self::Needed if store.has_segments() => {
+                let others = ["mark", "mark.new", "db", "snapshots"].map(|name| dir.join(name));
+                let folders = dir.ancestors().take(2).map(Path::to_owned);
+                folders.chain(others).chain(store.log_paths(dir)).collect()
+            }
+            Self::Needed => Vec::new(),
+        }
+    }
+}
+
+/// The start of a command that tampers with `call` on `paths`, or on all files if there are none.
+#[must_use]
+pub fn wrapper(trace: &Path, call: &str, how: &str, paths: &[PathBuf]) -> Vec<String> {
+    let line = format!("strace -f --seccomp-bpf -qq -ttt -y --trace={call} --inject={call}:{how}");
+    let paths = paths
+        .iter()
+        .map(|path| format!("--trace-path={}", path.display()));
+    let output = format!("--output={}", trace.display());
+    line.split(' ')
+        .map(str::to_owned)
+        .chain(paths)
+        .chain([output])
+        .collect()
 }
 
 /// What strace is missing here, in words; none if it is there.
@@ -54,7 +93,9 @@ impl Tampered {
     /// of an entry.
     #[must_use]
     pub fn is_in_a_write(&self) -> bool {
-        self.line.contains(".log>") || self.line.contains(" pwrite64(")
+        [".log>", ".segment>", " pwrite64("]
+            .iter()
+            .any(|part| self.line.contains(part))
     }
 }
 
@@ -86,32 +127,26 @@ pub struct Ended {
 
 impl Traced {
     /// Starts a node on `dir`, whose commands are numbered from `first` on; its trace is kept beside the folder.
-    pub fn start(dir: &Path, port: u16, first: u64, injection: Injection) -> Result<Self> {
+    pub fn start(
+        store: Store,
+        dir: &Path,
+        port: u16,
+        first: u64,
+        injection: Injection,
+    ) -> Result<Self> {
         let trace = dir.with_extension("strace");
         let Injection {
             call,
             how,
             when,
-            logs_only,
+            files,
         } = injection;
         let output = Capture::in_memory()?;
-        let mut command = command("strace");
+        let later = if files == Files::Spares { "+" } else { "" };
+        let how = format!("{how}:when={when}{later}");
+        let strace = wrapper(&trace, call, &how, &files.paths(store, dir));
+        let mut command = store.command(&strace, "node", dir)?;
         command
-            .args(["-f", "--seccomp-bpf", "-qq", "-ttt", "-y", "-o"])
-            .arg(&trace)
-            .args(["-e", &format!("trace={call}")])
-            .args(["-e", &format!("inject={call}:{how}:when={when}")]);
-        if logs_only {
-            for number in 1..LOG_NUMBERS {
-                for name in [format!("{number:06}.log"), format!("MANIFEST-{number:06}")] {
-                    command.arg("-P").arg(dir.join("db").join(name));
-                }
-            }
-        }
-        command
-            .arg(programs::harness()?)
-            .arg("node")
-            .arg(dir)
             .args(["--port", &port.to_string(), "--first", &first.to_string()])
             .stdin(Stdio::piped())
             .stdout(output.stdio()?);

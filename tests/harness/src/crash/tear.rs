@@ -4,41 +4,52 @@
 //! the last record, so the tear must be detected and the folder refused for that reason. The other copy has the mark
 //! from just before that step, as if the writer had been killed between writing the two files. There the step was never
 //! acknowledged, and the folder must open with everything before it.
+//!
+//! One more last record has a vote, a truncation and entries of two terms. Each subset of its sectors is lost in turn.
 
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use anyhow::{Context as _, Result, ensure};
+use anyhow::{Context as _, Result, bail};
 
+use super::accept;
 use super::check::look;
 use super::harm::{TEARS, copy, tear};
+use super::store::{LastRecord, Store};
 use super::verdict::{Verdict, judge};
-use super::wal::{LastRecord, last_record};
 use super::watch::{Known, Writer};
-use super::{PATIENCE, accept};
 use crate::random::Random;
 use crate::report::Report;
 
 /// So many tears for each writer.
 const TEARS_EACH: u64 = 10;
 
+const SECTOR: usize = 512;
+
 /// A killed writer's folder.
 struct Killed {
+    store: Store,
     dir: PathBuf,
     mark_before: PathBuf,
     known: Known,
     record: LastRecord,
 }
 
-pub(crate) fn run(report: &mut Report, mut random: Random) -> Result<()> {
+pub(crate) fn run(report: &mut Report, mut random: Random, store: Store) -> Result<()> {
     let rounds = report.rounds(200, 40);
     let (mut right, mut refused, mut round) = (0, 0, 0);
     while round < rounds {
-        let killed = prepare(report, &mut random, round)?;
+        let killed = prepare(report, &mut random, store, round)?;
         for _ in 0..TEARS_EACH.min(rounds - round) {
             round += 1;
             let claimed = random.below(2) == 0;
-            if one(report, &mut random, &killed, claimed)? {
+            let harm = |file: &Path| loop {
+                let kind = random.below(TEARS.len() as u64) as usize;
+                if let Some(told) = tear(file, &killed.record.range, kind, &mut random)? {
+                    return Ok(told);
+                }
+            };
+            if one(report, &killed, claimed, harm)? {
                 right += 1;
                 refused += u64::from(claimed);
             }
@@ -58,80 +69,119 @@ pub(crate) fn run(report: &mut Report, mut random: Random) -> Result<()> {
     report
         .figures
         .exactly("tears_judged_right", right, "count", rounds);
+    each_subset(report, &mut random, store)
+}
+
+/// Loses each subset of the sectors of a last record. What they contained before is zeros, or a part of an older record.
+fn each_subset(report: &mut Report, random: &mut Random, store: Store) -> Result<()> {
+    let killed = with_sectors(report, random, store, report.form(2600, 700))?;
+    let range = &killed.record.range;
+    let sectors = range.start / SECTOR..range.end.div_ceil(SECTOR);
+    let (mut tried, mut right) = (0, 0);
+    for lost in 1..1_u32 << sectors.len() {
+        for (claimed, is_reused) in [(false, lost % 2 == 1), (true, lost % 2 == 0)] {
+            // In RocksDB's log, a copy of a record of the same file is valid anywhere. No reused file contains one.
+            let is_reused = is_reused && store.has_segments();
+            let harm = |file: &Path| {
+                let mut bytes = fs::read(file)?;
+                for (_, sector) in sectors
+                    .clone()
+                    .enumerate()
+                    .filter(|(nth, _)| lost >> nth & 1 == 1)
+                {
+                    for at in range.start.max(sector * SECTOR)..range.end.min((sector + 1) * SECTOR)
+                    {
+                        bytes[at] = if is_reused {
+                            bytes[at - range.start]
+                        } else {
+                            0
+                        };
+                    }
+                }
+                fs::write(file, bytes)?;
+                Ok(format!(
+                    "sectors {lost:b} of {range:?} lost, reused: {is_reused}"
+                ))
+            };
+            tried += 1;
+            right += u64::from(one(report, &killed, claimed, harm)?);
+        }
+    }
+    report
+        .figures
+        .exactly("sector_subsets", right, "count", tried);
     Ok(())
 }
 
-fn prepare(report: &Report, random: &mut Random, round: u64) -> Result<Killed> {
+/// A folder whose last record overwrites entries with about `bytes`, and has more than a few bytes in each sector.
+fn with_sectors(report: &Report, random: &mut Random, store: Store, bytes: u64) -> Result<Killed> {
+    let overwrite = format!("--overwrite={bytes}");
+    for attempt in 0..50 {
+        let dir = report.dir().join(format!("sectors-{attempt}"));
+        let steps = ["--steps=8", "--batch=12", "--snapshot-every=0", &overwrite];
+        let killed = kill(store, dir, Known::default(), random, &steps)?;
+        let (start, end) = (killed.record.range.start, killed.record.range.end);
+        if start % SECTOR < SECTOR - 16 && end % SECTOR > 16 {
+            return Ok(killed);
+        }
+        fs::remove_dir_all(&killed.dir)?;
+    }
+    bail!("each writer's last record began or ended at the border of a sector")
+}
+
+fn prepare(report: &Report, random: &mut Random, store: Store, round: u64) -> Result<Killed> {
     let dir = report.dir().join(format!("{round}"));
-    let mark_before = report.dir().join(format!("{round}.mark"));
+    let mut store = store.varied(random);
     let mut known = Known::default();
     // Half of them have table files, from a life before.
     if random.below(2) == 0 {
-        known = life(&dir, known, random, &["--steps", "20"])?;
+        known = Writer::complete(store, &dir, known, random, &["--steps=20"])?;
     }
-    let (mut steps, mut batch) = (1 + random.below(40), [3, 40, 400][random.below(3) as usize]);
+    let steps = format!("--steps={}", 1 + random.below(40));
+    let batch = ["--batch=3", "--batch=40", "--batch=400"][random.below(3) as usize];
+    let mut arguments = vec![&steps, batch];
     // Some live until the log file is written over an old one.
-    let is_long = round % (5 * TEARS_EACH) == TEARS_EACH;
-    if is_long {
-        (steps, batch) = (2200, 150);
+    if round % (5 * TEARS_EACH) == TEARS_EACH {
+        store = store.small(256 << 10);
+        arguments = match store.has_segments() {
+            true => vec!["--steps=203", "--snapshot-every=50"],
+            false => vec!["--steps=2200", "--full"],
+        };
     }
-    let (steps, batch) = (steps.to_string(), batch.to_string());
-    let aside = mark_before.to_string_lossy().into_owned();
-    let mut arguments = vec![
-        "--steps",
-        &steps,
-        "--batch",
-        &batch,
-        "--killed",
-        "--mark-aside",
-        &aside,
-    ];
-    if is_long {
-        arguments.push("--full");
-    }
-    let known = life(&dir, known, random, &arguments)?;
-    ensure!(
-        known.pending.is_none(),
-        "the last step was not acknowledged"
-    );
-    let record = last_record(&dir)?;
+    kill(store, dir, known, random, &arguments)
+}
+
+/// Runs a writer that saves its mark before its last step, and is killed after it.
+fn kill(
+    store: Store,
+    dir: PathBuf,
+    known: Known,
+    random: &mut Random,
+    arguments: &[&str],
+) -> Result<Killed> {
+    let mark_before = dir.with_extension("mark");
+    let aside = format!("--mark-aside={}", mark_before.display());
+    let arguments = [arguments, &["--killed", &aside]].concat();
     Ok(Killed {
+        known: Writer::complete(store, &dir, known, random, &arguments)?,
+        record: store.last_record(&dir)?,
+        store,
         dir,
         mark_before,
-        known,
-        record,
     })
 }
 
-/// One life of a writer, which must go as it should.
-fn life(dir: &Path, known: Known, random: &mut Random, arguments: &[&str]) -> Result<Known> {
-    let seed = random.number().to_string();
-    let arguments: Vec<_> = ["--seed", &seed]
-        .iter()
-        .chain(arguments)
-        .map(|word| (*word).to_owned())
-        .collect();
-    let ended = Writer::start(dir, known, &arguments)?.end(PATIENCE)?;
-    let contradiction = ended.known.contradiction.clone();
-    ensure!(
-        contradiction.is_none() && ended.words.is_empty(),
-        "an undisturbed writer failed: {contradiction:?} {}",
-        ended.words
-    );
-    Ok(ended.known)
-}
-
-/// One tear. Whether what came of it is right.
-fn one(report: &mut Report, random: &mut Random, killed: &Killed, claimed: bool) -> Result<bool> {
+/// One tear, which `harm` makes in the log file and describes. Whether what came of it is right.
+fn one(
+    report: &mut Report,
+    killed: &Killed,
+    claimed: bool,
+    harm: impl FnOnce(&Path) -> Result<String>,
+) -> Result<bool> {
     let dir = report.dir().join("torn");
     copy(&killed.dir, &dir)?;
     let name = killed.record.file.file_name().context("a name")?;
-    let file = dir.join("db").join(name);
-    let mut told = None;
-    while told.is_none() {
-        let kind = random.below(TEARS.len() as u64) as usize;
-        told = tear(&file, &killed.record.range, kind, random)?;
-    }
+    let told = harm(&dir.join("db").join(name))?;
     let mut known = killed.known.clone();
     if !claimed {
         fs::copy(&killed.mark_before, dir.join("mark"))?;
@@ -139,13 +189,12 @@ fn one(report: &mut Report, random: &mut Random, killed: &Killed, claimed: bool)
         known.acked = killed.known.before_last.clone();
     }
     let what = format!(
-        "{}, the mark {} it",
-        told.unwrap_or_default(),
+        "{told}, the mark {} it",
         if claimed { "claims" } else { "does not claim" }
     );
-    let verdict = judge(look(&dir, 1)?, &known, &dir);
+    let verdict = judge(look(killed.store, &dir, 1)?, &known, &dir);
     let right = match &verdict {
-        Verdict::Refused(why) if claimed && why.contains("has lost synced data") => true,
+        Verdict::Refused(why) if claimed && why.contains(killed.store.torn_message()) => true,
         Verdict::Whole { .. } if !claimed => true,
         Verdict::Refused(why) => {
             report.fault_of("wrong_refusals", &format!("{what}: {why}"), Some(&dir));

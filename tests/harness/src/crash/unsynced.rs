@@ -1,7 +1,8 @@
 //! Power losses: some or all unsynced data is lost, on one node or on three at once.
 //!
 //! The writers use a disk that this process serves. It loses power at a chosen call: during a write, between a write
-//! and its sync, while the folder is being created, or during recovery from the previous power loss.
+//! and its sync, while the folder is being created, or during recovery from the previous power loss. On every
+//! second disk, only a sync of the folder makes a name durable.
 
 use std::fs;
 use std::path::Path;
@@ -16,9 +17,9 @@ use super::check::look;
 use super::disk::{Disk, Loss};
 use super::forgetful::Mounted;
 use super::mounts;
-use super::verdict::{Verdict, judge};
+use super::store::Store;
 use super::watch::{Known, Writer};
-use super::{PATIENCE, accept, consistent};
+use super::{PATIENCE, consistent, reopens};
 use crate::random::Random;
 use crate::report::Report;
 
@@ -28,13 +29,13 @@ const LIVES: u64 = 5;
 const ON_MAX: Duration = Duration::from_secs(4);
 
 /// With `lie` the disk confirms syncs that it did not do: what this part would say if they were missing.
-pub(crate) fn run(report: &mut Report, random: Random, lie: bool) -> Result<()> {
+pub(crate) fn run(report: &mut Report, random: Random, store: Store, lie: bool) -> Result<()> {
     let rounds = report.rounds(if lie { 10 } else { 50 }, 10);
     if let Some(missing) = mounts::missing(true) {
         report.skip(&format!("needs {missing}"));
         return Ok(());
     }
-    let opened = Losses::new(report, random, lie)?.rounds(rounds)?;
+    let opened = Losses::new(report, random, store, lie)?.rounds(rounds)?;
     report
         .figures
         .exactly("unsynced_opened", opened, "count", rounds);
@@ -44,6 +45,7 @@ pub(crate) fn run(report: &mut Report, random: Random, lie: bool) -> Result<()> 
 struct Losses<'r> {
     report: &'r mut Report,
     random: Random,
+    store: Store,
     lies: bool,
     disk: Arc<Mutex<Disk>>,
     /// Whether much is written to this disk.
@@ -52,12 +54,13 @@ struct Losses<'r> {
 }
 
 impl<'r> Losses<'r> {
-    fn new(report: &'r mut Report, random: Random, lies: bool) -> Result<Self> {
+    fn new(report: &'r mut Report, random: Random, store: Store, lies: bool) -> Result<Self> {
         let point = report.dir().join("mnt");
         fs::create_dir_all(&point).with_context(|| format!("create {}", point.display()))?;
         Ok(Self {
             report,
             random,
+            store,
             lies,
             disk: Arc::default(),
             is_heavy: false,
@@ -72,7 +75,11 @@ impl<'r> Losses<'r> {
         for round in 1..=rounds {
             if !is_good || round % LIVES == 1 {
                 reused += lock(&self.disk).logs_reused();
-                self.disk = Arc::default();
+                *lock(&self.disk) = match self.random.below(2) {
+                    0 => Disk::default(),
+                    _ => Disk::with_unordered_names(),
+                };
+                self.store = self.store.varied(&mut self.random);
                 self.is_heavy = (round / LIVES) % 3 == 1;
                 let count = if (round / LIVES).is_multiple_of(2) {
                     1
@@ -124,15 +131,11 @@ impl<'r> Losses<'r> {
         let mut writers = Vec::new();
         for (node, known) in (1..).zip(&self.nodes) {
             let seed = self.random.number();
-            let arguments = ["--seed", &seed.to_string(), "--node", &node.to_string()];
-            let more = self.is_heavy.then_some("--full");
-            let arguments: Vec<_> = arguments
-                .into_iter()
-                .chain(more)
-                .map(str::to_owned)
-                .collect();
+            let own = format!("--node={node}");
+            let mut arguments = vec![own.as_str()];
+            arguments.extend(self.is_heavy.then_some("--full"));
             let dir = point.join(node.to_string());
-            let writer = Writer::start(&dir, known.clone(), &arguments)?;
+            let writer = Writer::start(self.store, &dir, known.clone(), seed, &arguments)?;
             writers.push(writer);
         }
         let started = Instant::now();
@@ -157,18 +160,8 @@ impl<'r> Losses<'r> {
             let dir = point.join(node.to_string());
             let what = format!("round {round}, node {node}, {lost}");
             all &= consistent(self.report, known, &what);
-            match judge(look(&dir, node)?, known, &dir) {
-                Verdict::Whole { starts, held } => known.opened(starts, held),
-                Verdict::Refused(why) => {
-                    let words = format!("{what}: {why}");
-                    self.report.fault_of("wrong_refusals", &words, Some(&dir));
-                    all = false;
-                }
-                verdict @ Verdict::Faulty(..) => {
-                    accept(self.report, &verdict, &what, &dir);
-                    all = false;
-                }
-            }
+            let found = look(self.store, &dir, node)?;
+            all &= reopens(self.report, found, known, &dir, &what);
         }
         Ok(all)
     }

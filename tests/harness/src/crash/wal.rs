@@ -5,52 +5,14 @@
 //! header also has the file's number (4) and the kinds differ, because fragments of the old file follow the last
 //! record. Unusable space at the end of a block is padded with zeros.
 
-use std::fs;
 use std::ops::Range;
-use std::path::{Path, PathBuf};
-
-use anyhow::{Context as _, Result};
 
 const BLOCK: usize = 32 << 10;
 const HEADER: usize = 7;
 const HEADER_NUMBERED: usize = 11;
 
-/// The newest log file in a data folder, and the last record in it.
-#[derive(Clone, Debug)]
-pub struct LastRecord {
-    /// The file.
-    pub file: PathBuf,
-    /// Where the record lies, headers included.
-    pub range: Range<usize>,
-    /// Whether something older stands behind it.
-    pub is_over_another: bool,
-}
-
-/// Finds the last record of the database in `dir`.
-pub fn last_record(dir: &Path) -> Result<LastRecord> {
-    let db = dir.join("db");
-    let files = fs::read_dir(&db).with_context(|| format!("list {}", db.display()))?;
-    let (number, file) = files
-        .filter_map(|file| {
-            let path = file.ok()?.path();
-            let is_log = path.extension().is_some_and(|ending| ending == "log");
-            let number = path.file_stem()?.to_str()?.parse::<u64>().ok()?;
-            is_log.then_some((number, path))
-        })
-        .max()
-        .context("no log file")?;
-    let bytes = fs::read(&file).with_context(|| format!("read {}", file.display()))?;
-    let range = last_range(&bytes, number as u32)
-        .with_context(|| format!("no record in {}", file.display()))?;
-    Ok(LastRecord {
-        file,
-        is_over_another: range.end < bytes.len(),
-        range,
-    })
-}
-
 /// The last record of file `number` that is whole.
-fn last_range(bytes: &[u8], number: u32) -> Option<Range<usize>> {
+pub(super) fn last_range(bytes: &[u8], number: u32) -> Option<Range<usize>> {
     let (mut at, mut begun, mut last) = (0, None, None);
     loop {
         let left = BLOCK - at % BLOCK;

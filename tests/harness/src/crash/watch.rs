@@ -4,11 +4,13 @@ use std::path::Path;
 use std::process::{ExitStatus, Stdio};
 use std::time::Duration;
 
-use anyhow::{Context as _, Result, bail};
-use processes::{Capture, Process, Signal, command};
+use anyhow::{Context as _, Result, bail, ensure};
+use processes::{Capture, Process, Signal};
 
+use crate::crash::PATIENCE;
 use crate::crash::held::{Held, Step};
-use crate::programs;
+use crate::crash::store::Store;
+use crate::random::Random;
 
 /// What a folder must hold, from what its writers said.
 #[derive(Clone, Debug, Default)]
@@ -90,16 +92,40 @@ pub struct Ended {
 
 impl Writer {
     /// Starts one on `dir`, of which `known` is known, with more `arguments` for it.
-    pub fn start(dir: &Path, known: Known, arguments: &[String]) -> Result<Self> {
-        let mut command = command(programs::harness()?);
+    pub fn start(
+        store: Store,
+        dir: &Path,
+        known: Known,
+        seed: u64,
+        arguments: &[&str],
+    ) -> Result<Self> {
+        let mut command = store.command(&[], "write", dir)?;
         let output = Capture::in_memory()?;
-        command.arg("write").arg(dir).args(arguments);
+        command.arg(format!("--seed={seed}")).args(arguments);
         command.stdin(Stdio::null()).stdout(output.stdio()?);
         Ok(Self {
             process: Process::start("a writer", command, Some(Capture::in_memory()?))?,
             output,
             known,
         })
+    }
+
+    /// Runs one that nothing disturbs, and that must complete all its steps.
+    pub fn complete(
+        store: Store,
+        dir: &Path,
+        known: Known,
+        random: &mut Random,
+        arguments: &[&str],
+    ) -> Result<Known> {
+        let writer = Self::start(store, dir, known, random.number(), arguments)?;
+        let Ended { known, words, .. } = writer.end(5 * PATIENCE)?;
+        ensure!(
+            known.contradiction.is_none() && known.pending.is_none() && words.is_empty(),
+            "an undisturbed writer failed: {:?} {words}",
+            known.contradiction
+        );
+        Ok(known)
     }
 
     /// Kills it with -9.
@@ -109,13 +135,21 @@ impl Writer {
 
     /// What is known from what it has said so far.
     pub fn known(&mut self) -> &Known {
+        self.announced();
+        &self.known
+    }
+
+    /// Reads its new lines. Returns the state after each step that they announce.
+    pub fn announced(&mut self) -> Vec<Held> {
+        let mut states = Vec::new();
         for line in self.output.lines() {
             if let Err(error) = self.known.hear(&line) {
                 let text = format!("{line:?}: {error:#}");
                 self.known.contradiction.get_or_insert(text);
             }
+            states.extend(self.known.pending.clone());
         }
-        &self.known
+        states
     }
 
     /// Whether it has ended.

@@ -12,10 +12,11 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result};
 use raft_core::{Entry, HardState, LogId, LogIndex, NodeId, SnapshotWrite, Term};
-use raft_storage::{Batch, LogStore, MetadataUpdate, OpenedStore, StorageError, open_rocksdb};
+use raft_storage::{Batch, LogStore, MetadataUpdate, OpenedStore, StorageError};
 use rustix::process::{Signal, getpid, kill_process};
 
 use crate::crash::held::{self, Held, Id, Step, entry, snapshot};
+use crate::crash::store::Store;
 use crate::random::Random;
 
 /// Exit code: the folder was refused.
@@ -28,6 +29,9 @@ pub const FAILED: i32 = 3;
 pub struct Writing {
     /// The data folder.
     pub dir: PathBuf,
+    /// How it is opened.
+    #[command(flatten)]
+    pub store: Store,
     /// The id of the node that owns the folder.
     #[arg(long, default_value_t = 1)]
     pub node: u64,
@@ -46,9 +50,15 @@ pub struct Writing {
     /// Ends with kill -9 instead of closing the store.
     #[arg(long)]
     pub killed: bool,
-    /// Saves the mark here before the last step. That step is then a single log record and truncates nothing.
+    /// Saves the mark here before the last step. That step is a single log record, and truncates only with `overwrite`.
     #[arg(long)]
     pub mark_aside: Option<PathBuf>,
+    /// Makes the last step one batch with a vote, a truncation and entries of two terms, of about so many bytes.
+    #[arg(long)]
+    pub overwrite: Option<u64>,
+    /// Replaces the log with a snapshot after every this many steps; 0 takes none [default: at random].
+    #[arg(long)]
+    pub snapshot_every: Option<u64>,
     /// Never persists information about the cluster.
     #[arg(long)]
     pub no_records: bool,
@@ -56,7 +66,7 @@ pub struct Writing {
 
 /// Writes; returns its exit code, unless it is killed first.
 pub fn write(writing: &Writing) -> Result<i32> {
-    let opened = match open_rocksdb(&writing.dir, Some(NodeId(writing.node))) {
+    let opened = match writing.store.open(&writing.dir, Some(NodeId(writing.node))) {
         Ok(opened) => opened,
         Err(error) => {
             eprintln!("writer: {error}");
@@ -79,6 +89,7 @@ struct Writer<'w> {
     held: Held,
     random: Random,
     settled: Instant,
+    steps: u64,
 }
 
 impl<'w> Writer<'w> {
@@ -95,6 +106,7 @@ impl<'w> Writer<'w> {
             held,
             random: Random::new(writing.seed ^ starts << 32),
             settled: Instant::now(),
+            steps: 0,
         })
     }
 
@@ -102,6 +114,7 @@ impl<'w> Writer<'w> {
         let mut left = self.writing.steps;
         while left != Some(0) {
             left = left.map(|left| left - 1);
+            self.steps += 1;
             let step = self.choose(left == Some(0));
             if let (Some(0), Some(aside)) = (left, &self.writing.mark_aside) {
                 let mark = self.writing.dir.join("mark");
@@ -109,7 +122,7 @@ impl<'w> Writer<'w> {
             }
             say(&format!("about {}", serde_json::to_string(&step)?))?;
             let held = self.held.after(&step);
-            if let Err(error) = self.take(&step, &held) {
+            if let Err(error) = self.take(&step) {
                 return Ok(Err(error));
             }
             say("ack")?;
@@ -135,11 +148,36 @@ impl<'w> Writer<'w> {
     fn choose(&mut self, is_last: bool) -> Step {
         let Held { term, vote, .. } = self.held;
         let last = self.held.last();
+        let write = |hard_state, cut, append| Step::Write {
+            hard_state,
+            cut,
+            append,
+        };
+        // What a snapshot covers is committed, and never cut.
+        let covered = self.held.snapshot.map_or(0, |(_, index)| index);
+        if let Some(bytes) = self.writing.overwrite.filter(|_| is_last && last > covered) {
+            // The sizes of the entries depend on their term.
+            let count = bytes / 300;
+            let size = |term| {
+                let entries = (0..2 * count).map(|nth| entry(term + nth / count, last + nth));
+                entries.map(|entry| entry.data.len() as u64).sum::<u64>()
+            };
+            let term = (term + 1..term + 100).min_by_key(|term| size(*term).abs_diff(bytes));
+            let term = term.unwrap_or_default();
+            let cut = write(Some((term, None)), Some(last), count);
+            return Step::Writes(vec![cut, write(Some((term + 1, Some(2))), None, count)]);
+        }
+        let every = self.writing.snapshot_every;
+        if every.is_some_and(|every| self.steps.is_multiple_of(every)) && last > covered {
+            let last = (self.held.term_at(last).unwrap_or(term), last);
+            return Step::Compact { last, start: last };
+        }
         let kept_aside = is_last && self.writing.mark_aside.is_some();
-        let other = self.choose_other();
         // A snapshot is more than one record of the log file.
-        let other = other.filter(|step| !kept_aside || matches!(step, Step::Record { .. }));
-        if let Some(step) = other {
+        let may_snapshot = !kept_aside && every.is_none();
+        let other = self.choose_other();
+        if let Some(step) = other.filter(|step| may_snapshot || matches!(step, Step::Record { .. }))
+        {
             return step;
         }
         let dice = self.random.below(100);
@@ -150,13 +188,6 @@ impl<'w> Writer<'w> {
         } else {
             1 + self.random.below(self.writing.batch.min(12))
         };
-        let write = |hard_state, cut, append| Step::Write {
-            hard_state,
-            cut,
-            append,
-        };
-        // What a snapshot covers is committed, and never cut.
-        let covered = self.held.snapshot.map_or(0, |(_, index)| index);
         match dice {
             // A new term, and whom it voted for; or nobody yet, and the vote comes later.
             _ if term == 0 => write(Some((1, Some(1))), None, append),
@@ -224,7 +255,7 @@ impl<'w> Writer<'w> {
         }
     }
 
-    fn take(&mut self, step: &Step, held: &Held) -> Result<(), StorageError> {
+    fn take(&mut self, step: &Step) -> Result<(), StorageError> {
         match step {
             Step::Record {
                 members,
@@ -243,11 +274,21 @@ impl<'w> Writer<'w> {
             }
             Step::Compact { last, start } => self.write_snapshot(*last, *start, false),
             Step::Install { last } => self.write_snapshot(*last, *last, true),
-            Step::Write {
+            Step::Write { .. } => self.write_batch(std::slice::from_ref(step)),
+            Step::Writes(steps) => self.write_batch(steps),
+        }
+    }
+
+    fn write_batch(&mut self, steps: &[Step]) -> Result<(), StorageError> {
+        let (mut batch, mut held) = (Batch::new(), self.held.clone());
+        for step in steps {
+            held = held.after(step);
+            if let Step::Write {
                 hard_state,
                 cut,
                 append,
-            } => {
+            } = step
+            {
                 let hard_state = hard_state.map(|(term, vote)| HardState {
                     term: Term(term),
                     voted_for: vote.map(NodeId),
@@ -255,11 +296,10 @@ impl<'w> Writer<'w> {
                 let entries: Arc<[Entry]> = (held.last() + 1 - append..=held.last())
                     .map(|index| entry(held.term, index))
                     .collect();
-                let mut batch = Batch::new();
                 batch.push(hard_state, cut.map(LogIndex), entries);
-                self.store.write(&batch)
             }
         }
+        self.store.write(&batch)
     }
 
     fn write_snapshot(&mut self, last: Id, start: Id, replaces: bool) -> Result<(), StorageError> {

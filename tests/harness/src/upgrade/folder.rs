@@ -1,10 +1,13 @@
 //! A single node, whose folder is the only copy of its data. The released version writes it, the current one opens it,
-//! and the released one reopens it. After the version switch, the released one refuses it without damaging it.
+//! and the released one reopens it. In between, it is converted to segments and back. After the version switch, the
+//! released one refuses it without damaging it.
 
 use std::sync::Arc;
 
 use anyhow::{Result, bail, ensure};
+use raft_storage::StoreKind::{self, RocksDb, Segments};
 
+use super::converted::convert;
 use super::{Release, Run, Version, is_refused, switch};
 use crate::replicas::client::{Session, propose};
 use crate::replicas::cluster::{PATIENCE, Replicas};
@@ -13,12 +16,15 @@ use crate::replicas::place::Place;
 use crate::replicas::program::NOT_STARTED;
 use crate::replicas::protocol::{Ask, Told};
 
-/// Which version opens the folder, and whether the cluster has switched versions before.
-pub(super) const OPENINGS: [(Version, bool); 4] = [
-    (Version::Present, false),
-    (Version::Released, false),
-    (Version::Present, false),
-    (Version::Present, true),
+/// Which version opens the folder, the store to which it is converted first, and whether the cluster has switched
+/// versions before.
+pub(super) const OPENINGS: [(Version, Option<StoreKind>, bool); 6] = [
+    (Version::Present, None, false),
+    (Version::Released, None, false),
+    (Version::Present, Some(Segments), false),
+    (Version::Released, Some(RocksDb), false),
+    (Version::Present, None, false),
+    (Version::Present, None, true),
 ];
 
 /// Returns how many openings went well.
@@ -50,12 +56,15 @@ pub(super) fn run(run: &Run) -> Result<u64> {
     }
     let state = state_of(&place, marks)?;
     let mut opened = 0;
-    for (version, is_switched) in OPENINGS {
+    for (version, store, is_switched) in OPENINGS {
         if is_switched {
             switch(run, &members, &members.running())?;
             is_refused(run, &members, &place)?;
         } else {
             place.kill()?;
+            if let Some(store) = store {
+                convert(run, &place.data, store)?;
+            }
             run.start(&members, &place, version)?;
         }
         for (name, command, before) in &told {

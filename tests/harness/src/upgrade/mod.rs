@@ -3,12 +3,14 @@
 //! - [`chat`]: three demo-chat nodes. Every acknowledged message is delivered on every node, in one order and once.
 //! - [`state`]: three replicas with a state machine, snapshots, client sessions, and nodes that join and leave.
 //! - [`folder`]: a single node, whose folder is the only copy of its data.
+//! - [`converted`]: that folder is converted to segments, and back.
 //! - [`left_behind`]: a node that is rolled back to the first release after the others have switched versions.
 //! - [`rolled_back`]: a voter that is rolled back to the second release after the switch must not stop the cluster.
 //!
 //! `scripts/released` builds the released programs.
 
 mod chat;
+mod converted;
 mod folder;
 mod left_behind;
 mod rolled_back;

@@ -89,6 +89,11 @@ impl File {
         self.resized.clear();
     }
 
+    /// Marks the dirty pages as clean, without writing them.
+    pub(super) fn fail_sync(&mut self) {
+        self.dirty.clear();
+    }
+
     /// Becomes what survives, with the journal kept up to `durable`. Returns how many pages are not as they were
     /// written last.
     pub(super) fn lose(&mut self, loss: Loss, durable: usize, random: &mut Random) -> usize {

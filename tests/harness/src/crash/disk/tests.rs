@@ -121,6 +121,36 @@ fn a_synced_folder_keeps_its_names() {
 }
 
 #[test]
+fn unordered_names_are_durable_only_after_a_sync_of_their_folder() {
+    let mut found = BTreeSet::new();
+    losses(|disk, loss, random| {
+        *disk = Disk::with_unordered_names();
+        file(disk, "synced");
+        disk.sync(ROOT).expect("synced");
+        file(disk, "first");
+        let second = file(disk, "second");
+        disk.sync(second).expect("synced");
+        disk.lose(loss, random);
+        assert!(disk.lookup(ROOT, "synced").is_ok(), "{loss:?}");
+        found.insert(["first", "second"].map(|name| disk.lookup(ROOT, name).is_ok()));
+    });
+    assert_eq!(found.len(), 4);
+}
+
+#[test]
+fn the_pages_of_a_failed_sync_are_readable_and_never_become_durable() {
+    let mut disk = Disk::default();
+    let number = file(&mut disk, "a");
+    disk.write(number, 0, b"x").expect("written");
+    disk.fail_sync(Some(1));
+    assert_eq!(disk.sync(number), Err(Refusal::Off));
+    disk.sync(number).expect("synced");
+    assert_eq!(text(&mut disk, "a"), Some(b"x".to_vec()));
+    disk.lose(Loss::Nothing, &mut Random::new(1));
+    assert_eq!(text(&mut disk, "a"), Some(vec![0]));
+}
+
+#[test]
 fn the_power_fails_at_the_call_that_was_named() {
     let mut disk = Disk::default();
     let number = file(&mut disk, "a");

@@ -1,0 +1,155 @@
+//! Interrupts the same short run of a writer at each of its calls, on a disk where only a sync of the folder makes a
+//! name durable. The run creates its folder, changes segments, takes snapshots, and reuses and deletes segments.
+//!
+//! - The power fails at each call, and again at each call of the start that follows. The folder must always open.
+//! - Each sync fails, and leaves its data readable but not durable. A second writer acknowledges more, and then the
+//!   power fails. Everything that the second writer found must still be there.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex};
+
+use anyhow::{Context as _, Result};
+use processes::lock;
+
+use super::check::look;
+use super::disk::{Disk, Loss};
+use super::forgetful::Mounted;
+use super::store::Store;
+use super::verdict::judge;
+use super::watch::{Known, Writer};
+use super::{PATIENCE, accept, consistent, mounts, reopens};
+use crate::random::Random;
+use crate::report::Report;
+
+const RUN: [&str; 3] = ["--steps=16", "--batch=12", "--snapshot-every=6"];
+
+pub(crate) fn run(report: &mut Report, mut random: Random, store: Store) -> Result<()> {
+    if let Some(missing) = mounts::missing(true) {
+        report.skip(&format!("needs {missing}"));
+        return Ok(());
+    }
+    // A start of RocksDB is slower and makes many more calls, so only some of them are interrupted.
+    let (max_calls, max_start_calls) = match store.has_segments() {
+        true => (report.rounds(1000, 12), report.form(1000, 1)),
+        false => (report.rounds(100, 4), 1),
+    };
+    let point = report.dir().join("mnt");
+    fs::create_dir_all(&point)?;
+    let new = Folder {
+        store: store.small(4096),
+        disk: Disk::with_unordered_names(),
+        known: Known::default(),
+        point,
+    };
+    let seed = random.number();
+    let mut complete = new.clone();
+    complete.write(seed, &RUN)?;
+    let (calls, syncs) = (complete.disk.calls(), complete.disk.syncs());
+    let reused = complete.disk.logs_reused();
+    report.say(&format!(
+        "the run makes {calls} calls, of which {syncs} are syncs, and reuses {reused} log files"
+    ));
+
+    let (mut cuts, mut right) = (0, 0);
+    for call in random.spread(calls, max_calls) {
+        let mut cut = new.clone();
+        cut.disk.cut_after(call);
+        cut.write(seed, &RUN)?;
+        let what = format!("power lost at call {call}, {}", cut.lose(&mut random));
+        let mut started = cut.clone();
+        let mut is_right = started.reopens(report, &what)?;
+        let start_calls = started.disk.calls() - cut.disk.calls();
+        for call in random.spread(start_calls, max_start_calls) {
+            let mut cut = cut.clone();
+            cut.disk.cut_after(call);
+            cut.write(seed, &["--steps=0"])?;
+            let lost = cut.lose(&mut random);
+            let what = format!("{what}, and at call {call} of the next start, {lost}");
+            is_right &= cut.reopens(report, &what)?;
+        }
+        is_right &= cut.notices_missing_log(report, &what)?;
+        cuts += 1;
+        right += u64::from(is_right);
+    }
+    report.figures.exactly("calls_cut", right, "count", cuts);
+
+    let (mut failed, mut right) = (0, 0);
+    for sync in random.spread(syncs, max_calls) {
+        let mut folder = new.clone();
+        folder.disk.fail_sync(Some(sync));
+        folder.write(seed, &RUN)?;
+        folder.disk.fail_sync(None);
+        let acks = folder.known.acks;
+        let words = folder.write(seed, &["--steps=1", "--batch=1", "--killed"])?;
+        let what = format!("sync {sync} failed");
+        if folder.known.acks == acks {
+            report.fault_of("wrong_refusals", &format!("{what}: {words}"), None);
+        }
+        folder.disk.lose(Loss::All, &mut random);
+        failed += 1;
+        right += u64::from(folder.reopens(report, &format!("{what}, then the power"))?);
+    }
+    let figures = &mut report.figures;
+    figures.exactly("syncs_failed", right, "count", failed);
+    Ok(())
+}
+
+/// A disk with one data folder, and what that must contain.
+#[derive(Clone)]
+struct Folder {
+    store: Store,
+    disk: Disk,
+    known: Known,
+    point: PathBuf,
+}
+
+impl Folder {
+    /// Mounts the disk while `work` uses the data folder.
+    fn mounted<T>(&mut self, work: impl FnOnce(&Path, &mut Known) -> Result<T>) -> Result<T> {
+        let disk = Arc::new(Mutex::new(std::mem::take(&mut self.disk)));
+        let mounted = Mounted::mount(Arc::clone(&disk), &self.point)?;
+        let result = work(&self.point.join("node"), &mut self.known)?;
+        mounted.unmount()?;
+        self.disk = std::mem::take(&mut lock(&disk));
+        Ok(result)
+    }
+
+    /// Runs a writer until it ends or fails. Returns its standard error.
+    fn write(&mut self, seed: u64, arguments: &[&str]) -> Result<String> {
+        let store = self.store;
+        self.mounted(|dir, known| {
+            let ended = Writer::start(store, dir, known.clone(), seed, arguments)?.end(PATIENCE)?;
+            *known = ended.known;
+            Ok(ended.words)
+        })
+    }
+
+    fn lose(&mut self, random: &mut Random) -> String {
+        let loss = Loss::KINDS[random.below(5) as usize];
+        self.disk.lose(loss, random)
+    }
+
+    fn reopens(&mut self, report: &mut Report, what: &str) -> Result<bool> {
+        let store = self.store;
+        self.mounted(|dir, known| {
+            let is_consistent = consistent(report, known, what);
+            Ok(reopens(report, look(store, dir, 1)?, known, dir, what) && is_consistent)
+        })
+    }
+
+    /// Deletes the newest segment. The folder may only open if that had nothing that was acknowledged.
+    fn notices_missing_log(&mut self, report: &mut Report, what: &str) -> Result<bool> {
+        let store = self.store;
+        // RocksDB's mark is not synced when a log file is begun.
+        if !store.has_segments() || self.known.acks == 0 {
+            return Ok(true);
+        }
+        self.mounted(|dir, known| {
+            fs::remove_file(store.logs(dir)?.pop().context("no segment")?)?;
+            let verdict = judge(look(store, dir, 1)?, known, dir);
+            let what = format!("{what}, newest segment deleted");
+            Ok(accept(report, &verdict, &what, dir))
+        })
+    }
+}

@@ -1,0 +1,73 @@
+//! The k-th read of a start fails with EIO, for each k.
+//!
+//! The start must fail with that error, or find everything. It must not take the error for damage or for the end of
+//! the log. The next start finds everything.
+
+use std::fs;
+
+use anyhow::Result;
+
+use super::check::{Found, ask, look};
+use super::harm::{copy, files};
+use super::reopens;
+use super::store::Store;
+use super::strace::{missing, wrapper};
+use super::watch::{Known, Writer};
+use crate::random::Random;
+use crate::report::{Report, empty};
+
+pub(crate) fn run(report: &mut Report, mut random: Random, store: Store) -> Result<()> {
+    if let Some(missing) = missing() {
+        report.skip(&format!("needs {missing}"));
+        return Ok(());
+    }
+    let store = store.small(64 << 10);
+    let [stopped, dir, mark, trace] =
+        ["stopped", "node", "mark", "trace"].map(|name| report.dir().join(name));
+    let steps = ["--steps=30", "--snapshot-every=20"];
+    let known = Writer::complete(store, &stopped, Known::default(), &mut random, &steps)?;
+    let aside = format!("--mark-aside={}", mark.display());
+    let steps = ["--steps=20", "--snapshot-every=0", "--killed", &aside];
+    let known = Writer::complete(store, &stopped, known, &mut random, &steps)?;
+    // As after a power loss, the mark does not cover the last step, so it cannot reveal that this was dropped.
+    fs::rename(&mark, stopped.join("mark"))?;
+
+    let (mut failed, mut right) = (0, 0);
+    for call in ["read", "pread64", "getdents64"] {
+        // Returns what was found, and the trace.
+        let start = |when: u64| -> Result<(Found, String)> {
+            empty(&dir)?;
+            copy(&stopped, &dir)?;
+            let mut paths = files(&dir)?;
+            paths.extend([dir.clone(), dir.join("db"), dir.join("snapshots")]);
+            let strace = wrapper(&trace, call, &format!("error=EIO:when={when}"), &paths);
+            let found = ask(store.command(&strace, "check", &dir)?)?;
+            Ok((
+                found.unwrap_or_else(Found::Died),
+                fs::read_to_string(&trace)?,
+            ))
+        };
+        let calls = start(u16::MAX.into())?
+            .1
+            .matches(&format!(" {call}("))
+            .count();
+        for when in random.spread(calls as u64, report.rounds(100, 2)) {
+            let (found, trace) = start(when)?;
+            // strace counts the calls of each thread separately.
+            let Some(line) = trace.lines().find(|line| line.contains("(INJECTED)")) else {
+                continue;
+            };
+            let what = format!("{call} {when}: {line}");
+            let mut known = known.clone();
+            let is_reported = matches!(&found, Found::Refused(why)
+                if why.contains("Input/output error") && !why.contains("damaged"));
+            let is_right = (is_reported || reopens(report, found, &mut known, &dir, &what))
+                && reopens(report, look(store, &dir, 1)?, &mut known, &dir, &what);
+            failed += 1;
+            right += u64::from(is_right);
+        }
+    }
+    let figures = &mut report.figures;
+    figures.exactly("failed_reads", right, "count", failed.max(1));
+    Ok(())
+}

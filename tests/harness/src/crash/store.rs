@@ -1,0 +1,175 @@
+//! The store under test, and everything in which the tests of the two stores differ.
+
+use std::ffi::OsStr;
+use std::fs;
+use std::ops::Range;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use anyhow::{Context as _, Result};
+use processes::{Ended, command, run};
+use raft_core::NodeId;
+use raft_storage::{OpenError, OpenedStore, StoreKind, open_folder, open_small_segments};
+
+use super::harm::files;
+use super::{PATIENCE, frames, wal};
+use crate::programs;
+use crate::random::Random;
+
+/// The files of a folder that is used only briefly have lower numbers.
+const MAX_FILE_NUMBER: u64 = 400;
+
+/// How the processes of a test open their folder.
+#[derive(Clone, Copy, Debug, clap::Args)]
+pub struct Store {
+    /// The store of a new folder.
+    #[arg(long = "store")]
+    pub kind: StoreKind,
+    /// The maximum size of a segment [default: that of a real node].
+    #[arg(long)]
+    pub segment_bytes: Option<u64>,
+    /// The limit of open files for each process.
+    #[arg(skip)]
+    pub max_files: Option<u64>,
+}
+
+/// The last record or frame of a log.
+#[derive(Clone, Debug)]
+pub struct LastRecord {
+    /// The newest log file.
+    pub file: PathBuf,
+    /// Where the record lies, with its headers and without padding.
+    pub range: Range<usize>,
+    /// Whether it overwrites a part of an older file.
+    pub is_over_another: bool,
+}
+
+impl Store {
+    /// The store as a real node uses it.
+    #[must_use]
+    pub fn new(kind: StoreKind) -> Self {
+        Self {
+            kind,
+            segment_bytes: None,
+            max_files: None,
+        }
+    }
+
+    /// Whether the log is kept in segments.
+    #[must_use]
+    pub fn has_segments(self) -> bool {
+        self.kind == StoreKind::Segments
+    }
+
+    /// The same store with segments of at most `bytes`, if it has segments.
+    #[must_use]
+    pub fn small(self, bytes: u64) -> Self {
+        Self {
+            segment_bytes: self.has_segments().then_some(bytes),
+            ..self
+        }
+    }
+
+    /// The same store, usually with small segments, so that they are often changed, reused and deleted.
+    #[must_use]
+    pub fn varied(self, random: &mut Random) -> Self {
+        match random.below(4) {
+            0 => Self::new(self.kind),
+            size => self.small(512 << (3 * size)),
+        }
+    }
+
+    /// Opens or creates a folder.
+    pub fn open(self, dir: &Path, node: Option<NodeId>) -> Result<OpenedStore, OpenError> {
+        match self.segment_bytes {
+            Some(bytes) => open_small_segments(dir, node, bytes),
+            None => open_folder(dir, node, self.kind),
+        }
+    }
+
+    /// The harness with a subcommand that opens `dir`, run by the program in `wrapper` if that is not empty.
+    pub fn command(self, wrapper: &[String], subcommand: &str, dir: &Path) -> Result<Command> {
+        let mut command = self.limited(wrapper, &programs::harness()?);
+        command.arg(subcommand).arg(dir);
+        command.arg(format!("--store={}", self.kind));
+        let size = self.segment_bytes;
+        command.args(size.map(|bytes| format!("--segment-bytes={bytes}")));
+        Ok(command)
+    }
+
+    /// Runs `raftctl` to its end.
+    pub fn raftctl(self, subcommand: &[&str], dirs: &[&Path]) -> Result<Ended> {
+        let mut command = self.limited(&[], &programs::folder()?.join("raftctl"));
+        command.args(subcommand).args(dirs);
+        run("raftctl", command, PATIENCE)
+    }
+
+    fn limited(self, wrapper: &[String], program: &Path) -> Command {
+        let mut command = command("prlimit");
+        command.args(self.max_files.map(|max| format!("--nofile={max}")));
+        command.arg("--").args(wrapper).arg(program);
+        command
+    }
+
+    /// The extension of the files to which entries are appended.
+    #[must_use]
+    pub fn log_extension(self) -> &'static str {
+        if self.has_segments() {
+            "segment"
+        } else {
+            "log"
+        }
+    }
+
+    /// The log files in `dir`, oldest first.
+    pub fn logs(self, dir: &Path) -> Result<Vec<PathBuf>> {
+        let mut logs = files(&dir.join("db"))?;
+        logs.retain(|file| file.extension() == Some(OsStr::new(self.log_extension())));
+        Ok(logs)
+    }
+
+    /// The paths that the files of the log can have in `dir`, now or later.
+    #[must_use]
+    pub fn log_paths(self, dir: &Path) -> Vec<PathBuf> {
+        if self.has_segments() {
+            return numbered(dir, |n| format!("{n:012}.segment"));
+        }
+        let manifests = numbered(dir, |n| format!("MANIFEST-{n:06}"));
+        [numbered(dir, |n| format!("{n:06}.log")), manifests].concat()
+    }
+
+    /// Finds the last record of the log in `dir`.
+    pub fn last_record(self, dir: &Path) -> Result<LastRecord> {
+        let file = self.logs(dir)?.pop().context("no log file")?;
+        let bytes = fs::read(&file).with_context(|| format!("read {}", file.display()))?;
+        let number = file.file_stem().and_then(OsStr::to_str);
+        let number: u64 = number.context("a file's number")?.parse()?;
+        let range = match self.has_segments() {
+            true => frames::last_range(&bytes, number),
+            false => wal::last_range(&bytes, number as u32),
+        };
+        let range = range.with_context(|| format!("no record in {}", file.display()))?;
+        Ok(LastRecord {
+            is_over_another: bytes[range.end..].iter().any(|byte| *byte != 0),
+            file,
+            range,
+        })
+    }
+
+    /// What a refusal says if the mark covers a record that is incomplete.
+    #[must_use]
+    pub fn torn_message(self) -> &'static str {
+        match self.has_segments() {
+            true => {
+                ".segment: this segment of the log is damaged: there is no complete record at byte"
+            }
+            false => "has lost synced data",
+        }
+    }
+}
+
+/// The paths in the database of `dir` that `name` gives to the first numbers.
+pub fn numbered(dir: &Path, name: impl Fn(u64) -> String) -> Vec<PathBuf> {
+    let path = |number| dir.join("db").join(name(number));
+    (0..MAX_FILE_NUMBER).map(path).collect()
+}

@@ -1,0 +1,62 @@
+//! Converts the folder of a stopped node to the other store. The released programs know only RocksDB. They must refuse
+//! a folder of segments and a folder that a conversion has disabled, and change neither.
+
+use std::fs;
+use std::path::Path;
+
+use anyhow::{Result, ensure};
+use processes::command;
+use raft_storage::{StoreKind, offline, open_folder};
+
+use super::{Run, Version};
+use crate::crash::harm::fingerprint;
+use crate::programs;
+use crate::replicas::cluster::PATIENCE;
+
+/// Replaces the folder `dir` with one that has the store `to`.
+pub(super) fn convert(run: &Run, dir: &Path, to: StoreKind) -> Result<()> {
+    let (new, old) = (dir.with_extension("new"), dir.with_extension("old"));
+    let mut raftctl = command(programs::folder()?.join("raftctl"));
+    raftctl.arg("convert").args([dir, &new]).arg("--yes");
+    let ended = processes::run("raftctl", raftctl, PATIENCE)?;
+    ensure!(ended.status.success(), "convert to {to}: {ended:?}");
+    ensure!(offline::store_kind(&new)? == to, "the copy has no {to}");
+    fs::rename(dir, &old)?;
+    is_refused(run, &old)?;
+    fs::remove_dir_all(&old)?;
+    if to == StoreKind::Segments {
+        is_refused(run, &new)?;
+        // A folder that was created with segments, and has no entries yet.
+        open_folder(&old, None, to)?.store.close()?;
+        is_refused(run, &old)?;
+        fs::remove_dir_all(&old)?;
+    }
+    Ok(fs::rename(&new, dir)?)
+}
+
+fn is_refused(run: &Run, dir: &Path) -> Result<()> {
+    let before = fingerprint(dir)?;
+    let (chat, raftctl) = (
+        run.demo_chat(Version::Released),
+        run.released.join("raftctl"),
+    );
+    let at = format!("127.0.0.1:{}", processes::free_ports(1)?[0]);
+    for (program, line) in [
+        (&chat, format!("lead --at {at} --name a --plain --data")),
+        (
+            &chat,
+            format!("node --id 1 --peers 1={at} --name a --plain --data"),
+        ),
+        (&raftctl, "log verify".to_owned()),
+        (&raftctl, "recover --voters 1 --yes".to_owned()),
+    ] {
+        let mut released = command(program);
+        released.args(line.split(' ')).arg(dir);
+        let ended = processes::run("a released program", released, PATIENCE)?;
+        let names_format = (ended.output.clone() + &ended.errors).contains("format version 3");
+        let what = format!("{} {line} {}", program.display(), dir.display());
+        ensure!(!ended.status.success() && names_format, "{what}: {ended:?}");
+        ensure!(fingerprint(dir)? == before, "{what} changed the folder");
+    }
+    Ok(())
+}
