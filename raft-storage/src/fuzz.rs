@@ -1,27 +1,32 @@
-//! The entry point of `make fuzz`. It treats any bytes as data that a store finds on its disk, and panics if something
-//! is wrong with the result.
-//!
-//! It is in this crate because the code that it tests is private. The test below runs it with the saved inputs, so that
-//! `cargo test` repeats every input that has ever failed, without a fuzzer.
+//! The entry points of `make fuzz`. They treat any bytes as data that a store finds on its disk, and panic if something
+//! is wrong with the result. They are in this crate because the code that they test is private.
 
 use std::{fmt::Debug, fs::File, os::unix::fs::FileExt, path::Path};
 
 use bytes::Bytes;
-use raft_core::{ClusterId, Entry, EntryKind, HardState, LogIndex, membership::Configuration};
+use raft_core::{
+    ClusterId, Entry, EntryKind, HardState, LogIndex, Term, membership::Configuration,
+};
 
 use crate::{
     SnapshotSource as _,
-    folder::{
+    database::{
+        Change,
         manifest::{self, ScanResult, scan},
-        mark,
+        segments::{
+            FrameId,
+            frame::{self, Position, SECTOR},
+            replay::Replay,
+        },
     },
+    folder::mark,
     format::{
         checksummed,
         records::{
-            self, CURSOR, FOLDER, FolderOwner, ForcedConfiguration, MemberFolders, RecordBody,
-            RecordCount, SnapshotPointer,
+            self, CURSOR, FolderOwner, ForcedConfiguration, MemberFolders, RecordBody, RecordCount,
+            SnapshotPointer,
         },
-        run::{self, GROUP},
+        run,
     },
     snapshot::{
         format::{self, CHUNK_HEADER_LEN, TRAILER_LEN},
@@ -46,6 +51,86 @@ pub fn stored(data: &[u8]) {
         2 => slot(bytes, fix_checksums),
         3 => snapshot(bytes, fix_checksums),
         _ => list(*flags, bytes, fix_checksums),
+    }
+}
+
+/// Replays segments like a start, and reads every extent of the resulting index. An intact log must be accepted, and
+/// one that is accepted must contain what was written.
+///
+/// Checksums cannot be guessed, so the input is a list of steps of four bytes. They append items, end frames, begin
+/// segments, and damage or shorten what was written.
+pub fn segments(data: &[u8]) {
+    let mut files: Vec<Vec<u8>> = vec![Vec::new()];
+    let (mut change, mut claim, mut is_intact) = (Change::new(), FrameId::default(), true);
+    // The log according to the frames, and with the items of the next frame: the first entry and the size of each run.
+    let (mut written, mut log) = (Vec::new(), Vec::<(u64, u64)>::new());
+    for &[step, a, b, c] in data.as_chunks().0.iter().take(200) {
+        let next = log.last().map_or(1, |(first, count)| first + count);
+        let (segment, place) = (files.len() as u64, usize::from(u16::from_be_bytes([a, b])));
+        let file = files.last_mut().expect("there is always one");
+        match step % 9 {
+            0 => {
+                let data = Bytes::from(vec![c; usize::from(b)]);
+                let entry =
+                    |index| Entry::new(Term(1), LogIndex(index), EntryKind::Command, data.clone());
+                let run: Vec<_> = (next..=next + u64::from(a % 4)).map(entry).collect();
+                change.put_entries(Term(1), &run.iter().collect::<Vec<_>>());
+                log.push((next, run.len() as u64));
+            }
+            1 => {
+                let from = log.drain(usize::from(a).min(log.len())..).next();
+                change.delete_runs(LogIndex(from.map_or(next, |run| run.0)), LogIndex(next));
+            }
+            2 => change.put_record(&[a], &vec![c; usize::from(b)]),
+            3 | 4 => {
+                let at = Position::start_of(segment).plus(file.len());
+                let number = claim.number + 1;
+                file.extend_from_slice(frame::encode(&mut change, 7, number, at));
+                change.clear();
+                (claim, written) = (FrameId { segment, number }, log.clone());
+            }
+            5 if !file.is_empty() => files.push(Vec::new()),
+            6 if place < file.len() && c != 0 => {
+                (file[place], is_intact) = (file[place] ^ c, false)
+            }
+            7 if place < file.len() => {
+                file.truncate(place);
+                is_intact = false;
+            }
+            // Any bytes as items, in a frame with valid checksums.
+            8 => {
+                let at = Position::start_of(segment).plus(file.len());
+                let mut bytes = [&[0; frame::HEADER_LEN], &data[place.min(data.len())..]].concat();
+                bytes.truncate(frame::HEADER_LEN + usize::from(c));
+                bytes.resize(SECTOR, 0);
+                frame::write_header(&mut bytes, 7, claim.number + 1, at);
+                file.extend(bytes);
+                (claim.number, is_intact) = (claim.number + 1, false);
+                written.clear();
+                break;
+            }
+            _ => {}
+        }
+    }
+    let mut replay = Replay::default();
+    for (segment, file) in (1..).zip(&files) {
+        replay.segment(segment, file, u64::MAX - 1);
+    }
+    replay.finish(claim, LogIndex::ZERO);
+    let mut found = Vec::new();
+    for extent in replay.index.since(LogIndex::ZERO) {
+        let range = extent.bytes.start as usize..extent.bytes.end as usize;
+        for run in extent.runs(&files[extent.segment as usize - 1][range], LogIndex::ZERO) {
+            found.push(run.map(|(run, _)| (run.first.index.0, run.count.into())));
+        }
+    }
+    assert!(
+        replay.damage.is_empty() || !is_intact,
+        "{:?}",
+        replay.damage
+    );
+    if replay.damage.is_empty() && !written.is_empty() {
+        assert_eq!(found, written.into_iter().map(Ok).collect::<Vec<_>>());
     }
 }
 
@@ -86,23 +171,23 @@ fn entries(bytes: &[u8], fix_checksums: bool) {
     assert_eq!(configurations, Ok(expected));
     let mut again = Vec::new();
     let run: Vec<&Entry> = entries.iter().collect();
-    assert_eq!(run::encode(header.term_before, &run, &mut again), key);
+    run::encode(header.term_before, &run, &mut again);
     assert!(again[1..] == value[1..] || value[0] != again[0]);
 }
 
 fn record(flags: u8, bytes: &[u8], fix_checksums: bool) {
-    let (group, name) = match flags >> 1 & 15 {
-        0 => (FOLDER, "identity"),
-        1 => (GROUP, "hard_state"),
-        2 => (GROUP, "cluster"),
-        3 => (GROUP, "members"),
-        4 => (GROUP, "snapshot"),
-        5 => (GROUP, "forced"),
-        6 => (GROUP, "records"),
-        8 => (GROUP, "known"),
-        _ => (GROUP, "cursor/name"),
+    let name = match flags >> 1 & 15 {
+        0 => "identity",
+        1 => "hard_state",
+        2 => "cluster",
+        3 => "members",
+        4 => "snapshot",
+        5 => "forced",
+        6 => "records",
+        8 => "known",
+        _ => "cursor/name",
     };
-    let key = records::key(group, name);
+    let key = records::key(name);
     let value = with_checksum(&key, bytes, fix_checksums);
     let fine = records::check(&key, &value).is_ok();
     let read = match name {

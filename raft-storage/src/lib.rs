@@ -69,3 +69,5 @@ pub const VERSION_SWITCH: u8 = 6;
 
 #[cfg(test)]
 mod model_test;
+#[cfg(test)]
+mod test_stores;

@@ -3,7 +3,7 @@
 //!
 //! `SEQUENCES` is their number (default: 500; the long form has 10,000).
 
-use std::{collections::BTreeMap, ops::Range, sync::Arc};
+use std::{cell::RefCell, collections::BTreeMap, ops::Range, sync::Arc};
 
 use proptest::{prelude::*, sample::Index, test_runner::TestRunner};
 use raft_core::{
@@ -11,7 +11,10 @@ use raft_core::{
     Term, membership::Configuration,
 };
 
-use crate::{Batch, MemoryDisk, MetadataUpdate, OpenedStore, StorageError, suite::Disk};
+use crate::{
+    Batch, MemoryDisk, MetadataUpdate, OpenedStore, StorageError, suite::Disk,
+    test_stores::SEGMENT_BYTES,
+};
 
 const NODE: NodeId = NodeId(1);
 
@@ -350,6 +353,16 @@ fn memory() -> Disk {
     Box::new(move |node| disk.open(node))
 }
 
+/// The size of the segments changes with each start, so that their borders are anywhere.
+fn segments() -> Disk {
+    let dir = tempfile::tempdir().unwrap();
+    let sizes = RefCell::new([SEGMENT_BYTES, 64 << 10, 512].into_iter().cycle());
+    Box::new(move |node| {
+        let bytes = sizes.borrow_mut().next().unwrap();
+        crate::open_small_segments(dir.path(), node, bytes)
+    })
+}
+
 #[cfg(feature = "rocksdb")]
 fn rocksdb() -> Disk {
     let dir = tempfile::tempdir().unwrap();
@@ -377,6 +390,11 @@ fn sequences(part: u32, parts: u32, disks: impl Fn() -> Vec<Disk>) {
 #[test]
 fn the_memory_disk_equals_the_model() {
     sequences(0, 1, || vec![memory()]);
+}
+
+#[test]
+fn segments_equal_the_model() {
+    sequences(0, 1, || vec![segments()]);
 }
 
 #[cfg(feature = "rocksdb")]

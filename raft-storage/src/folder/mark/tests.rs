@@ -21,6 +21,38 @@ fn id(term: u64, index: u64) -> LogId {
     LogId::new(Term(term), LogIndex(index))
 }
 
+fn record(node: Option<NodeId>) -> MarkRecord {
+    MarkRecord::new(node, INCARNATION, StoreKind::RocksDb)
+}
+
+#[test]
+fn only_the_mark_of_an_enabled_rocksdb_folder_has_version_1() {
+    let version = |store, conversion| {
+        encode(
+            1,
+            &MarkRecord {
+                store,
+                conversion,
+                ..record(None)
+            },
+        )[MAGIC.len()]
+    };
+    assert_eq!(version(StoreKind::RocksDb, None), 1);
+    assert_eq!(version(StoreKind::RocksDb, Some(0)), 3);
+    assert_eq!(version(StoreKind::Segments, None), 3);
+}
+
+#[test]
+fn the_first_frame_of_a_segment_is_synced_at_once() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut mark = Mark::create(dir.path(), record(None)).unwrap();
+    for (segment, number, is_synced) in [(1, 1, true), (1, 2, false), (2, 3, true)] {
+        mark.set_frame(FrameId { segment, number });
+        mark.write_records(number).unwrap();
+        assert_eq!(mark.unsynced_since.is_none(), is_synced, "frame {number}");
+    }
+}
+
 fn reopened(dir: &Path) -> DurableState {
     Mark::open(dir).unwrap().unwrap().record().claim
 }
@@ -39,7 +71,7 @@ fn slot_claim(dir: &Path, slot: usize) -> DurableState {
 fn a_new_mark_claims_nothing_and_a_missing_one_is_none() {
     let dir = tempfile::tempdir().unwrap();
     assert!(Mark::open(dir.path()).unwrap().is_none());
-    Mark::create(dir.path(), None, INCARNATION).unwrap();
+    Mark::create(dir.path(), record(None)).unwrap();
     let record = Mark::open(dir.path()).unwrap().unwrap().record();
     assert_eq!((record.node, record.incarnation), (None, INCARNATION));
     assert_eq!(record.claim, DurableState::default());
@@ -49,7 +81,7 @@ fn a_new_mark_claims_nothing_and_a_missing_one_is_none() {
 #[test]
 fn written_marks_are_read_again() {
     let dir = tempfile::tempdir().unwrap();
-    let mut mark = Mark::create(dir.path(), Some(NODE), INCARNATION).unwrap();
+    let mut mark = Mark::create(dir.path(), record(Some(NODE))).unwrap();
     mark.write_synced(claim(3, (2, 9))).unwrap();
     assert_eq!(reopened(dir.path()), claim(3, (2, 9)));
     for index in 10..20 {
@@ -63,7 +95,7 @@ fn written_marks_are_read_again() {
 #[test]
 fn the_slot_that_was_synced_last_is_not_written() {
     let dir = tempfile::tempdir().unwrap();
-    let mut mark = Mark::create(dir.path(), Some(NODE), INCARNATION).unwrap();
+    let mut mark = Mark::create(dir.path(), record(Some(NODE))).unwrap();
     for round in 1..=5 {
         mark.write_synced(claim(round, (round, 10 * round)))
             .unwrap();
@@ -84,7 +116,7 @@ fn the_slot_that_was_synced_last_is_not_written() {
 #[test]
 fn a_damaged_slot_is_written_first() {
     let dir = tempfile::tempdir().unwrap();
-    let mut mark = Mark::create(dir.path(), Some(NODE), INCARNATION).unwrap();
+    let mut mark = Mark::create(dir.path(), record(Some(NODE))).unwrap();
     mark.write_synced(claim(1, (1, 1))).unwrap();
     let torn = mark.scratch;
     overwrite(dir.path(), torn, &[0; SLOT_LEN]);
@@ -95,7 +127,7 @@ fn a_damaged_slot_is_written_first() {
 #[test]
 fn a_lowered_position_is_in_both_slots() {
     let dir = tempfile::tempdir().unwrap();
-    let mut mark = Mark::create(dir.path(), Some(NODE), INCARNATION).unwrap();
+    let mut mark = Mark::create(dir.path(), record(Some(NODE))).unwrap();
     mark.write_synced(claim(1, (1, 50))).unwrap();
     mark.write_position(id(1, 60)).unwrap();
     mark.lower_position(id(1, 40)).unwrap();
@@ -112,7 +144,7 @@ fn a_lowered_position_is_in_both_slots() {
 #[test]
 fn two_damaged_slots_are_refused() {
     let dir = tempfile::tempdir().unwrap();
-    Mark::create(dir.path(), Some(NODE), INCARNATION).unwrap();
+    Mark::create(dir.path(), record(Some(NODE))).unwrap();
     for slot in 0..2 {
         overwrite(dir.path(), slot, &[0; SLOT_LEN]);
     }
@@ -134,9 +166,9 @@ fn two_damaged_slots_are_refused() {
 #[test]
 fn a_newer_mark_is_refused_with_both_versions() {
     let dir = tempfile::tempdir().unwrap();
-    let mark = Mark::create(dir.path(), Some(NODE), INCARNATION).unwrap();
+    let mark = Mark::create(dir.path(), record(Some(NODE))).unwrap();
     let mut slot = encode(9, &mark.record());
-    slot[MAGIC.len()] = 2;
+    slot[MAGIC.len()] = 4;
     checksummed::finish(MAGIC, &mut slot[MAGIC.len()..]);
     overwrite(dir.path(), 1, &slot);
     let error = Mark::open(dir.path()).unwrap_err();
@@ -144,8 +176,8 @@ fn a_newer_mark_is_refused_with_both_versions() {
         matches!(
             error,
             OpenError::NewerFormat {
-                found: 2,
-                known: 1,
+                found: 4,
+                known: 3,
                 ..
             }
         ),
@@ -156,9 +188,13 @@ fn a_newer_mark_is_refused_with_both_versions() {
 #[test]
 fn any_flipped_bit_invalidates_a_slot() {
     let mark = MarkRecord {
-        node: Some(NODE),
-        incarnation: INCARNATION,
         claim: claim(5, (4, 1000)),
+        frame: FrameId {
+            segment: 2,
+            number: 9,
+        },
+        conversion: Some(8),
+        ..MarkRecord::new(Some(NODE), INCARNATION, StoreKind::Segments)
     };
     let slot: [u8; SLOT_LEN] = encode(3, &mark).try_into().unwrap();
     assert_eq!(decode(&slot), Ok((3, mark)));
@@ -172,7 +208,7 @@ fn any_flipped_bit_invalidates_a_slot() {
 #[test]
 fn the_owner_is_written_to_both_slots() {
     let dir = tempfile::tempdir().unwrap();
-    let mut mark = Mark::create(dir.path(), None, INCARNATION).unwrap();
+    let mut mark = Mark::create(dir.path(), record(None)).unwrap();
     mark.write_both(Some(NODE), claim(2, (1, 5))).unwrap();
     drop(mark);
     let file = File::open(dir.path().join(FILE)).unwrap();

@@ -10,118 +10,130 @@ use super::*;
 
 #[test]
 fn a_backup_is_complete_and_was_never_started() {
-    let dir = member_with_snapshot();
-    let temp = tempfile::tempdir().unwrap();
-    let to = temp.path().join("copy");
-    let copied = backup(dir.path(), &to).unwrap();
-    assert_eq!((copied.node, copied.cluster), (Some(NODE), Some(CLUSTER)));
-    assert_eq!((copied.entries, copied.last), (200, id(4, 300)));
-    assert_eq!(copied.snapshot, Some(id(4, 250)));
-    assert_eq!(all_entries(&to).unwrap(), all_entries(dir.path()).unwrap());
-    assert_eq!(verify(&to).unwrap().problems, []);
-    let (ours, theirs) = (status(dir.path()).unwrap(), status(&to).unwrap());
-    let (ours, theirs) = (ours.content.unwrap(), theirs.content.unwrap());
-    assert_eq!(theirs.owner.unwrap().2, 0);
-    assert_eq!(
-        DatabaseStatus {
-            owner: ours.owner,
-            ..theirs
-        },
-        ours
-    );
-    // Nothing else remains next to the backup.
-    assert_eq!(fs::read_dir(temp.path()).unwrap().count(), 1);
+    for _ in each_store() {
+        let dir = member_with_snapshot();
+        let temp = tempfile::tempdir().unwrap();
+        let to = temp.path().join("copy");
+        let copied = backup(dir.path(), &to).unwrap();
+        assert_eq!((copied.node, copied.cluster), (Some(NODE), Some(CLUSTER)));
+        assert_eq!((copied.entries, copied.last), (200, id(4, 300)));
+        assert_eq!(copied.snapshot, Some(id(4, 250)));
+        assert_eq!(all_entries(&to).unwrap(), all_entries(dir.path()).unwrap());
+        assert_eq!(verify(&to).unwrap().problems, []);
+        let (ours, theirs) = (status(dir.path()).unwrap(), status(&to).unwrap());
+        let (ours, theirs) = (ours.content.unwrap(), theirs.content.unwrap());
+        assert_eq!(theirs.owner.unwrap().2, 0);
+        assert_eq!(
+            DatabaseStatus {
+                owner: ours.owner,
+                ..theirs
+            },
+            ours
+        );
+        // Nothing else remains next to the backup.
+        assert_eq!(fs::read_dir(temp.path()).unwrap().count(), 1);
 
-    let opened = open(&to);
-    assert_eq!(opened.identity.starts, 1);
-    assert_eq!(opened.recovered.last, id(4, 300));
-    assert_eq!(opened.recovered.hard_state.term, Term(4));
-    assert!(opened.store.snapshots().open(id(4, 250)).is_ok());
+        let opened = open(&to);
+        assert_eq!(opened.identity.starts, 1);
+        assert_eq!(opened.recovered.last, id(4, 300));
+        assert_eq!(opened.recovered.hard_state.term, Term(4));
+        assert!(opened.store.snapshots().open(id(4, 250)).is_ok());
+    }
 }
 
 #[test]
 fn a_backup_without_its_database_is_refused() {
-    let dir = member();
-    let temp = tempfile::tempdir().unwrap();
-    let to = temp.path().join("copy");
-    backup(dir.path(), &to).unwrap();
-    fs::remove_dir_all(to.join("db")).unwrap();
-    let error = open_rocksdb(&to, Some(NODE)).unwrap_err();
-    assert!(
-        matches!(error, OpenError::DatabaseMissing { .. }),
-        "{error}"
-    );
+    for _ in each_store() {
+        let dir = member();
+        let temp = tempfile::tempdir().unwrap();
+        let to = temp.path().join("copy");
+        backup(dir.path(), &to).unwrap();
+        fs::remove_dir_all(to.join("db")).unwrap();
+        let error = test_stores::open(&to, Some(NODE)).unwrap_err();
+        assert!(
+            matches!(error, OpenError::DatabaseMissing { .. }),
+            "{error}"
+        );
+    }
 }
 
 #[test]
 fn a_backup_overwrites_nothing_and_refuses_damaged_folders() {
-    let dir = member();
-    let temp = tempfile::tempdir().unwrap();
-    let to = temp.path().join("copy");
-    fs::create_dir(&to).unwrap();
-    fs::write(to.join("thesis.tex"), "x").unwrap();
-    let error = backup(dir.path(), &to).unwrap_err();
-    assert!(matches!(error, OfflineError::NotEmpty { .. }), "{error}");
-    fs::remove_file(to.join("thesis.tex")).unwrap();
-    let error = backup(dir.path(), &dir.path().join("copy")).unwrap_err();
-    assert!(matches!(error, OfflineError::Inside { .. }), "{error}");
+    for _ in each_store() {
+        let dir = member();
+        let temp = tempfile::tempdir().unwrap();
+        let to = temp.path().join("copy");
+        fs::create_dir(&to).unwrap();
+        fs::write(to.join("thesis.tex"), "x").unwrap();
+        let error = backup(dir.path(), &to).unwrap_err();
+        assert!(matches!(error, OfflineError::NotEmpty { .. }), "{error}");
+        fs::remove_file(to.join("thesis.tex")).unwrap();
+        let error = backup(dir.path(), &dir.path().join("copy")).unwrap_err();
+        assert!(matches!(error, OfflineError::Inside { .. }), "{error}");
 
-    let damaged = copy(dir.path());
-    let table = table_file(damaged.path());
-    flip(&table, 100);
-    let error = backup(damaged.path(), &to).unwrap_err().to_string();
-    assert!(error.contains(damaged.path().to_str().unwrap()), "{error}");
-    assert_eq!(fs::read_dir(temp.path()).unwrap().count(), 1);
-    assert_eq!(fs::read_dir(&to).unwrap().count(), 0);
-    backup(dir.path(), &to).unwrap();
+        let damaged = copy(dir.path());
+        let table = table_file(damaged.path());
+        flip(&table, 100);
+        let error = backup(damaged.path(), &to).unwrap_err().to_string();
+        assert!(error.contains(damaged.path().to_str().unwrap()), "{error}");
+        assert_eq!(fs::read_dir(temp.path()).unwrap().count(), 1);
+        assert_eq!(fs::read_dir(&to).unwrap().count(), 0);
+        backup(dir.path(), &to).unwrap();
+    }
 }
 
 /// Creates backups in a loop while a writer appends, truncates and compacts. Each one opens like an ordinary folder,
 /// and contains everything that was acknowledged before it started.
 #[test]
 fn a_backup_of_a_busy_folder_contains_all_acknowledged_entries() {
-    let dir = tempfile::tempdir().unwrap();
-    let stop = AtomicBool::new(false);
-    // The last acknowledged entry that the writer will not truncate.
-    let acknowledged = Mutex::new(LogId::ZERO);
-    let temp = tempfile::tempdir().unwrap();
-    let mut backups = 0;
-    thread::scope(|scope| {
-        let _stops = Stops(&stop);
-        let writer = scope.spawn(|| write_until(dir.path(), &stop, &acknowledged));
-        while *acknowledged.lock().unwrap() == LogId::ZERO {
-            thread::yield_now();
-        }
-        let begun = std::time::Instant::now();
-        while (backups < 3 || begun.elapsed().as_secs() < 8)
-            && backups < 60
-            && !writer.is_finished()
-        {
-            let before = *acknowledged.lock().unwrap();
-            let to = temp.path().join("copy");
-            let copied = backup(dir.path(), &to).unwrap();
-            assert!(copied.last >= before, "{copied:?} of {before}");
-            let opened = open_rocksdb(&to, Some(NODE)).unwrap();
-            let recovered = opened.recovered;
-            assert!(recovered.last >= before, "{} of {before}", recovered.last);
-            if before.index > recovered.log_start.index {
-                let read = opened
-                    .store
-                    .reader()
-                    .read(before.index, before.index, 1)
-                    .unwrap();
-                assert_eq!(read[0].id, before);
+    for store in each_store() {
+        let dir = tempfile::tempdir().unwrap();
+        drop(open(dir.path()));
+        let stop = AtomicBool::new(false);
+        // The last acknowledged entry that the writer will not truncate.
+        let acknowledged = Mutex::new(LogId::ZERO);
+        let temp = tempfile::tempdir().unwrap();
+        let mut backups = 0;
+        thread::scope(|scope| {
+            let _stops = Stops(&stop);
+            let writer = scope.spawn(|| {
+                each_store().find(|kind| *kind == store);
+                write_until(dir.path(), &stop, &acknowledged);
+            });
+            while *acknowledged.lock().unwrap() == LogId::ZERO {
+                thread::yield_now();
             }
-            drop(opened.store);
-            assert_eq!(verify(&to).unwrap().problems, []);
-            assert_eq!(verify(dir.path()).unwrap().problems, []);
-            fs::remove_dir_all(&to).unwrap();
-            backups += 1;
-        }
-        stop.store(true, Ordering::Relaxed);
-        writer.join().unwrap();
-    });
-    assert!(backups >= 3, "{backups}");
+            let begun = std::time::Instant::now();
+            while (backups < 3 || begun.elapsed().as_secs() < 5)
+                && backups < 60
+                && !writer.is_finished()
+            {
+                let before = *acknowledged.lock().unwrap();
+                let to = temp.path().join("copy");
+                let copied = backup(dir.path(), &to).unwrap();
+                assert!(copied.last >= before, "{copied:?} of {before}");
+                let opened = test_stores::open(&to, Some(NODE)).unwrap();
+                let recovered = opened.recovered;
+                assert!(recovered.last >= before, "{} of {before}", recovered.last);
+                if before.index > recovered.log_start.index {
+                    let read = opened
+                        .store
+                        .reader()
+                        .read(before.index, before.index, 1)
+                        .unwrap();
+                    assert_eq!(read[0].id, before);
+                }
+                drop(opened.store);
+                assert_eq!(verify(&to).unwrap().problems, []);
+                assert_eq!(verify(dir.path()).unwrap().problems, []);
+                fs::remove_dir_all(&to).unwrap();
+                backups += 1;
+            }
+            stop.store(true, Ordering::Relaxed);
+            writer.join().unwrap();
+        });
+        assert!(backups >= 3, "{backups}");
+    }
 }
 
 /// Ends the writer. Otherwise, a failed test would wait for it.

@@ -37,330 +37,353 @@ fn behind(last: u64, from: u64) -> TempDir {
 
 #[test]
 fn an_exported_snapshot_is_complete_and_replaces_a_file_only_on_request() {
-    let dir = member_with_snapshot();
-    let temp = tempfile::tempdir().unwrap();
-    let file = exported(dir.path(), temp.path());
-    let named = status(dir.path()).unwrap().snapshot.unwrap().file;
-    assert_eq!(fs::read(&file).unwrap(), fs::read(named).unwrap());
-    let again = ExportTarget::File {
-        path: &file,
-        replace: false,
-    };
-    let error = export(dir.path(), ExportFormat::Raw, again).unwrap_err();
-    assert!(matches!(error, OfflineError::Exists { .. }), "{error}");
-    let mut raw = Vec::new();
-    let done = export(
-        dir.path(),
-        ExportFormat::Raw,
-        ExportTarget::Stream(&mut raw),
-    )
-    .unwrap();
-    assert_eq!((raw, done.bytes), (state(600_000), 600_000));
-    assert_eq!(fs::read_dir(temp.path()).unwrap().count(), 1);
-    let none = export(
-        member().path(),
-        ExportFormat::Raw,
-        ExportTarget::Stream(&mut Vec::new()),
-    );
-    assert!(matches!(none, Err(OfflineError::NoSnapshot { .. })));
+    for _ in each_store() {
+        let dir = member_with_snapshot();
+        let temp = tempfile::tempdir().unwrap();
+        let file = exported(dir.path(), temp.path());
+        let named = status(dir.path()).unwrap().snapshot.unwrap().file;
+        assert_eq!(fs::read(&file).unwrap(), fs::read(named).unwrap());
+        let again = ExportTarget::File {
+            path: &file,
+            replace: false,
+        };
+        let error = export(dir.path(), ExportFormat::Raw, again).unwrap_err();
+        assert!(matches!(error, OfflineError::Exists { .. }), "{error}");
+        let mut raw = Vec::new();
+        let done = export(
+            dir.path(),
+            ExportFormat::Raw,
+            ExportTarget::Stream(&mut raw),
+        )
+        .unwrap();
+        assert_eq!((raw, done.bytes), (state(600_000), 600_000));
+        assert_eq!(fs::read_dir(temp.path()).unwrap().count(), 1);
+        let none = export(
+            member().path(),
+            ExportFormat::Raw,
+            ExportTarget::Stream(&mut Vec::new()),
+        );
+        assert!(matches!(none, Err(OfflineError::NoSnapshot { .. })));
+    }
 }
 
 #[test]
 fn an_export_does_not_replace_files_of_a_data_folder() {
-    let (dir, other) = (member_with_snapshot(), member());
-    let before = (files(dir.path()), files(other.path()));
-    for target in [
-        dir.path().join("mark"),
-        dir.path().join("db/CURRENT"),
-        other.path().join("mark"),
-    ] {
-        let to = ExportTarget::File {
-            path: &target,
-            replace: true,
-        };
-        let error = export(dir.path(), ExportFormat::Framed, to).unwrap_err();
-        assert!(matches!(error, OfflineError::Inside { .. }), "{error}");
+    for _ in each_store() {
+        let (dir, other) = (member_with_snapshot(), member());
+        let before = (files(dir.path()), files(other.path()));
+        for target in [
+            dir.path().join("mark"),
+            dir.path().join("db/CURRENT"),
+            other.path().join("mark"),
+        ] {
+            let to = ExportTarget::File {
+                path: &target,
+                replace: true,
+            };
+            let error = export(dir.path(), ExportFormat::Framed, to).unwrap_err();
+            assert!(matches!(error, OfflineError::Inside { .. }), "{error}");
+        }
+        assert!(before == (files(dir.path()), files(other.path())));
     }
-    assert!(before == (files(dir.path()), files(other.path())));
 }
 
 #[test]
 fn an_import_keeps_the_entries_after_the_snapshot() {
-    let temp = tempfile::tempdir().unwrap();
-    let file = exported(member_with_snapshot().path(), temp.path());
-    let dir = behind(270, 1000);
-    let before = files(dir.path());
-    let import = Import::plan(dir.path(), &file).unwrap();
-    assert_eq!(import.effect, ImportEffect::Begins { keeps: 20 });
-    assert_eq!(import.raises_term, Some(Term(4)));
-    assert!(files(dir.path()) == before, "a plan changes nothing");
-    import.carry_out().unwrap();
+    for _ in each_store() {
+        let temp = tempfile::tempdir().unwrap();
+        let file = exported(member_with_snapshot().path(), temp.path());
+        let dir = behind(270, 1000);
+        let before = files(dir.path());
+        let import = Import::plan(dir.path(), &file).unwrap();
+        assert_eq!(import.effect, ImportEffect::Begins { keeps: 20 });
+        assert_eq!(import.raises_term, Some(Term(4)));
+        assert!(files(dir.path()) == before, "a plan changes nothing");
+        import.carry_out().unwrap();
 
-    let opened = open(dir.path());
-    let recovered = opened.recovered;
-    assert_eq!(
-        (recovered.log_start, recovered.last),
-        (id(4, 250), id(4, 270))
-    );
-    assert_eq!(recovered.snapshot.unwrap().last, id(4, 250));
-    assert_eq!(recovered.hard_state.term, Term(4));
-    assert_eq!(recovered.hard_state.voted_for, None);
-    let source = opened.store.snapshots().open(id(4, 250)).unwrap();
-    let chunks = (0..source.info().chunks()).map(|n| source.read_chunk(n).unwrap());
-    assert_eq!(chunks.collect::<Vec<_>>().concat(), state(600_000));
-    assert_eq!(source.info().cluster, Some(CLUSTER));
+        let opened = open(dir.path());
+        let recovered = opened.recovered;
+        assert_eq!(
+            (recovered.log_start, recovered.last),
+            (id(4, 250), id(4, 270))
+        );
+        assert_eq!(recovered.snapshot.unwrap().last, id(4, 250));
+        assert_eq!(recovered.hard_state.term, Term(4));
+        assert_eq!(recovered.hard_state.voted_for, None);
+        let source = opened.store.snapshots().open(id(4, 250)).unwrap();
+        let chunks = (0..source.info().chunks()).map(|n| source.read_chunk(n).unwrap());
+        assert_eq!(chunks.collect::<Vec<_>>().concat(), state(600_000));
+        assert_eq!(source.info().cluster, Some(CLUSTER));
+    }
 }
 
 #[test]
 fn an_import_replaces_a_log_without_the_snapshots_last_entry() {
-    let temp = tempfile::tempdir().unwrap();
-    let file = exported(member_with_snapshot().path(), temp.path());
-    for (last, from) in [(120, 1000), (280, 240)] {
-        let dir = behind(last, from);
-        let import = Import::plan(dir.path(), &file).unwrap();
-        assert!(matches!(import.effect, ImportEffect::Replaces { last: l } if l.index.0 == last));
-        import.carry_out().unwrap();
-        let recovered = open(dir.path()).recovered;
-        assert_eq!(
-            (recovered.log_start, recovered.last),
-            (id(4, 250), id(4, 250))
-        );
-        let twice = Import::plan(dir.path(), &file).unwrap_err();
-        assert!(matches!(twice, OfflineError::NotNewer { .. }), "{twice}");
+    for _ in each_store() {
+        let temp = tempfile::tempdir().unwrap();
+        let file = exported(member_with_snapshot().path(), temp.path());
+        for (last, from) in [(120, 1000), (280, 240)] {
+            let dir = behind(last, from);
+            let import = Import::plan(dir.path(), &file).unwrap();
+            assert!(
+                matches!(import.effect, ImportEffect::Replaces { last: l } if l.index.0 == last)
+            );
+            import.carry_out().unwrap();
+            let recovered = open(dir.path()).recovered;
+            assert_eq!(
+                (recovered.log_start, recovered.last),
+                (id(4, 250), id(4, 250))
+            );
+            let twice = Import::plan(dir.path(), &file).unwrap_err();
+            assert!(matches!(twice, OfflineError::NotNewer { .. }), "{twice}");
+        }
     }
 }
 
 #[test]
 fn an_unusable_snapshot_file_is_not_said_to_be_the_folders_fault() {
-    let temp = tempfile::tempdir().unwrap();
-    let file = exported(member_with_snapshot().path(), temp.path());
-    let dir = behind(270, 1000);
-    let bytes = fs::read(&file).unwrap();
-    let refused = |content: &[u8]| {
-        fs::write(&file, content).unwrap();
-        let error = Import::plan(dir.path(), &file).unwrap_err().to_string();
-        let error = error.strip_prefix(file.to_str().unwrap()).unwrap();
-        error.to_owned()
-    };
-    for other in [&b""[..], &b"#!/bin/sh\necho a program\n"[..], &bytes[..5]] {
-        let error = refused(other);
-        assert!(
-            error.starts_with(" is not an exported snapshot: use"),
-            "{error}"
-        );
-    }
-    let mut flipped = bytes.clone();
-    flipped[300_000] ^= 1;
-    for (damaged, words) in [
-        (
-            &bytes[..10],
-            " is damaged: the header or the end of the snapshot has the wrong length",
-        ),
-        (
-            &bytes[..bytes.len() - 1],
-            " is damaged: the header or the end of the snapshot is incomplete",
-        ),
-        (
-            &flipped[..],
-            " is damaged: chunk 1 of the snapshot does not match its checksum",
-        ),
-    ] {
-        let error = refused(damaged);
-        assert!(error.starts_with(words), "{error}");
-        assert!(error.ends_with("or export the snapshot again"), "{error}");
+    for _ in each_store() {
+        let temp = tempfile::tempdir().unwrap();
+        let file = exported(member_with_snapshot().path(), temp.path());
+        let dir = behind(270, 1000);
+        let bytes = fs::read(&file).unwrap();
+        let refused = |content: &[u8]| {
+            fs::write(&file, content).unwrap();
+            let error = Import::plan(dir.path(), &file).unwrap_err().to_string();
+            let error = error.strip_prefix(file.to_str().unwrap()).unwrap();
+            error.to_owned()
+        };
+        for other in [&b""[..], &b"#!/bin/sh\necho a program\n"[..], &bytes[..5]] {
+            let error = refused(other);
+            assert!(
+                error.starts_with(" is not an exported snapshot: use"),
+                "{error}"
+            );
+        }
+        let mut flipped = bytes.clone();
+        flipped[300_000] ^= 1;
+        for (damaged, words) in [
+            (
+                &bytes[..10],
+                " is damaged: the header or the end of the snapshot has the wrong length",
+            ),
+            (
+                &bytes[..bytes.len() - 1],
+                " is damaged: the header or the end of the snapshot is incomplete",
+            ),
+            (
+                &flipped[..],
+                " is damaged: chunk 1 of the snapshot does not match its checksum",
+            ),
+        ] {
+            let error = refused(damaged);
+            assert!(error.starts_with(words), "{error}");
+            assert!(error.ends_with("or export the snapshot again"), "{error}");
+        }
     }
 }
 
 #[test]
 fn an_import_refuses_unsuitable_snapshots() {
-    let temp = tempfile::tempdir().unwrap();
-    let file = exported(member_with_snapshot().path(), temp.path());
-    let dir = behind(270, 1000);
-    let refused = |dir: &Path, file: &Path| {
-        let before = files(dir);
-        let error = Import::plan(dir, file).unwrap_err();
-        assert!(files(dir) == before);
-        error
-    };
-    // A damaged file, truncated or with a flipped bit.
-    let bytes = fs::read(&file).unwrap();
-    let damaged = temp.path().join("damaged");
-    for at in [3, 40, 1000, 300_000, bytes.len() - 3] {
-        fs::write(&damaged, &bytes).unwrap();
-        flip(&damaged, at);
-        let error = refused(dir.path(), &damaged).to_string();
-        assert!(error.contains(damaged.to_str().unwrap()), "{error}");
-        fs::write(&damaged, &bytes[..at]).unwrap();
-        refused(dir.path(), &damaged);
+    for _ in each_store() {
+        let temp = tempfile::tempdir().unwrap();
+        let file = exported(member_with_snapshot().path(), temp.path());
+        let dir = behind(270, 1000);
+        let refused = |dir: &Path, file: &Path| {
+            let before = files(dir);
+            let error = Import::plan(dir, file).unwrap_err();
+            assert!(files(dir) == before);
+            error
+        };
+        // A damaged file, truncated or with a flipped bit.
+        let bytes = fs::read(&file).unwrap();
+        let damaged = temp.path().join("damaged");
+        for at in [3, 40, 1000, 300_000, bytes.len() - 3] {
+            fs::write(&damaged, &bytes).unwrap();
+            flip(&damaged, at);
+            let error = refused(dir.path(), &damaged).to_string();
+            assert!(error.contains(damaged.to_str().unwrap()), "{error}");
+            fs::write(&damaged, &bytes[..at]).unwrap();
+            refused(dir.path(), &damaged);
+        }
+        // A snapshot of another cluster, or a folder without a cluster.
+        let other = tempfile::tempdir().unwrap();
+        let mut store = open(other.path()).store;
+        store.write(&suite::batch_of(1, 1..=3)).unwrap();
+        store.close().unwrap();
+        let error = refused(other.path(), &file);
+        assert!(matches!(error, OfflineError::NoCluster { .. }), "{error}");
+        let mut store = open(other.path()).store;
+        store
+            .record(&MetadataUpdate {
+                cluster: Some(ClusterId(7)),
+                ..MetadataUpdate::default()
+            })
+            .unwrap();
+        // The folder is in use. Its files are not compared, because the open store changes them in the background.
+        let error = Import::plan(other.path(), &file).unwrap_err();
+        assert!(is_locked(&error), "{error}");
+        store.close().unwrap();
+        let error = refused(other.path(), &file);
+        assert!(
+            matches!(error, OfflineError::OtherCluster { .. }),
+            "{error}"
+        );
+        // The node has run since the import was planned.
+        let import = Import::plan(dir.path(), &file).unwrap();
+        let mut store = open(dir.path()).store;
+        assert!(is_locked(&import.carry_out().unwrap_err()));
+        store.write(&suite::batch_of(4, 271..=272)).unwrap();
+        store.close().unwrap();
+        assert!(matches!(
+            import.carry_out(),
+            Err(OfflineError::Moving { .. })
+        ));
+        assert!(open(dir.path()).recovered.snapshot.is_none());
     }
-    // A snapshot of another cluster, or a folder without a cluster.
-    let other = tempfile::tempdir().unwrap();
-    let mut store = open(other.path()).store;
-    store.write(&suite::batch_of(1, 1..=3)).unwrap();
-    store.close().unwrap();
-    let error = refused(other.path(), &file);
-    assert!(matches!(error, OfflineError::NoCluster { .. }), "{error}");
-    let mut store = open(other.path()).store;
-    store
-        .record(&MetadataUpdate {
-            cluster: Some(ClusterId(7)),
-            ..MetadataUpdate::default()
-        })
-        .unwrap();
-    // The folder is in use. Its files are not compared, because the open store changes them in the background.
-    let error = Import::plan(other.path(), &file).unwrap_err();
-    assert!(is_locked(&error), "{error}");
-    store.close().unwrap();
-    let error = refused(other.path(), &file);
-    assert!(
-        matches!(error, OfflineError::OtherCluster { .. }),
-        "{error}"
-    );
-    // The node has run since the import was planned.
-    let import = Import::plan(dir.path(), &file).unwrap();
-    let mut store = open(dir.path()).store;
-    assert!(is_locked(&import.carry_out().unwrap_err()));
-    store.write(&suite::batch_of(4, 271..=272)).unwrap();
-    store.close().unwrap();
-    assert!(matches!(
-        import.carry_out(),
-        Err(OfflineError::Moving { .. })
-    ));
-    assert!(open(dir.path()).recovered.snapshot.is_none());
 }
 
 #[test]
 fn the_remaining_nodes_are_the_only_voters_after_a_recovery() {
-    for dir in [member(), member_with_snapshot()] {
-        let dir = dir.path();
-        let before = files(dir);
-        let recovery = Recovery::plan(dir, &nodes([2, 3])).unwrap();
-        assert!(files(dir) == before, "a plan changes nothing");
-        assert_eq!(recovery.voters_before, nodes([1, 2, 3]));
-        assert_eq!(recovery.cluster_before, CLUSTER);
-        assert_eq!(recovery.cluster, cluster_after(CLUSTER, &nodes([2, 3])));
-        let entries = all_entries(dir).unwrap();
-        assert_eq!(recovery.carry_out().unwrap(), RecoveryResult::Now);
+    for _ in each_store() {
+        for dir in [member(), member_with_snapshot()] {
+            let dir = dir.path();
+            let before = files(dir);
+            let recovery = Recovery::plan(dir, &nodes([2, 3])).unwrap();
+            assert!(files(dir) == before, "a plan changes nothing");
+            assert_eq!(recovery.voters_before, nodes([1, 2, 3]));
+            assert_eq!(recovery.cluster_before, CLUSTER);
+            assert_eq!(recovery.cluster, cluster_after(CLUSTER, &nodes([2, 3])));
+            let entries = all_entries(dir).unwrap();
+            assert_eq!(recovery.carry_out().unwrap(), RecoveryResult::Now);
 
-        let after = files(dir);
-        let again = Recovery::plan(dir, &nodes([2, 3])).unwrap();
-        assert!(again.done && again.cluster == recovery.cluster);
-        assert_eq!(again.carry_out().unwrap(), RecoveryResult::Before);
-        assert!(files(dir) == after, "a second recovery changes nothing");
-        assert_eq!(verify(dir).unwrap().problems, []);
-        assert_eq!(all_entries(dir).unwrap(), entries);
+            let after = files(dir);
+            let again = Recovery::plan(dir, &nodes([2, 3])).unwrap();
+            assert!(again.done && again.cluster == recovery.cluster);
+            assert_eq!(again.carry_out().unwrap(), RecoveryResult::Before);
+            assert!(files(dir) == after, "a second recovery changes nothing");
+            assert_eq!(verify(dir).unwrap().problems, []);
+            assert_eq!(all_entries(dir).unwrap(), entries);
 
-        let mut opened = open(dir);
-        let identity = opened.identity;
-        assert_eq!(identity.cluster, Some(recovery.cluster));
-        // The id of the lost node is not assigned again.
-        let expected = Configuration {
-            last_id: NodeId(1),
-            ..known([2, 3])
-        };
-        assert_eq!(identity.known.as_ref(), Some(&expected));
-        let recovered = opened.recovered;
-        assert_eq!(
-            recovered.configurations,
-            [(LogIndex(300), expected.clone())]
-        );
-        if let Some(snapshot) = recovered.snapshot {
-            assert_eq!(*snapshot.configuration, expected);
+            let mut opened = open(dir);
+            let identity = opened.identity;
+            assert_eq!(identity.cluster, Some(recovery.cluster));
+            // The id of the lost node is not assigned again.
+            let expected = Configuration {
+                last_id: NodeId(1),
+                ..known([2, 3])
+            };
+            assert_eq!(identity.known.as_ref(), Some(&expected));
+            let recovered = opened.recovered;
+            assert_eq!(
+                recovered.configurations,
+                [(LogIndex(300), expected.clone())]
+            );
+            if let Some(snapshot) = recovered.snapshot {
+                assert_eq!(*snapshot.configuration, expected);
+            }
+            assert_eq!(recovered.last, id(4, 300));
+            opened.store.write(&suite::batch_of(4, 301..=301)).unwrap();
+            opened.store.close().unwrap();
+            // Then one of the two remaining nodes is lost, too.
+            let second = Recovery::plan(dir, &nodes([2])).unwrap();
+            assert_eq!(second.voters_before, nodes([2, 3]));
+            assert_eq!(second.changes, []);
+            second.carry_out().unwrap();
+            let opened = open(dir);
+            let alone = Configuration {
+                last_id: NodeId(3),
+                ..known([2])
+            };
+            assert_eq!(opened.identity.known.as_ref(), Some(&alone));
+            assert_eq!(opened.recovered.configurations, [(LogIndex(301), alone)]);
         }
-        assert_eq!(recovered.last, id(4, 300));
-        opened.store.write(&suite::batch_of(4, 301..=301)).unwrap();
-        opened.store.close().unwrap();
-        // Then one of the two remaining nodes is lost, too.
-        let second = Recovery::plan(dir, &nodes([2])).unwrap();
-        assert_eq!(second.voters_before, nodes([2, 3]));
-        assert_eq!(second.changes, []);
-        second.carry_out().unwrap();
-        let opened = open(dir);
-        let alone = Configuration {
-            last_id: NodeId(3),
-            ..known([2])
-        };
-        assert_eq!(opened.identity.known.as_ref(), Some(&alone));
-        assert_eq!(opened.recovered.configurations, [(LogIndex(301), alone)]);
     }
 }
 
 #[test]
 fn a_snapshot_from_a_recovered_folder_has_the_new_cluster_id() {
-    let dir = member_with_snapshot();
-    let recovery = Recovery::plan(dir.path(), &nodes([2])).unwrap();
-    recovery.carry_out().unwrap();
-    let mut framed = Vec::new();
-    let done = export(
-        dir.path(),
-        ExportFormat::Framed,
-        ExportTarget::Stream(&mut framed),
-    )
-    .unwrap();
-    assert_eq!(done.info.cluster, Some(recovery.cluster));
-    assert_eq!(done.info.meta.configuration.voters, nodes([2]));
-    let temp = tempfile::tempdir().unwrap();
-    let file = temp.path().join("file");
-    fs::write(&file, framed).unwrap();
-    // It is valid, and only refused because it is not newer.
-    let error = Import::plan(dir.path(), &file).unwrap_err();
-    assert!(matches!(error, OfflineError::NotNewer { .. }), "{error}");
+    for _ in each_store() {
+        let dir = member_with_snapshot();
+        let recovery = Recovery::plan(dir.path(), &nodes([2])).unwrap();
+        recovery.carry_out().unwrap();
+        let mut framed = Vec::new();
+        let done = export(
+            dir.path(),
+            ExportFormat::Framed,
+            ExportTarget::Stream(&mut framed),
+        )
+        .unwrap();
+        assert_eq!(done.info.cluster, Some(recovery.cluster));
+        assert_eq!(done.info.meta.configuration.voters, nodes([2]));
+        let temp = tempfile::tempdir().unwrap();
+        let file = temp.path().join("file");
+        fs::write(&file, framed).unwrap();
+        // It is valid, and only refused because it is not newer.
+        let error = Import::plan(dir.path(), &file).unwrap_err();
+        assert!(matches!(error, OfflineError::NotNewer { .. }), "{error}");
+    }
 }
 
 #[test]
 fn a_recovery_refuses_unknown_voters_and_folders_of_other_nodes() {
-    let dir = member();
-    let refused =
-        |voters: &[u64]| Recovery::plan(dir.path(), &nodes(voters.iter().copied())).unwrap_err();
-    let error = refused(&[2, 9]);
-    assert!(
-        matches!(
-            error,
-            OfflineError::NotAMember {
-                node: NodeId(9),
-                ..
-            }
-        ),
-        "{error}"
-    );
-    let error = refused(&[1, 3]);
-    assert!(
-        matches!(error, OfflineError::NotAVoter { node: NODE, .. }),
-        "{error}"
-    );
-    assert!(matches!(refused(&[]), OfflineError::NoVoters));
-    let store = open(dir.path()).store;
-    assert!(is_locked(&refused(&[2])));
-    drop(store);
-    let recovery = Recovery::plan(dir.path(), &nodes([2])).unwrap();
-    let mut store = open(dir.path()).store;
-    assert!(is_locked(&recovery.carry_out().unwrap_err()));
-    store.write(&suite::batch_of(4, 301..=301)).unwrap();
-    store.close().unwrap();
-    assert!(matches!(
-        recovery.carry_out(),
-        Err(OfflineError::Moving { .. })
-    ));
+    for _ in each_store() {
+        let dir = member();
+        let refused = |voters: &[u64]| {
+            Recovery::plan(dir.path(), &nodes(voters.iter().copied())).unwrap_err()
+        };
+        let error = refused(&[2, 9]);
+        assert!(
+            matches!(
+                error,
+                OfflineError::NotAMember {
+                    node: NodeId(9),
+                    ..
+                }
+            ),
+            "{error}"
+        );
+        let error = refused(&[1, 3]);
+        assert!(
+            matches!(error, OfflineError::NotAVoter { node: NODE, .. }),
+            "{error}"
+        );
+        assert!(matches!(refused(&[]), OfflineError::NoVoters));
+        let store = open(dir.path()).store;
+        assert!(is_locked(&refused(&[2])));
+        drop(store);
+        let recovery = Recovery::plan(dir.path(), &nodes([2])).unwrap();
+        let mut store = open(dir.path()).store;
+        assert!(is_locked(&recovery.carry_out().unwrap_err()));
+        store.write(&suite::batch_of(4, 301..=301)).unwrap();
+        store.close().unwrap();
+        assert!(matches!(
+            recovery.carry_out(),
+            Err(OfflineError::Moving { .. })
+        ));
+    }
 }
 
 #[test]
 fn a_recovery_lists_the_membership_changes_in_the_log() {
-    let dir = member();
-    let mut store = open(dir.path()).store;
-    store
-        .write(&said(301, &Configuration::of([NodeId(1), NODE])))
-        .unwrap();
-    store.close().unwrap();
-    let recovery = Recovery::plan(dir.path(), &nodes([2])).unwrap();
-    assert_eq!(recovery.changes, [LogIndex(301)]);
-    assert_eq!(recovery.voters_before, nodes([1, 2]));
-    recovery.carry_out().unwrap();
-    let recovered = open(dir.path()).recovered;
-    let alone = Configuration {
-        last_id: NodeId(3),
-        ..known([2])
-    };
-    assert_eq!(recovered.configurations, [(LogIndex(301), alone)]);
+    for _ in each_store() {
+        let dir = member();
+        let mut store = open(dir.path()).store;
+        store
+            .write(&said(301, &Configuration::of([NodeId(1), NODE])))
+            .unwrap();
+        store.close().unwrap();
+        let recovery = Recovery::plan(dir.path(), &nodes([2])).unwrap();
+        assert_eq!(recovery.changes, [LogIndex(301)]);
+        assert_eq!(recovery.voters_before, nodes([1, 2]));
+        recovery.carry_out().unwrap();
+        let recovered = open(dir.path()).recovered;
+        let alone = Configuration {
+            last_id: NodeId(3),
+            ..known([2])
+        };
+        assert_eq!(recovered.configurations, [(LogIndex(301), alone)]);
+    }
 }
 
 /// Returns a write of an entry with a configuration.
@@ -378,98 +401,104 @@ fn said(index: u64, configuration: &Configuration) -> Batch {
 
 #[test]
 fn members_that_are_only_in_the_log_can_remain() {
-    let dir = member();
-    let mut store = open(dir.path()).store;
-    // 3 was removed, 4 and 5 were added, and 1 has a new address.
-    let mut in_log = known([1, 2, 4]);
-    in_log.learners.insert(NodeId(5));
-    in_log.last_id = NodeId(3);
-    let moved = in_log.about.get_mut(&NodeId(1)).unwrap();
-    moved.address = "10.0.1.1:7001".to_owned();
-    let moved = moved.clone();
-    store.write(&said(301, &in_log)).unwrap();
-    store.close().unwrap();
-    let error = Recovery::plan(dir.path(), &nodes([2, 6])).unwrap_err();
-    assert!(
-        matches!(
-            error,
-            OfflineError::NotAMember {
-                node: NodeId(6),
-                ..
-            }
-        ),
-        "{error}"
-    );
-    let recovery = Recovery::plan(dir.path(), &nodes([1, 2, 4])).unwrap();
-    assert_eq!(recovery.voters_before, nodes([1, 2, 4]));
-    recovery.carry_out().unwrap();
-    let opened = open(dir.path());
-    let mut expected = known([1, 2, 4]);
-    expected.about.insert(NodeId(1), moved);
-    expected.last_id = NodeId(5);
-    assert_eq!(opened.identity.known.as_ref(), Some(&expected));
-    assert_eq!(opened.recovered.configurations, [(LogIndex(301), expected)]);
+    for _ in each_store() {
+        let dir = member();
+        let mut store = open(dir.path()).store;
+        // 3 was removed, 4 and 5 were added, and 1 has a new address.
+        let mut in_log = known([1, 2, 4]);
+        in_log.learners.insert(NodeId(5));
+        in_log.last_id = NodeId(3);
+        let moved = in_log.about.get_mut(&NodeId(1)).unwrap();
+        moved.address = "10.0.1.1:7001".to_owned();
+        let moved = moved.clone();
+        store.write(&said(301, &in_log)).unwrap();
+        store.close().unwrap();
+        let error = Recovery::plan(dir.path(), &nodes([2, 6])).unwrap_err();
+        assert!(
+            matches!(
+                error,
+                OfflineError::NotAMember {
+                    node: NodeId(6),
+                    ..
+                }
+            ),
+            "{error}"
+        );
+        let recovery = Recovery::plan(dir.path(), &nodes([1, 2, 4])).unwrap();
+        assert_eq!(recovery.voters_before, nodes([1, 2, 4]));
+        recovery.carry_out().unwrap();
+        let opened = open(dir.path());
+        let mut expected = known([1, 2, 4]);
+        expected.about.insert(NodeId(1), moved);
+        expected.last_id = NodeId(5);
+        assert_eq!(opened.identity.known.as_ref(), Some(&expected));
+        assert_eq!(opened.recovered.configurations, [(LogIndex(301), expected)]);
+    }
 }
 
 #[test]
 fn a_joined_node_can_remain_if_its_log_lacks_its_own_joining() {
-    let dir = tempfile::tempdir().unwrap();
-    let mut store = open_rocksdb(dir.path(), None).unwrap().store;
-    let joined = MetadataUpdate {
-        node: Some(NodeId(4)),
-        known: Some(Configuration {
+    for _ in each_store() {
+        let dir = tempfile::tempdir().unwrap();
+        let mut store = test_stores::open(dir.path(), None).unwrap().store;
+        let joined = MetadataUpdate {
+            node: Some(NodeId(4)),
+            known: Some(Configuration {
+                last_id: NodeId(3),
+                ..known([1, 2, 4])
+            }),
+            ..identity()
+        };
+        store.record(&joined).unwrap();
+        store.write(&hard_state(4, None)).unwrap();
+        // The log ends with an older configuration, which does not contain node 4.
+        store.write(&suite::batch_of(4, 1..=300)).unwrap();
+        store.write(&said(301, &known([1, 2, 3]))).unwrap();
+        store.close().unwrap();
+        let error = Recovery::plan(dir.path(), &nodes([3, 4])).unwrap_err();
+        assert!(
+            matches!(
+                error,
+                OfflineError::NotAMember {
+                    node: NodeId(3),
+                    ..
+                }
+            ),
+            "a removed node was accepted with its old log: {error}"
+        );
+        let recovery = Recovery::plan(dir.path(), &nodes([2, 4])).unwrap();
+        recovery.carry_out().unwrap();
+        let expected = Configuration {
             last_id: NodeId(3),
-            ..known([1, 2, 4])
-        }),
-        ..identity()
-    };
-    store.record(&joined).unwrap();
-    store.write(&hard_state(4, None)).unwrap();
-    // The log ends with an older configuration, which does not contain node 4.
-    store.write(&suite::batch_of(4, 1..=300)).unwrap();
-    store.write(&said(301, &known([1, 2, 3]))).unwrap();
-    store.close().unwrap();
-    let error = Recovery::plan(dir.path(), &nodes([3, 4])).unwrap_err();
-    assert!(
-        matches!(
-            error,
-            OfflineError::NotAMember {
-                node: NodeId(3),
-                ..
-            }
-        ),
-        "a removed node was accepted with its old log: {error}"
-    );
-    let recovery = Recovery::plan(dir.path(), &nodes([2, 4])).unwrap();
-    recovery.carry_out().unwrap();
-    let expected = Configuration {
-        last_id: NodeId(3),
-        ..known([2, 4])
-    };
-    let opened = open_rocksdb(dir.path(), Some(NodeId(4))).unwrap();
-    assert_eq!(opened.identity.known.as_ref(), Some(&expected));
-    assert_eq!(opened.recovered.configurations, [(LogIndex(301), expected)]);
-    drop(opened);
-    assert!(Recovery::plan(dir.path(), &nodes([2, 4])).unwrap().done);
+            ..known([2, 4])
+        };
+        let opened = test_stores::open(dir.path(), Some(NodeId(4))).unwrap();
+        assert_eq!(opened.identity.known.as_ref(), Some(&expected));
+        assert_eq!(opened.recovered.configurations, [(LogIndex(301), expected)]);
+        drop(opened);
+        assert!(Recovery::plan(dir.path(), &nodes([2, 4])).unwrap().done);
+    }
 }
 
 #[test]
 fn folders_of_removed_nodes_and_unused_folders_are_not_recovered() {
-    let dir = member();
-    let left = MetadataUpdate {
-        known: Some(known([1, 2, 3]).reduced_to([NodeId(1), NodeId(3)])),
-        ..MetadataUpdate::default()
-    };
-    open(dir.path()).store.record(&left).unwrap();
-    let error = Recovery::plan(dir.path(), &nodes([2])).unwrap_err();
-    assert!(
-        matches!(error, OfflineError::Departed { node: NODE, .. }),
-        "{error}"
-    );
-    let dir = tempfile::tempdir().unwrap();
-    drop(open_rocksdb(dir.path(), None).unwrap());
-    let error = Recovery::plan(dir.path(), &nodes([2])).unwrap_err();
-    assert!(matches!(error, OfflineError::NoCluster { .. }), "{error}");
+    for _ in each_store() {
+        let dir = member();
+        let left = MetadataUpdate {
+            known: Some(known([1, 2, 3]).reduced_to([NodeId(1), NodeId(3)])),
+            ..MetadataUpdate::default()
+        };
+        open(dir.path()).store.record(&left).unwrap();
+        let error = Recovery::plan(dir.path(), &nodes([2])).unwrap_err();
+        assert!(
+            matches!(error, OfflineError::Departed { node: NODE, .. }),
+            "{error}"
+        );
+        let dir = tempfile::tempdir().unwrap();
+        drop(test_stores::open(dir.path(), None).unwrap());
+        let error = Recovery::plan(dir.path(), &nodes([2])).unwrap_err();
+        assert!(matches!(error, OfflineError::NoCluster { .. }), "{error}");
+    }
 }
 
 #[test]

@@ -13,10 +13,15 @@ use raft_core::{
 use tempfile::TempDir;
 
 use super::*;
-use crate::{Batch, LogStore, MetadataUpdate, OpenError, OpenedStore, open_rocksdb, suite};
+use crate::{
+    Batch, LogStore, MetadataUpdate, OpenError, OpenedStore, suite,
+    test_stores::{self, each_store},
+};
 
 mod backup;
 mod change;
+#[cfg(feature = "rocksdb")]
+mod convert;
 mod read;
 
 const NODE: NodeId = NodeId(2);
@@ -31,7 +36,7 @@ fn nodes(ids: impl IntoIterator<Item = u64>) -> std::collections::BTreeSet<NodeI
 }
 
 fn open(dir: &Path) -> OpenedStore {
-    open_rocksdb(dir, Some(NODE)).expect("opens")
+    test_stores::open(dir, Some(NODE)).expect("opens")
 }
 
 fn hard_state(term: u64, vote: Option<u64>) -> Batch {
@@ -150,10 +155,11 @@ fn all_entries(dir: &Path) -> Result<Vec<Entry>, OfflineError> {
     Ok(found)
 }
 
+/// Returns the largest table file or segment.
 fn table_file(dir: &Path) -> PathBuf {
     let files = files(&dir.join("db")).into_keys();
     let mut tables: Vec<_> = files
-        .filter(|p| p.extension().is_some_and(|e| e == "sst"))
+        .filter(|p| p.extension().is_some_and(|e| e == "sst" || e == "segment"))
         .collect();
     tables.sort_by_key(|path| fs::metadata(path).unwrap().len());
     tables.pop().expect("there is one")

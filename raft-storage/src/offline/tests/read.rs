@@ -1,12 +1,7 @@
 //! Operations that only read.
 
 use super::*;
-use crate::{
-    folder::mark::Mark,
-    format::run,
-    rocks::{db::Database, state as records},
-};
-use rocksdb::WriteBatch;
+use crate::folder::mark::Mark;
 use std::os::unix::fs::symlink;
 
 /// Runs all operations that only read.
@@ -28,95 +23,101 @@ fn look_everywhere(dir: &Path) {
 
 #[test]
 fn the_status_describes_an_intact_folder_without_changing_it() {
-    let dir = member_with_snapshot();
-    let before = files(dir.path());
-    look_everywhere(dir.path());
-    assert_eq!(files(dir.path()), before);
+    for _ in each_store() {
+        let dir = member_with_snapshot();
+        let before = files(dir.path());
+        look_everywhere(dir.path());
+        assert_eq!(files(dir.path()), before);
 
-    let status = status(dir.path()).unwrap();
-    assert!(status.refusal.is_none(), "{:?}", status.refusal);
-    assert_eq!(status.used, FolderUse::Free);
-    let content = status.content.unwrap();
-    assert_eq!(
-        content.owner.map(|(node, _, starts)| (node, starts)),
-        Some((Some(NODE), 3))
-    );
-    assert_eq!(content.cluster, Some(CLUSTER));
-    assert_eq!((content.log_start, content.last), (id(3, 100), id(4, 300)));
-    assert_eq!(content.entries, 200);
-    let terms: Vec<_> = content
-        .terms
-        .iter()
-        .map(|t| (t.term.0, t.first.0, t.last.0))
-        .collect();
-    assert_eq!(terms, [(3, 101, 200), (4, 201, 300)]);
-    assert_eq!(content.configuration.unwrap().0, LogIndex(250));
-    assert_eq!(content.cursors["a reader"], LogIndex(40));
-    let snapshot = status.snapshot.unwrap();
-    assert_eq!((snapshot.last, snapshot.bytes), (id(4, 250), Some(600_000)));
-    assert!(snapshot.wrong.is_none());
-    assert_eq!(status.mark.unwrap().claim.position, id(4, 300));
-    assert!(status.disk.snapshots > 600_000 && status.disk.total > status.disk.snapshots);
+        let status = status(dir.path()).unwrap();
+        assert!(status.refusal.is_none(), "{:?}", status.refusal);
+        assert_eq!(status.used, FolderUse::Free);
+        let content = status.content.unwrap();
+        assert_eq!(
+            content.owner.map(|(node, _, starts)| (node, starts)),
+            Some((Some(NODE), 3))
+        );
+        assert_eq!(content.cluster, Some(CLUSTER));
+        assert_eq!((content.log_start, content.last), (id(3, 100), id(4, 300)));
+        assert_eq!(content.entries, 200);
+        let terms: Vec<_> = content
+            .terms
+            .iter()
+            .map(|t| (t.term.0, t.first.0, t.last.0))
+            .collect();
+        assert_eq!(terms, [(3, 101, 200), (4, 201, 300)]);
+        assert_eq!(content.configuration.unwrap().0, LogIndex(250));
+        assert_eq!(content.cursors["a reader"], LogIndex(40));
+        let snapshot = status.snapshot.unwrap();
+        assert_eq!((snapshot.last, snapshot.bytes), (id(4, 250), Some(600_000)));
+        assert!(snapshot.wrong.is_none());
+        assert_eq!(status.mark.unwrap().claim.position, id(4, 300));
+        assert!(status.disk.snapshots > 600_000 && status.disk.total > status.disk.snapshots);
 
-    let found = all_entries(dir.path()).unwrap();
-    assert_eq!(found.len(), 200);
-    assert_eq!((found[0].id, found[199].id), (id(3, 101), id(4, 300)));
-    assert_eq!(&found[0].data[..], b"entry 101 of term 3");
-    let report = verify(dir.path()).unwrap();
-    assert_eq!((report.problems, report.notes), (vec![], vec![]));
-    let checked = report.checked;
-    // The first ten entries of the first run were compacted, but are still intact.
-    assert!(checked.entries >= 200, "{checked:?}");
-    assert_eq!((checked.records, checked.chunks), (7, 3));
+        let found = all_entries(dir.path()).unwrap();
+        assert_eq!(found.len(), 200);
+        assert_eq!((found[0].id, found[199].id), (id(3, 101), id(4, 300)));
+        assert_eq!(&found[0].data[..], b"entry 101 of term 3");
+        let report = verify(dir.path()).unwrap();
+        assert_eq!((report.problems, report.notes), (vec![], vec![]));
+        let checked = report.checked;
+        // The first ten entries of the first run were compacted, but are still intact.
+        assert!(checked.entries >= 200, "{checked:?}");
+        assert_eq!((checked.records, checked.chunks), (7, 3));
+    }
 }
 
 #[test]
 fn the_status_shows_unused_folders_and_those_of_removed_nodes() {
-    let dir = tempfile::tempdir().unwrap();
-    let open = || open_rocksdb(dir.path(), None).unwrap().store;
-    drop(open());
-    let told = || status(dir.path()).unwrap();
-    let whose = |status: &FolderStatus| status.content.as_ref().unwrap().owner.unwrap().0;
-    let seen = told();
-    assert_eq!((whose(&seen), seen.mark.unwrap().node), (None, None));
-    assert!(!seen.content.unwrap().has_departed());
-    open().record(&identity()).unwrap();
-    let seen = told();
-    assert_eq!(
-        (whose(&seen), seen.mark.unwrap().node),
-        (Some(NODE), Some(NODE))
-    );
-    let content = seen.content.unwrap();
-    assert_eq!(content.known, Some(known([1, 2, 3])));
-    assert!(!content.has_departed());
-    let left = MetadataUpdate {
-        known: Some(known([1, 2, 3]).reduced_to([NodeId(1), NodeId(3)])),
-        ..MetadataUpdate::default()
-    };
-    open().record(&left).unwrap();
-    assert!(told().content.unwrap().has_departed());
-    assert_eq!(verify(dir.path()).unwrap().problems, []);
+    for _ in each_store() {
+        let dir = tempfile::tempdir().unwrap();
+        let open = || test_stores::open(dir.path(), None).unwrap().store;
+        drop(open());
+        let told = || status(dir.path()).unwrap();
+        let whose = |status: &FolderStatus| status.content.as_ref().unwrap().owner.unwrap().0;
+        let seen = told();
+        assert_eq!((whose(&seen), seen.mark.unwrap().node), (None, None));
+        assert!(!seen.content.unwrap().has_departed());
+        open().record(&identity()).unwrap();
+        let seen = told();
+        assert_eq!(
+            (whose(&seen), seen.mark.unwrap().node),
+            (Some(NODE), Some(NODE))
+        );
+        let content = seen.content.unwrap();
+        assert_eq!(content.known, Some(known([1, 2, 3])));
+        assert!(!content.has_departed());
+        let left = MetadataUpdate {
+            known: Some(known([1, 2, 3]).reduced_to([NodeId(1), NodeId(3)])),
+            ..MetadataUpdate::default()
+        };
+        open().record(&left).unwrap();
+        assert!(told().content.unwrap().has_departed());
+        assert_eq!(verify(dir.path()).unwrap().problems, []);
+    }
 }
 
 #[test]
 fn only_the_requested_range_is_read() {
-    let dir = member();
-    let mut found = Vec::new();
-    let range = EntryRange {
-        from: LogIndex(195),
-        through: LogIndex(203),
-    };
-    entries(dir.path(), range, |entry| {
-        found.push(entry.id.index.0);
-        found.len() < 7
-    })
-    .unwrap();
-    assert_eq!(found, [195, 196, 197, 198, 199, 200, 201]);
-    let empty = EntryRange {
-        from: LogIndex(301),
-        through: LogIndex(400),
-    };
-    entries(dir.path(), empty, |_| panic!("there is none")).unwrap();
+    for _ in each_store() {
+        let dir = member();
+        let mut found = Vec::new();
+        let range = EntryRange {
+            from: LogIndex(195),
+            through: LogIndex(203),
+        };
+        entries(dir.path(), range, |entry| {
+            found.push(entry.id.index.0);
+            found.len() < 7
+        })
+        .unwrap();
+        assert_eq!(found, [195, 196, 197, 198, 199, 200, 201]);
+        let empty = EntryRange {
+            from: LogIndex(301),
+            through: LogIndex(400),
+        };
+        entries(dir.path(), empty, |_| panic!("there is none")).unwrap();
+    }
 }
 
 #[test]
@@ -161,6 +162,7 @@ fn a_path_that_is_no_data_folder_is_described() {
 }
 
 /// The test uses a link to itself, because missing permissions would not stop root.
+#[cfg(feature = "rocksdb")]
 #[test]
 fn what_cannot_be_accessed_is_not_said_to_be_missing() {
     let temp = tempfile::tempdir().unwrap();
@@ -196,58 +198,57 @@ fn what_cannot_be_accessed_is_not_said_to_be_missing() {
 /// the folder is refused, the verification reports a problem.
 #[test]
 fn the_status_reports_the_same_damage_as_a_node() {
-    let whole = member_with_snapshot();
-    let mut refusals = 0;
-    for (path, content) in files(whole.path()) {
-        let name = path.strip_prefix(whole.path()).unwrap();
-        let len = content.len();
-        if len == 0 || name.to_string_lossy().contains("LOG") {
-            continue;
-        }
-        for way in ["flip early", "flip late", "half", "gone"] {
-            let dir = copy(whole.path());
-            let file = dir.path().join(name);
-            match way {
-                "flip early" => flip(&file, len / 3),
-                "flip late" => flip(&file, len - 1 - len / 9),
-                "half" => fs::write(&file, &content[..len / 2]).unwrap(),
-                _ => fs::remove_file(&file).unwrap(),
+    for _ in each_store() {
+        let whole = member_with_snapshot();
+        let mut refusals = 0;
+        for (path, content) in files(whole.path()) {
+            let name = path.strip_prefix(whole.path()).unwrap();
+            let len = content.len();
+            if len == 0 || name.to_string_lossy().contains("LOG") {
+                continue;
             }
-            let what = format!("{way}: {}", name.display());
-            let before = files(dir.path());
-            look_everywhere(dir.path());
-            let seen = status(dir.path()).unwrap();
-            let report = verify(dir.path()).unwrap();
-            assert!(files(dir.path()) == before, "{what}: changed");
-            let told = seen.refusal.as_ref().map(ToString::to_string);
-            let refused = open_rocksdb(dir.path(), Some(NODE)).err();
-            let refused = refused.map(|error| error.to_string());
-            assert_eq!(told, refused, "{what}");
-            if refused.is_some() {
-                refusals += 1;
-                assert!(!report.problems.is_empty(), "{what}: no problem is named");
+            for way in ["flip early", "flip late", "half", "gone"] {
+                let dir = copy(whole.path());
+                let file = dir.path().join(name);
+                match way {
+                    "flip early" => flip(&file, len / 3),
+                    "flip late" => flip(&file, len - 1 - len / 9),
+                    "half" => fs::write(&file, &content[..len / 2]).unwrap(),
+                    _ => fs::remove_file(&file).unwrap(),
+                }
+                let what = format!("{way}: {}", name.display());
+                let before = files(dir.path());
+                look_everywhere(dir.path());
+                let seen = status(dir.path()).unwrap();
+                let report = verify(dir.path()).unwrap();
+                assert!(files(dir.path()) == before, "{what}: changed");
+                let told = seen.refusal.as_ref().map(ToString::to_string);
+                let refused = test_stores::open(dir.path(), Some(NODE)).err();
+                let refused = refused.map(|error| error.to_string());
+                assert_eq!(told, refused, "{what}");
+                if refused.is_some() {
+                    refusals += 1;
+                    assert!(!report.problems.is_empty(), "{what}: no problem is named");
+                }
             }
         }
+        assert!(refusals > 10, "{refusals}");
     }
-    assert!(refusals > 10, "{refusals}");
 }
 
+#[cfg(feature = "rocksdb")]
 #[test]
 fn all_problems_are_listed_and_not_only_the_first() {
     let dir = member_with_snapshot();
     let snapshot = status(dir.path()).unwrap().snapshot.unwrap().file;
-    let db = Database::open(&dir.path().join("db"), false).unwrap();
-    let mut rows = WriteBatch::default();
-    let mut value = Vec::new();
-    // The key of an earlier run has the value of a later one, and another run is missing.
-    let entry = suite_entry(3, 150);
-    run::encode(entry.id.term, &[&entry], &mut value);
-    db.put_run(&mut rows, run::key(LogIndex(131)), &value);
-    db.delete_run(&mut rows, LogIndex(171));
-    let (key, _) = records::rows(&db).unwrap().into_iter().next().unwrap();
-    db.put_state(&mut rows, &key, b"nonsense");
-    db.write(rows).unwrap();
-    drop(db);
+    test_stores::rewrite(dir.path(), |db, change| {
+        // The key of an earlier run has the value of a later one, and another run is missing.
+        let (_, value) = db.run_with(LogIndex(150)).unwrap().unwrap();
+        change.put_run(LogIndex(131), &value);
+        change.delete_runs(LogIndex(171), LogIndex(171));
+        let (key, _) = db.records().unwrap().pop_first().unwrap();
+        change.put_record(&key, b"nonsense");
+    });
     flip(&snapshot, 1000);
     flip(&snapshot, 590_000);
 
@@ -269,11 +270,7 @@ fn all_problems_are_listed_and_not_only_the_first() {
     assert!(report.checked.entries > 150, "{:?}", report.checked);
 }
 
-fn suite_entry(term: u64, index: u64) -> Entry {
-    let batch = suite::batch_of(term, index..=index);
-    batch.entries().next().unwrap().clone()
-}
-
+#[cfg(feature = "rocksdb")]
 #[test]
 fn a_scan_continues_after_an_unreadable_part_of_a_table_file() {
     let dir = tempfile::tempdir().unwrap();
@@ -313,29 +310,33 @@ fn a_scan_continues_after_an_unreadable_part_of_a_table_file() {
 
 #[test]
 fn one_damaged_slot_is_a_note_and_two_are_problems() {
-    let dir = member();
-    let mark = dir.path().join("mark");
-    flip(&mark, 100);
-    let report = verify(dir.path()).unwrap();
-    // Whether something is lost depends on which slot is the current one.
-    assert_eq!(report.notes.len(), 1, "{report:?}");
-    flip(&mark, 4196);
-    let report = verify(dir.path()).unwrap();
-    assert_eq!(report.problems.len(), 2, "{report:?}");
-    assert!(Mark::read(dir.path()).is_err());
+    for _ in each_store() {
+        let dir = member();
+        let mark = dir.path().join("mark");
+        flip(&mark, 100);
+        let report = verify(dir.path()).unwrap();
+        // Whether something is lost depends on which slot is the current one.
+        assert_eq!(report.notes.len(), 1, "{report:?}");
+        flip(&mark, 4196);
+        let report = verify(dir.path()).unwrap();
+        assert_eq!(report.problems.len(), 2, "{report:?}");
+        assert!(Mark::read(dir.path()).is_err());
+    }
 }
 
 #[test]
 fn the_folder_of_a_running_node_can_be_read() {
-    let dir = member();
-    let mut store = open(dir.path()).store;
-    store.write(&suite::batch_of(4, 301..=310)).unwrap();
-    let seen = status(dir.path()).unwrap();
-    assert!(matches!(seen.used, FolderUse::By(_)));
-    assert!(seen.refusal.is_none(), "{:?}", seen.refusal);
-    assert_eq!(seen.content.unwrap().last, id(4, 310));
-    assert_eq!(all_entries(dir.path()).unwrap().len(), 310);
-    assert_eq!(verify(dir.path()).unwrap().problems, []);
-    store.write(&suite::batch_of(4, 311..=312)).unwrap();
-    store.close().unwrap();
+    for _ in each_store() {
+        let dir = member();
+        let mut store = open(dir.path()).store;
+        store.write(&suite::batch_of(4, 301..=310)).unwrap();
+        let seen = status(dir.path()).unwrap();
+        assert!(matches!(seen.used, FolderUse::By(_)));
+        assert!(seen.refusal.is_none(), "{:?}", seen.refusal);
+        assert_eq!(seen.content.unwrap().last, id(4, 310));
+        assert_eq!(all_entries(dir.path()).unwrap().len(), 310);
+        assert_eq!(verify(dir.path()).unwrap().problems, []);
+        store.write(&suite::batch_of(4, 311..=312)).unwrap();
+        store.close().unwrap();
+    }
 }

@@ -3,7 +3,7 @@
 use std::{sync::mpsc, thread, time::Duration};
 
 use super::*;
-use crate::{folder::manifest, rocks::open::inspect};
+use crate::{database::manifest, folder::store::open::inspect};
 
 /// The timeout for opening a folder, because RocksDB reads some damaged lists forever. Then the test fails, and the
 /// thread that reads ends with the process.

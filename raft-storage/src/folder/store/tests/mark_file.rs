@@ -4,62 +4,69 @@ use super::*;
 
 #[test]
 fn the_mark_is_lowered_before_the_log_is_truncated() {
-    let dir = folder();
-    let mut store = open(dir.path()).unwrap().store;
-    let mut cut = Batch::new();
-    cut.push(None, Some(LogIndex(20)), [].into());
-    crash_point::stop_at(CrashPoint::MarkLowered);
-    store.write(&cut).unwrap_err();
-    drop(store);
-    let mark = Mark::open(dir.path()).unwrap().unwrap();
-    assert_eq!(mark.record().claim.position, id(3, 19));
-    drop(mark);
+    for _ in each_store() {
+        let dir = folder();
+        let mut store = open(dir.path()).unwrap().store;
+        let mut cut = Batch::new();
+        cut.push(None, Some(LogIndex(20)), [].into());
+        crash_point::stop_at(CrashPoint::MarkLowered);
+        store.write(&cut).unwrap_err();
+        drop(store);
+        let mark = Mark::open(dir.path()).unwrap().unwrap();
+        assert_eq!(mark.record().claim.position, id(3, 19));
+        drop(mark);
 
-    let mut opened = open(dir.path()).unwrap();
-    assert_eq!(
-        opened.recovered.last,
-        id(3, 50),
-        "not cut yet, and no harm done"
-    );
-    crash_point::stop_at(CrashPoint::BatchWritten);
-    opened.store.write(&cut).unwrap_err();
-    drop(opened);
-    assert_eq!(open(dir.path()).unwrap().recovered.last, id(3, 19));
+        let mut opened = open(dir.path()).unwrap();
+        assert_eq!(
+            opened.recovered.last,
+            id(3, 50),
+            "not cut yet, and no harm done"
+        );
+        crash_point::stop_at(CrashPoint::BatchWritten);
+        opened.store.write(&cut).unwrap_err();
+        drop(opened);
+        assert_eq!(open(dir.path()).unwrap().recovered.last, id(3, 19));
+    }
 }
 
 #[test]
 fn the_database_can_contain_more_than_the_mark_claims() {
-    let dir = folder();
-    let mut opened = open(dir.path()).unwrap();
-    crash_point::stop_at(CrashPoint::BatchWritten);
-    opened.store.write(&vote(9, Some(2))).unwrap_err();
-    drop(opened);
-    let recovered = open(dir.path()).unwrap().recovered;
-    assert_eq!(
-        (recovered.hard_state.term, recovered.hard_state.voted_for),
-        (Term(9), Some(NodeId(2)))
-    );
+    for _ in each_store() {
+        let dir = folder();
+        let mut opened = open(dir.path()).unwrap();
+        crash_point::stop_at(CrashPoint::BatchWritten);
+        opened.store.write(&vote(9, Some(2))).unwrap_err();
+        drop(opened);
+        let recovered = open(dir.path()).unwrap().recovered;
+        assert_eq!(
+            (recovered.hard_state.term, recovered.hard_state.voted_for),
+            (Term(9), Some(NodeId(2)))
+        );
+    }
 }
 
 #[test]
 fn after_a_kill_the_database_and_the_mark_are_complete() {
-    let dir = tempfile::tempdir().unwrap();
-    let mut store = open(dir.path()).unwrap().store;
-    store.write(&vote(1, None)).unwrap();
-    store.write(&suite::batch_of(1, 1..=100)).unwrap();
-    let killed = killed(dir.path());
-    assert_eq!(
-        Mark::open(killed.path())
-            .unwrap()
-            .unwrap()
-            .record()
-            .claim
-            .position,
-        id(1, 100)
-    );
-    assert_eq!(open(killed.path()).unwrap().recovered.last, id(1, 100));
+    for _ in each_store() {
+        let dir = tempfile::tempdir().unwrap();
+        let mut store = open(dir.path()).unwrap().store;
+        store.write(&vote(1, None)).unwrap();
+        store.write(&suite::batch_of(1, 1..=100)).unwrap();
+        let killed = killed(dir.path());
+        assert_eq!(
+            Mark::open(killed.path())
+                .unwrap()
+                .unwrap()
+                .record()
+                .claim
+                .position,
+            id(1, 100)
+        );
+        assert_eq!(open(killed.path()).unwrap().recovered.last, id(1, 100));
+    }
 }
 
+#[cfg(feature = "rocksdb")]
 #[test]
 fn a_write_ahead_log_that_lost_synced_records_is_refused() {
     let dir = tempfile::tempdir().unwrap();
@@ -88,6 +95,7 @@ fn a_write_ahead_log_that_lost_synced_records_is_refused() {
     }
 }
 
+#[cfg(feature = "rocksdb")]
 #[test]
 fn an_incomplete_unacknowledged_record_does_not_prevent_a_start() {
     let dir = folder();
@@ -102,71 +110,76 @@ fn an_incomplete_unacknowledged_record_does_not_prevent_a_start() {
 
 #[test]
 fn a_database_that_lacks_what_the_mark_claims_is_refused() {
-    let lies: [MarkChange; 7] = [
-        ("a later record", |claim| claim.records += 1),
-        ("a later position", |claim| claim.position = id(3, 51)),
-        ("another entry there", |claim| claim.position = id(2, 40)),
-        ("a later term", |claim| claim.hard_state.term = Term(4)),
-        ("a later term without a vote", |claim| {
-            claim.hard_state = HardState {
-                term: Term(4),
-                voted_for: None,
-            };
-        }),
-        ("a later start", |claim| claim.starts += 1),
-        ("everything later", |claim| {
-            *claim = DurableState {
-                starts: 9,
-                position: id(9, 900),
-                ..*claim
-            }
-        }),
-    ];
-    for (what, lie) in lies {
-        let dir = folder();
-        remark(dir.path(), lie);
-        let error = refused(dir.path());
-        assert!(
-            matches!(error, OpenError::LogLost { .. }),
-            "{what}: {error}"
-        );
-        let error = refused(dir.path());
-        assert!(
-            matches!(error, OpenError::LogLost { .. }),
-            "{what}, again: {error}"
-        );
+    for _ in each_store() {
+        let lies: [MarkChange; 7] = [
+            ("a later record", |claim| claim.records += 1),
+            ("a later position", |claim| claim.position = id(3, 51)),
+            ("another entry there", |claim| claim.position = id(2, 40)),
+            ("a later term", |claim| claim.hard_state.term = Term(4)),
+            ("a later term without a vote", |claim| {
+                claim.hard_state = HardState {
+                    term: Term(4),
+                    voted_for: None,
+                };
+            }),
+            ("a later start", |claim| claim.starts += 1),
+            ("everything later", |claim| {
+                *claim = DurableState {
+                    starts: 9,
+                    position: id(9, 900),
+                    ..*claim
+                }
+            }),
+        ];
+        for (what, lie) in lies {
+            let dir = folder();
+            remark(dir.path(), lie);
+            let error = refused(dir.path());
+            assert!(
+                matches!(error, OpenError::LogLost { .. }),
+                "{what}: {error}"
+            );
+            let error = refused(dir.path());
+            assert!(
+                matches!(error, OpenError::LogLost { .. }),
+                "{what}, again: {error}"
+            );
+        }
     }
 }
 
 #[test]
 fn a_vote_that_only_the_mark_contains_is_refused() {
-    let dir = folder();
-    remark(dir.path(), |claim| {
-        claim.hard_state.voted_for = Some(NodeId(2))
-    });
-    match refused(dir.path()) {
-        OpenError::VotesConflict {
-            term,
-            marked,
-            found,
-            ..
-        } => {
-            assert_eq!((term, marked, found), (Term(3), NodeId(2), NodeId(1)));
+    for _ in each_store() {
+        let dir = folder();
+        remark(dir.path(), |claim| {
+            claim.hard_state.voted_for = Some(NodeId(2))
+        });
+        match refused(dir.path()) {
+            OpenError::VotesConflict {
+                term,
+                marked,
+                found,
+                ..
+            } => {
+                assert_eq!((term, marked, found), (Term(3), NodeId(2), NodeId(1)));
+            }
+            error => panic!("{error}"),
         }
-        error => panic!("{error}"),
+        let dir = tempfile::tempdir().unwrap();
+        open(dir.path())
+            .unwrap()
+            .store
+            .write(&vote(3, None))
+            .unwrap();
+        remark(dir.path(), |claim| {
+            claim.hard_state.voted_for = Some(NodeId(2))
+        });
+        assert!(matches!(refused(dir.path()), OpenError::LogLost { .. }));
     }
-    let dir = tempfile::tempdir().unwrap();
-    open(dir.path())
-        .unwrap()
-        .store
-        .write(&vote(3, None))
-        .unwrap();
-    remark(dir.path(), |claim| {
-        claim.hard_state.voted_for = Some(NodeId(2))
-    });
-    assert!(matches!(refused(dir.path()), OpenError::LogLost { .. }));
 }
 
+#[cfg(feature = "rocksdb")]
 #[test]
 fn an_old_copy_of_the_database_is_refused() {
     let dir = folder();
@@ -180,30 +193,34 @@ fn an_old_copy_of_the_database_is_refused() {
 
 #[test]
 fn a_missing_database_and_a_missing_mark_are_refused() {
-    let dir = folder();
-    fs::rename(dir.path().join("db"), dir.path().join("db.away")).unwrap();
-    let error = refused(dir.path());
-    assert!(
-        matches!(error, OpenError::DatabaseMissing { .. }),
-        "{error}"
-    );
-    fs::create_dir(dir.path().join("db")).unwrap();
-    let error = refused(dir.path());
-    assert!(
-        matches!(error, OpenError::DatabaseMissing { .. }),
-        "an empty one: {error}"
-    );
-    fs::remove_dir(dir.path().join("db")).unwrap();
-    fs::rename(dir.path().join("db.away"), dir.path().join("db")).unwrap();
-    fs::remove_file(dir.path().join(mark::FILE)).unwrap();
-    let error = refused(dir.path());
-    assert!(matches!(error, OpenError::MarkMissing { .. }), "{error}");
+    for _ in each_store() {
+        let dir = folder();
+        fs::rename(dir.path().join("db"), dir.path().join("db.away")).unwrap();
+        let error = refused(dir.path());
+        assert!(
+            matches!(error, OpenError::DatabaseMissing { .. }),
+            "{error}"
+        );
+        fs::create_dir(dir.path().join("db")).unwrap();
+        let error = refused(dir.path());
+        assert!(
+            matches!(error, OpenError::DatabaseMissing { .. }),
+            "an empty one: {error}"
+        );
+        fs::remove_dir(dir.path().join("db")).unwrap();
+        fs::rename(dir.path().join("db.away"), dir.path().join("db")).unwrap();
+        fs::remove_file(dir.path().join(mark::FILE)).unwrap();
+        let error = refused(dir.path());
+        assert!(matches!(error, OpenError::MarkMissing { .. }), "{error}");
+    }
 }
 
 #[test]
 fn a_folder_with_files_of_two_folders_is_refused() {
-    let (dir, other) = (folder(), folder());
-    fs::copy(other.path().join(mark::FILE), dir.path().join(mark::FILE)).unwrap();
-    let error = refused(dir.path());
-    assert!(matches!(error, OpenError::Mixed { .. }), "{error}");
+    for _ in each_store() {
+        let (dir, other) = (folder(), folder());
+        fs::copy(other.path().join(mark::FILE), dir.path().join(mark::FILE)).unwrap();
+        let error = refused(dir.path());
+        assert!(matches!(error, OpenError::Mixed { .. }), "{error}");
+    }
 }

@@ -1,4 +1,4 @@
-//! The store on RocksDB, with real files: its additional guarantees, and what it refuses.
+//! The store of a data folder, with real files: its additional guarantees, and what it refuses.
 
 use std::{
     collections::BTreeMap,
@@ -11,12 +11,20 @@ use raft_core::{EntryKind, LogId, NodeId, SnapshotMeta, Term};
 use tempfile::TempDir;
 
 use super::*;
-use crate::{OpenError, OpenedStore, folder::mark, suite};
+use crate::{
+    OpenError, OpenedStore,
+    folder::mark,
+    format::records,
+    suite,
+    test_stores::{self, each_store, rewrite},
+};
 
+#[cfg(feature = "rocksdb")]
 mod files;
 mod mark_file;
 mod owner;
 mod paths;
+#[cfg(feature = "rocksdb")]
 mod restarts;
 mod snapshots;
 
@@ -26,7 +34,7 @@ const NODE: NodeId = NodeId(5);
 type MarkChange = (&'static str, fn(&mut DurableState));
 
 fn open(dir: &Path) -> Result<OpenedStore, OpenError> {
-    open_rocksdb(dir, Some(NODE))
+    test_stores::open(dir, Some(NODE))
 }
 
 fn refused(dir: &Path) -> OpenError {
@@ -87,6 +95,7 @@ fn killed(dir: &Path) -> TempDir {
 }
 
 /// Returns the current write-ahead log.
+#[cfg(feature = "rocksdb")]
 fn newest_wal(dir: &Path) -> PathBuf {
     let files = fs::read_dir(dir.join("db")).unwrap();
     let wals = files
@@ -114,66 +123,66 @@ fn remark(dir: &Path, change: impl FnOnce(&mut DurableState)) {
     mark.write_synced(claim).unwrap();
 }
 
-fn rewrite(dir: &Path, change: impl FnOnce(&Database, &mut WriteBatch)) {
-    let db = Database::open(&dir.join("db"), false).unwrap();
-    let mut rows = WriteBatch::default();
-    change(&db, &mut rows);
-    db.write(rows).unwrap();
-}
-
 #[test]
 fn passes_the_suite() {
-    suite::check(|| {
-        let dir = tempfile::tempdir().unwrap();
-        Box::new(move |node| open_rocksdb(dir.path(), node))
-    });
+    for _ in each_store() {
+        suite::check(|| {
+            let dir = tempfile::tempdir().unwrap();
+            Box::new(move |node| test_stores::open(dir.path(), node))
+        });
+    }
 }
 
 #[test]
 fn an_accessible_folder_of_this_user_is_made_private() {
-    let temp = tempfile::tempdir().unwrap();
-    fs::set_permissions(temp.path(), fs::Permissions::from_mode(0o755)).unwrap();
-    for dir in [temp.path().join("a/b"), temp.path().to_owned()] {
-        if dir == temp.path() {
-            fs::remove_dir_all(dir.join("a")).unwrap();
+    for _ in each_store() {
+        let temp = tempfile::tempdir().unwrap();
+        fs::set_permissions(temp.path(), fs::Permissions::from_mode(0o755)).unwrap();
+        for dir in [temp.path().join("a/b"), temp.path().to_owned()] {
+            if dir == temp.path() {
+                fs::remove_dir_all(dir.join("a")).unwrap();
+            }
+            drop(open(&dir).unwrap());
+            let mode = fs::metadata(&dir).unwrap().permissions().mode();
+            assert_eq!(mode & 0o777, 0o700);
         }
-        drop(open(&dir).unwrap());
-        let mode = fs::metadata(&dir).unwrap().permissions().mode();
-        assert_eq!(mode & 0o777, 0o700);
     }
 }
 
 #[test]
 fn a_crash_during_the_creation_of_a_folder_is_repaired_by_the_next_start() {
-    for (point, starts) in [
-        (CrashPoint::FolderMade, 1),
-        (CrashPoint::MarkMade, 1),
-        (CrashPoint::DatabaseMade, 1),
-        (CrashPoint::IdentityWritten, 2),
-    ] {
-        for node in [Some(NODE), None] {
-            let dir = tempfile::tempdir().unwrap();
-            crash_point::stop_at(point);
-            let error = open_rocksdb(dir.path(), node).unwrap_err();
-            assert!(
-                matches!(error, OpenError::Storage(StorageError::Injected)),
-                "{point:?}: {error}"
-            );
-            // The node that created the folder is still its owner, unless the folder was empty.
-            let kept = node.filter(|_| point != CrashPoint::FolderMade);
-            let identity = open_rocksdb(dir.path(), None).unwrap().identity;
-            assert_eq!(
-                (identity.node, identity.starts),
-                (kept, starts),
-                "{point:?}"
-            );
-            let again = open(dir.path()).unwrap().identity;
-            assert_eq!(again.node, Some(NODE));
-            assert_eq!(again.incarnation, identity.incarnation, "{point:?}");
+    for _ in each_store() {
+        for (point, starts) in [
+            (CrashPoint::FolderMade, 1),
+            (CrashPoint::MarkMade, 1),
+            (CrashPoint::DatabaseMade, 1),
+            (CrashPoint::IdentityWritten, 2),
+        ] {
+            for node in [Some(NODE), None] {
+                let dir = tempfile::tempdir().unwrap();
+                crash_point::stop_at(point);
+                let error = test_stores::open(dir.path(), node).unwrap_err();
+                assert!(
+                    matches!(error, OpenError::Storage(StorageError::Injected)),
+                    "{point:?}: {error}"
+                );
+                // The node that created the folder is still its owner, unless the folder was empty.
+                let kept = node.filter(|_| point != CrashPoint::FolderMade);
+                let identity = test_stores::open(dir.path(), None).unwrap().identity;
+                assert_eq!(
+                    (identity.node, identity.starts),
+                    (kept, starts),
+                    "{point:?}"
+                );
+                let again = open(dir.path()).unwrap().identity;
+                assert_eq!(again.node, Some(NODE));
+                assert_eq!(again.incarnation, identity.incarnation, "{point:?}");
+            }
         }
     }
 }
 
+#[cfg(feature = "rocksdb")]
 #[test]
 fn an_incomplete_database_is_created_again() {
     let dir = tempfile::tempdir().unwrap();
@@ -186,66 +195,74 @@ fn an_incomplete_database_is_created_again() {
 
 #[test]
 fn a_newer_format_is_refused_with_both_versions() {
-    let dir = folder();
-    rewrite(dir.path(), |db, rows| {
-        let key = run::key(LogIndex(51));
-        let mut value = Vec::new();
-        crate::format::checksummed::begin(&mut value);
-        value[0] = 3;
-        crate::format::checksummed::finish(&key, &mut value);
-        db.put_run(rows, key, &value);
-    });
-    let error = refused(dir.path());
-    assert!(
-        matches!(
-            error,
-            OpenError::NewerFormat {
-                found: 3,
-                known: 2,
-                ..
-            }
-        ),
-        "{error}"
-    );
+    for _ in each_store() {
+        let dir = folder();
+        rewrite(dir.path(), |_, rows| {
+            let key = run::key(LogIndex(51));
+            let mut value = Vec::new();
+            crate::format::checksummed::begin(&mut value);
+            value[0] = 3;
+            crate::format::checksummed::finish(&key, &mut value);
+            rows.put_run(LogIndex(51), &value);
+        });
+        let error = refused(dir.path());
+        assert!(
+            matches!(
+                error,
+                OpenError::NewerFormat {
+                    found: 3,
+                    known: 2,
+                    ..
+                }
+            ),
+            "{error}"
+        );
+    }
 }
 
+#[cfg(feature = "rocksdb")]
 #[test]
 fn a_damaged_run_and_a_missing_one_are_reported() {
     let dir = folder();
-    rewrite(dir.path(), |db, rows| {
-        db.put_run(rows, run::key(LogIndex(7)), b"\x01not a run")
+    rewrite(dir.path(), |_, rows| {
+        rows.put_run(LogIndex(7), b"\x01not a run")
     });
     let error = refused(dir.path()).to_string();
     assert!(
         error.contains("the record with the entries from 7 on"),
         "{error}"
     );
-    rewrite(dir.path(), |db, rows| db.delete_run(rows, LogIndex(7)));
+    let dir = folder();
+    rewrite(dir.path(), |_, rows| {
+        rows.delete_runs(LogIndex(7), LogIndex(7))
+    });
     let error = refused(dir.path()).to_string();
     assert!(error.contains("entry 7 is missing"), "{error}");
 }
 
 #[test]
 fn a_reader_works_while_the_log_is_written_and_truncated() {
-    let dir = tempfile::tempdir().unwrap();
-    let mut store = open(dir.path()).unwrap().store;
-    store.write(&suite::batch_of(1, 1..=500)).unwrap();
-    let reader = store.reader();
-    std::thread::scope(|scope| {
-        let reads = scope.spawn(|| {
-            for _ in 0..200 {
-                let entries = reader.read(LogIndex(1), LogIndex(500), usize::MAX).unwrap();
-                assert!([299, 500].contains(&entries.len()), "{}", entries.len());
-                assert!(entries.iter().all(|entry| entry.kind == EntryKind::Command));
+    for _ in each_store() {
+        let dir = tempfile::tempdir().unwrap();
+        let mut store = open(dir.path()).unwrap().store;
+        store.write(&suite::batch_of(1, 1..=500)).unwrap();
+        let reader = store.reader();
+        std::thread::scope(|scope| {
+            let reads = scope.spawn(|| {
+                for _ in 0..200 {
+                    let entries = reader.read(LogIndex(1), LogIndex(500), usize::MAX).unwrap();
+                    assert!([299, 500].contains(&entries.len()), "{}", entries.len());
+                    assert!(entries.iter().all(|entry| entry.kind == EntryKind::Command));
+                }
+            });
+            while !reads.is_finished() {
+                let mut batch = Batch::new();
+                batch.push(None, Some(LogIndex(300)), [].into());
+                store.write(&batch).unwrap();
+                store.write(&suite::batch_of(1, 300..=500)).unwrap();
             }
         });
-        while !reads.is_finished() {
-            let mut batch = Batch::new();
-            batch.push(None, Some(LogIndex(300)), [].into());
-            store.write(&batch).unwrap();
-            store.write(&suite::batch_of(1, 300..=500)).unwrap();
-        }
-    });
+    }
 }
 
 /// Returns all files of a folder with their content.
@@ -262,6 +279,7 @@ fn files(dir: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
     found
 }
 
+#[cfg(feature = "rocksdb")]
 #[test]
 fn a_refused_folder_is_not_changed() {
     let dir = tempfile::tempdir().unwrap();
@@ -317,27 +335,29 @@ fn folder_with_snapshot() -> (TempDir, PathBuf) {
 
 #[test]
 fn a_missing_old_record_is_detected_although_later_ones_exist() {
-    let dir = folder();
-    let mut store = open(dir.path()).unwrap().store;
-    let cluster = crate::MetadataUpdate {
-        cluster: Some(raft_core::ClusterId(77)),
-        known: Some(raft_core::membership::Configuration::of([NODE])),
-        ..crate::MetadataUpdate::default()
-    };
-    store.record(&cluster).unwrap();
-    let cursor = crate::MetadataUpdate {
-        cursors: [("mail".to_owned(), Some(LogIndex(3)))].into(),
-        ..crate::MetadataUpdate::default()
-    };
-    store.record(&cursor).unwrap();
-    store.close().unwrap();
-    for name in ["cluster", "known"] {
-        let damaged = killed(dir.path());
-        rewrite(damaged.path(), |db, rows| {
-            db.delete_state(rows, &crate::format::records::key(run::GROUP, name));
-        });
-        let error = refused(damaged.path()).to_string();
-        assert!(error.contains("\"records\""), "{name}: {error}");
+    for _ in each_store() {
+        let dir = folder();
+        let mut store = open(dir.path()).unwrap().store;
+        let cluster = crate::MetadataUpdate {
+            cluster: Some(raft_core::ClusterId(77)),
+            known: Some(raft_core::membership::Configuration::of([NODE])),
+            ..crate::MetadataUpdate::default()
+        };
+        store.record(&cluster).unwrap();
+        let cursor = crate::MetadataUpdate {
+            cursors: [("mail".to_owned(), Some(LogIndex(3)))].into(),
+            ..crate::MetadataUpdate::default()
+        };
+        store.record(&cursor).unwrap();
+        store.close().unwrap();
+        for name in ["cluster", "known"] {
+            let damaged = killed(dir.path());
+            rewrite(damaged.path(), |_, rows| {
+                rows.delete_record(&records::key(name));
+            });
+            let error = refused(damaged.path()).to_string();
+            assert!(error.contains("\"records\""), "{name}: {error}");
+        }
     }
 }
 
@@ -350,6 +370,7 @@ fn cut_and_append(term: u64, indexes: std::ops::RangeInclusive<u64>) -> Batch {
     batch
 }
 
+#[cfg(feature = "rocksdb")]
 #[test]
 fn reappearing_old_entries_are_detected() {
     let dir = tempfile::tempdir().unwrap();
@@ -364,13 +385,10 @@ fn reappearing_old_entries_are_detected() {
     store.close().unwrap();
     // This simulates the loss of the table file with the entries 20 to 50 of term 2, while the file before it still
     // exists.
-    rewrite(dir.path(), |db, rows| {
+    rewrite(dir.path(), |_, rows| {
         for index in 20..=50 {
             let batch = suite::batch_of(1, index..=index);
-            let mut value = Vec::new();
-            let entries: Vec<_> = batch.entries().collect();
-            let key = run::encode(Term(1), &entries, &mut value);
-            db.put_run(rows, key, &value);
+            rows.put_entries(Term(1), &batch.entries().collect::<Vec<_>>());
         }
     });
     let error = refused(dir.path()).to_string();
@@ -382,51 +400,52 @@ fn reappearing_old_entries_are_detected() {
 
 #[test]
 fn a_forced_configuration_ends_at_the_entries_of_the_recovered_cluster() {
-    use raft_core::membership::Configuration;
-    let of = |voters: &[u64]| Configuration::of(voters.iter().copied().map(NodeId));
-    let three = of(&[5, 6, 7]);
-    let forced = |through| {
-        let dir = tempfile::tempdir().unwrap();
+    for _ in each_store() {
+        use raft_core::membership::Configuration;
+        let of = |voters: &[u64]| Configuration::of(voters.iter().copied().map(NodeId));
+        let three = of(&[5, 6, 7]);
+        let forced = |through| {
+            let dir = tempfile::tempdir().unwrap();
+            let mut store = open(dir.path()).unwrap().store;
+            store.write(&vote(4, None)).unwrap();
+            store.write(&suite::batch_of(4, 1..=100)).unwrap();
+            store.close().unwrap();
+            rewrite(dir.path(), |db, rows| {
+                let configuration = three.clone();
+                let forced = crate::format::records::ForcedConfiguration {
+                    through: LogIndex(through),
+                    configuration,
+                };
+                state::put(rows, "forced", &forced);
+                let mut state = NodeRecords::load(db).unwrap();
+                state.forced = Some(forced);
+                state.count_change(rows);
+            });
+            dir
+        };
+        let configurations = |dir: &Path| open(dir).unwrap().recovered.configurations;
+
+        let dir = forced(100);
+        assert_eq!(configurations(dir.path()), [(LogIndex(100), three.clone())]);
+        let five = of(&[5, 6, 7, 8, 9]);
+        let change = Entry::new(
+            Term(5),
+            LogIndex(95),
+            EntryKind::Configuration,
+            five.encode(),
+        );
+        let mut batch = cut_and_append(5, 91..=94);
+        batch.push(None, None, [change].into());
+        open(dir.path()).unwrap().store.write(&batch).unwrap();
+        let expected = [(LogIndex(90), three.clone()), (LogIndex(95), five)];
+        assert_eq!(configurations(dir.path()), expected);
+
+        let dir = forced(100);
         let mut store = open(dir.path()).unwrap().store;
-        store.write(&vote(4, None)).unwrap();
-        store.write(&suite::batch_of(4, 1..=100)).unwrap();
-        store.close().unwrap();
-        rewrite(dir.path(), |db, rows| {
-            let configuration = three.clone();
-            let forced = crate::format::records::ForcedConfiguration {
-                through: LogIndex(through),
-                configuration,
-            };
-            state::put_forced(db, rows, &forced);
-            let mut state = NodeRecords::load(db).unwrap();
-            state.forced = Some(forced);
-            state.records += 1;
-            state::put_records(db, rows, &state);
-        });
-        dir
-    };
-    let configurations = |dir: &Path| open(dir).unwrap().recovered.configurations;
-
-    let dir = forced(100);
-    assert_eq!(configurations(dir.path()), [(LogIndex(100), three.clone())]);
-    let five = of(&[5, 6, 7, 8, 9]);
-    let change = Entry::new(
-        Term(5),
-        LogIndex(95),
-        EntryKind::Configuration,
-        five.encode(),
-    );
-    let mut batch = cut_and_append(5, 91..=94);
-    batch.push(None, None, [change].into());
-    open(dir.path()).unwrap().store.write(&batch).unwrap();
-    let expected = [(LogIndex(90), three.clone()), (LogIndex(95), five)];
-    assert_eq!(configurations(dir.path()), expected);
-
-    let dir = forced(100);
-    let mut store = open(dir.path()).unwrap().store;
-    take(&*store, id(5, 95));
-    store.write(&named(id(5, 95), id(5, 95), true)).unwrap();
-    store.write(&suite::batch_of(5, 96..=120)).unwrap();
-    drop(store);
-    assert_eq!(configurations(dir.path()), []);
+        take(&*store, id(5, 95));
+        store.write(&named(id(5, 95), id(5, 95), true)).unwrap();
+        store.write(&suite::batch_of(5, 96..=120)).unwrap();
+        drop(store);
+        assert_eq!(configurations(dir.path()), []);
+    }
 }

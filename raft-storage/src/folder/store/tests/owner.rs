@@ -3,12 +3,12 @@
 use raft_core::{ClusterId, Incarnation, membership::Configuration};
 
 use super::*;
-use crate::format::records::{self, FolderOwner};
+use crate::format::records::FolderOwner;
 
 /// Returns a folder without an owner.
 fn nobodys() -> TempDir {
     let dir = tempfile::tempdir().unwrap();
-    let mut opened = open_rocksdb(dir.path(), None).unwrap();
+    let mut opened = test_stores::open(dir.path(), None).unwrap();
     assert_eq!(opened.identity.node, None);
     opened.store.close().unwrap();
     dir
@@ -35,7 +35,7 @@ fn marked(dir: &Path) -> Option<NodeId> {
 /// Returns a folder after a power failure when the database contained the owner, and the mark file did not.
 fn half_given() -> TempDir {
     let dir = nobodys();
-    let mut store = open_rocksdb(dir.path(), None).unwrap().store;
+    let mut store = test_stores::open(dir.path(), None).unwrap().store;
     crash_point::stop_at(CrashPoint::NodeWritten);
     let error = store.record(&joined()).unwrap_err();
     assert!(matches!(error, StorageError::Injected), "{error}");
@@ -46,71 +46,80 @@ fn half_given() -> TempDir {
 
 #[test]
 fn an_incomplete_owner_is_completed_by_the_next_start() {
-    for node in [None, Some(NODE)] {
-        let dir = half_given();
-        let identity = open_rocksdb(dir.path(), node).unwrap().identity;
-        assert_eq!((identity.node, identity.starts), (Some(NODE), 3));
-        assert_eq!(identity.cluster, Some(ClusterId(7)));
-        assert_eq!(identity.known, Some(known()));
-        assert_eq!(marked(dir.path()), Some(NODE));
+    for _ in each_store() {
+        for node in [None, Some(NODE)] {
+            let dir = half_given();
+            let identity = test_stores::open(dir.path(), node).unwrap().identity;
+            assert_eq!((identity.node, identity.starts), (Some(NODE), 3));
+            assert_eq!(identity.cluster, Some(ClusterId(7)));
+            assert_eq!(identity.known, Some(known()));
+            assert_eq!(marked(dir.path()), Some(NODE));
+        }
     }
 }
 
 #[test]
 fn a_folder_with_an_incomplete_owner_is_refused_to_other_nodes() {
-    let dir = half_given();
-    let before = files(dir.path());
-    let error = open_rocksdb(dir.path(), Some(NodeId(6))).unwrap_err();
-    assert!(
-        matches!(error, OpenError::WrongNode { belongs_to, .. } if belongs_to == NODE),
-        "{error}"
-    );
-    assert!(before == files(dir.path()), "not a byte has changed");
+    for _ in each_store() {
+        let dir = half_given();
+        let before = files(dir.path());
+        let error = test_stores::open(dir.path(), Some(NodeId(6))).unwrap_err();
+        assert!(
+            matches!(error, OpenError::WrongNode { belongs_to, .. } if belongs_to == NODE),
+            "{error}"
+        );
+        assert!(before == files(dir.path()), "not a byte has changed");
+    }
 }
 
 #[test]
 fn a_new_owner_is_in_the_mark_before_the_response() {
-    let dir = nobodys();
-    let mut store = open_rocksdb(dir.path(), None).unwrap().store;
-    store.record(&joined()).unwrap();
-    let killed = killed(dir.path());
-    assert_eq!(marked(killed.path()), Some(NODE));
-    let identity = open_rocksdb(killed.path(), None).unwrap().identity;
-    assert_eq!(identity.node, Some(NODE));
+    for _ in each_store() {
+        let dir = nobodys();
+        let mut store = test_stores::open(dir.path(), None).unwrap().store;
+        store.record(&joined()).unwrap();
+        let killed = killed(dir.path());
+        assert_eq!(marked(killed.path()), Some(NODE));
+        let identity = test_stores::open(killed.path(), None).unwrap().identity;
+        assert_eq!(identity.node, Some(NODE));
+    }
 }
 
 #[test]
 fn a_database_without_its_identity_has_lost_synced_data() {
-    let dir = nobodys();
-    let mut store = open_rocksdb(dir.path(), None).unwrap().store;
-    store.record(&joined()).unwrap();
-    store.close().unwrap();
-    rewrite(dir.path(), |db, rows| {
-        let owner = NodeRecords::load(db).unwrap().owner.unwrap();
-        state::put_owner(
-            db,
-            rows,
-            FolderOwner {
-                node: None,
-                ..owner
-            },
-        );
-    });
-    let error = refused(dir.path());
-    assert!(matches!(error, OpenError::LogLost { .. }), "{error}");
-    rewrite(dir.path(), |db, rows| {
-        let owner = NodeRecords::load(db).unwrap().owner.unwrap();
-        let node = Some(NodeId(6));
-        state::put_owner(db, rows, FolderOwner { node, ..owner });
-    });
-    let error = refused(dir.path());
-    assert!(matches!(error, OpenError::WrongNode { .. }), "{error}");
+    for _ in each_store() {
+        let dir = nobodys();
+        let mut store = test_stores::open(dir.path(), None).unwrap().store;
+        store.record(&joined()).unwrap();
+        store.close().unwrap();
+        rewrite(dir.path(), |db, rows| {
+            let owner = NodeRecords::load(db).unwrap().owner.unwrap();
+            state::put(
+                rows,
+                "identity",
+                &FolderOwner {
+                    node: None,
+                    ..owner
+                },
+            );
+        });
+        let error = refused(dir.path());
+        assert!(matches!(error, OpenError::LogLost { .. }), "{error}");
+        rewrite(dir.path(), |db, rows| {
+            let owner = NodeRecords::load(db).unwrap().owner.unwrap();
+            let node = Some(NodeId(6));
+            state::put(rows, "identity", &FolderOwner { node, ..owner });
+        });
+        let error = refused(dir.path());
+        assert!(matches!(error, OpenError::WrongNode { .. }), "{error}");
+    }
 }
 
+#[cfg(feature = "rocksdb")]
 #[test]
 fn a_log_file_that_lost_the_assigned_id_is_refused() {
     let dir = nobodys();
-    let mut store = open_rocksdb(dir.path(), None).unwrap().store;
+    let mut store = test_stores::open(dir.path(), None).unwrap().store;
     store.record(&joined()).unwrap();
     let killed = killed(dir.path());
     cut_end(&newest_wal(killed.path()), 1);
@@ -121,55 +130,57 @@ fn a_log_file_that_lost_the_assigned_id_is_refused() {
 /// A node has lost its folder. The new one has the id from the list of peers, and the cluster assigns it another id.
 #[test]
 fn a_node_that_never_took_part_can_join_under_another_id() {
-    let other = NodeId(9);
-    let mut known = known();
-    known.learners.insert(other);
-    let elsewhere = MetadataUpdate {
-        node: Some(other),
-        known: Some(known),
-        ..joined()
-    };
-    for crash in [
-        None,
-        Some(CrashPoint::MarkLowered),
-        Some(CrashPoint::NodeWritten),
-    ] {
+    for _ in each_store() {
+        let other = NodeId(9);
+        let mut known = known();
+        known.learners.insert(other);
+        let elsewhere = MetadataUpdate {
+            node: Some(other),
+            known: Some(known),
+            ..joined()
+        };
+        for crash in [
+            None,
+            Some(CrashPoint::MarkLowered),
+            Some(CrashPoint::NodeWritten),
+        ] {
+            let dir = tempfile::tempdir().unwrap();
+            let mut store = open(dir.path()).unwrap().store;
+            if let Some(point) = crash {
+                crash_point::stop_at(point);
+            }
+            assert_eq!(
+                store.record(&elsewhere).is_ok(),
+                crash.is_none(),
+                "{crash:?}"
+            );
+            drop(store);
+            let mut opened = test_stores::open(dir.path(), None).unwrap();
+            let given = crash != Some(CrashPoint::MarkLowered);
+            let node = if given { other } else { NODE };
+            assert_eq!(opened.identity.node, Some(node), "{crash:?}");
+            assert_eq!(marked(dir.path()), Some(node));
+            opened.store.record(&elsewhere).unwrap();
+            drop(opened);
+            assert_eq!(marked(dir.path()), Some(other));
+            // From now on, the id cannot change.
+            let mut store = test_stores::open(dir.path(), None).unwrap().store;
+            let error = store.record(&joined()).unwrap_err();
+            assert!(
+                matches!(
+                    error,
+                    StorageError::Refused(crate::InvalidWrite::OtherNode { .. })
+                ),
+                "{error}"
+            );
+        }
+        // After a vote, the id cannot change, either.
         let dir = tempfile::tempdir().unwrap();
         let mut store = open(dir.path()).unwrap().store;
-        if let Some(point) = crash {
-            crash_point::stop_at(point);
-        }
-        assert_eq!(
-            store.record(&elsewhere).is_ok(),
-            crash.is_none(),
-            "{crash:?}"
-        );
-        drop(store);
-        let mut opened = open_rocksdb(dir.path(), None).unwrap();
-        let given = crash != Some(CrashPoint::MarkLowered);
-        let node = if given { other } else { NODE };
-        assert_eq!(opened.identity.node, Some(node), "{crash:?}");
-        assert_eq!(marked(dir.path()), Some(node));
-        opened.store.record(&elsewhere).unwrap();
-        drop(opened);
-        assert_eq!(marked(dir.path()), Some(other));
-        // From now on, the id cannot change.
-        let mut store = open_rocksdb(dir.path(), None).unwrap().store;
-        let error = store.record(&joined()).unwrap_err();
-        assert!(
-            matches!(
-                error,
-                StorageError::Refused(crate::InvalidWrite::OtherNode { .. })
-            ),
-            "{error}"
-        );
+        store.write(&vote(1, None)).unwrap();
+        let error = store.record(&elsewhere).unwrap_err();
+        assert!(matches!(error, StorageError::Refused(_)), "{error}");
     }
-    // After a vote, the id cannot change, either.
-    let dir = tempfile::tempdir().unwrap();
-    let mut store = open(dir.path()).unwrap().store;
-    store.write(&vote(1, None)).unwrap();
-    let error = store.record(&elsewhere).unwrap_err();
-    assert!(matches!(error, StorageError::Refused(_)), "{error}");
 }
 
 /// Returns the folder of a member as an earlier version has written it.
@@ -177,37 +188,39 @@ fn of_an_earlier_version() -> TempDir {
     let dir = folder();
     rewrite(dir.path(), |db, rows| {
         let mut state = NodeRecords::load(db).unwrap();
-        state.records += 1;
-        state::put_members(db, rows, &mut state, &known().folders());
-        state::put_records(db, rows, &state);
+        state::put(rows, "members", &known().folders());
+        state.members = Some(known().folders());
+        state.count_change(rows);
     });
     dir
 }
 
 #[test]
 fn members_stored_by_an_earlier_version_are_read() {
-    let dir = of_an_earlier_version();
-    let cursor = MetadataUpdate {
-        cursors: [("mail".to_owned(), Some(LogIndex(3)))].into(),
-        ..MetadataUpdate::default()
-    };
-    for _ in 0..2 {
-        let mut opened = open(dir.path()).unwrap();
-        assert_eq!(opened.identity.known, Some(known()));
-        assert!(!opened.identity.has_departed());
-        opened.store.record(&cursor).unwrap();
+    for _ in each_store() {
+        let dir = of_an_earlier_version();
+        let cursor = MetadataUpdate {
+            cursors: [("mail".to_owned(), Some(LogIndex(3)))].into(),
+            ..MetadataUpdate::default()
+        };
+        for _ in 0..2 {
+            let mut opened = open(dir.path()).unwrap();
+            assert_eq!(opened.identity.known, Some(known()));
+            assert!(!opened.identity.has_departed());
+            opened.store.record(&cursor).unwrap();
+        }
+        let more = Configuration::of([NODE, NodeId(9)]);
+        let record = MetadataUpdate {
+            known: Some(more.clone()),
+            ..MetadataUpdate::default()
+        };
+        let mut store = open(dir.path()).unwrap().store;
+        store.record(&record).unwrap();
+        store.record(&cursor).unwrap();
+        store.close().unwrap();
+        assert_eq!(open(dir.path()).unwrap().identity.known, Some(more));
+        rewrite(dir.path(), |db, _| {
+            assert_eq!(NodeRecords::load(db).unwrap().members, None)
+        });
     }
-    let more = Configuration::of([NODE, NodeId(9)]);
-    let record = MetadataUpdate {
-        known: Some(more.clone()),
-        ..MetadataUpdate::default()
-    };
-    let mut store = open(dir.path()).unwrap().store;
-    store.record(&record).unwrap();
-    store.record(&cursor).unwrap();
-    store.close().unwrap();
-    assert_eq!(open(dir.path()).unwrap().identity.known, Some(more));
-    let db = Database::open(&dir.path().join("db"), false).unwrap();
-    let old = db.get_state(&records::key(run::GROUP, "members")).unwrap();
-    assert_eq!(old, None, "what is newer has taken its place");
 }

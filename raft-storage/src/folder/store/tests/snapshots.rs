@@ -4,92 +4,103 @@ use super::*;
 
 #[test]
 fn a_crash_around_an_installed_snapshot_leaves_the_old_log_or_the_new_one() {
-    for (point, last) in [
-        (CrashPoint::MarkLowered, id(3, 50)),
-        (CrashPoint::BatchWritten, id(4, 20)),
-    ] {
-        let dir = folder();
-        let mut store = open(dir.path()).unwrap().store;
-        take(&*store, id(4, 20));
-        crash_point::stop_at(point);
-        let error = store.write(&named(id(4, 20), id(4, 20), true)).unwrap_err();
-        assert!(matches!(error, StorageError::Injected), "{error}");
-        let killed = killed(dir.path());
-        drop(store);
-        let recovered = open(killed.path()).unwrap().recovered;
-        assert_eq!(recovered.last, last, "{point:?}");
-        assert_eq!(recovered.snapshot.is_some(), last == id(4, 20));
+    for _ in each_store() {
+        for (point, last) in [
+            (CrashPoint::MarkLowered, id(3, 50)),
+            (CrashPoint::BatchWritten, id(4, 20)),
+        ] {
+            let dir = folder();
+            let mut store = open(dir.path()).unwrap().store;
+            take(&*store, id(4, 20));
+            crash_point::stop_at(point);
+            let error = store.write(&named(id(4, 20), id(4, 20), true)).unwrap_err();
+            assert!(matches!(error, StorageError::Injected), "{error}");
+            let killed = killed(dir.path());
+            drop(store);
+            let recovered = open(killed.path()).unwrap().recovered;
+            assert_eq!(recovered.last, last, "{point:?}");
+            assert_eq!(recovered.snapshot.is_some(), last == id(4, 20));
+        }
     }
 }
 
 #[test]
 fn incomplete_snapshots_are_deleted_at_the_start() {
-    let (dir, file) = folder_with_snapshot();
-    let snapshots = dir.path().join("snapshots");
-    let part = snapshots.join("00000000000000000045-3.part-0");
-    let whole = snapshots.join("00000000000000000045-3.snap");
-    fs::write(&part, "half").unwrap();
-    fs::copy(&file, &whole).unwrap();
-    fs::write(snapshots.join("notes.txt"), "an operator's").unwrap();
-    let opened = open(dir.path()).unwrap();
-    assert!(!part.exists() && !whole.exists());
-    assert!(file.exists() && snapshots.join("notes.txt").exists());
-    assert_eq!(opened.recovered.log_start, id(3, 40));
+    for _ in each_store() {
+        let (dir, file) = folder_with_snapshot();
+        let snapshots = dir.path().join("snapshots");
+        let part = snapshots.join("00000000000000000045-3.part-0");
+        let whole = snapshots.join("00000000000000000045-3.snap");
+        fs::write(&part, "half").unwrap();
+        fs::copy(&file, &whole).unwrap();
+        fs::write(snapshots.join("notes.txt"), "an operator's").unwrap();
+        let opened = open(dir.path()).unwrap();
+        assert!(!part.exists() && !whole.exists());
+        assert!(file.exists() && snapshots.join("notes.txt").exists());
+        assert_eq!(opened.recovered.log_start, id(3, 40));
+    }
 }
 
 #[test]
 fn a_missing_or_damaged_snapshot_is_refused_with_its_path() {
-    let damages: [fn(&Path); 5] = [
-        |file| fs::remove_file(file).unwrap(),
-        |file| cut_end(file, 1),
-        |file| cut_end(file, 270_000),
-        |file| change_from(file, 30, |bytes| bytes[0] ^= 1),
-        |file| {
-            let end = file.metadata().unwrap().len() - 1;
-            change_from(file, end, |bytes| bytes[0] ^= 1);
-        },
-    ];
-    for (number, damage) in damages.into_iter().enumerate() {
-        let (dir, file) = folder_with_snapshot();
-        damage(&file);
-        let text = refused(dir.path()).to_string();
-        assert!(text.contains(".snap"), "{number}: {text}");
+    for _ in each_store() {
+        let damages: [fn(&Path); 5] = [
+            |file| fs::remove_file(file).unwrap(),
+            |file| cut_end(file, 1),
+            |file| cut_end(file, 270_000),
+            |file| change_from(file, 30, |bytes| bytes[0] ^= 1),
+            |file| {
+                let end = file.metadata().unwrap().len() - 1;
+                change_from(file, end, |bytes| bytes[0] ^= 1);
+            },
+        ];
+        for (number, damage) in damages.into_iter().enumerate() {
+            let (dir, file) = folder_with_snapshot();
+            damage(&file);
+            let text = refused(dir.path()).to_string();
+            assert!(text.contains(".snap"), "{number}: {text}");
+        }
     }
 }
 
 #[test]
 fn a_damaged_chunk_of_a_snapshot_is_reported_when_it_is_read() {
-    let (dir, file) = folder_with_snapshot();
-    let middle = file.metadata().unwrap().len() - 10_000;
-    change_from(&file, middle, |bytes| bytes[0] ^= 1);
-    let store = open(dir.path()).unwrap().store;
-    let source = store.snapshots().open(id(3, 40)).unwrap();
-    source.read_chunk(0).unwrap();
-    let error = source.read_chunk(1).unwrap_err();
-    assert!(
-        matches!(
-            error,
-            StorageError::Damaged {
-                item: StoredItem::Chunk(1),
-                damage: crate::Damage::Checksum,
-                ..
-            }
-        ),
-        "{error}"
-    );
+    for _ in each_store() {
+        let (dir, file) = folder_with_snapshot();
+        let middle = file.metadata().unwrap().len() - 10_000;
+        change_from(&file, middle, |bytes| bytes[0] ^= 1);
+        let store = open(dir.path()).unwrap().store;
+        let source = store.snapshots().open(id(3, 40)).unwrap();
+        source.read_chunk(0).unwrap();
+        let error = source.read_chunk(1).unwrap_err();
+        assert!(
+            matches!(
+                error,
+                StorageError::Damaged {
+                    item: StoredItem::Chunk(1),
+                    damage: crate::Damage::Checksum,
+                    ..
+                }
+            ),
+            "{error}"
+        );
+    }
 }
 
 #[test]
 fn a_snapshot_that_cannot_be_written_does_not_affect_the_log() {
-    let dir = folder();
-    let mut store = open(dir.path()).unwrap().store;
-    // A file has the name of the snapshot folder.
-    fs::write(dir.path().join("snapshots"), "").unwrap();
-    let refused = store.snapshots().create(&meta(id(3, 40))).map(drop);
-    assert!(matches!(refused, Err(StorageError::Io { .. })));
-    store.write(&suite::batch_of(3, 51..=51)).unwrap();
+    for _ in each_store() {
+        let dir = folder();
+        let mut store = open(dir.path()).unwrap().store;
+        // A file has the name of the snapshot folder.
+        fs::write(dir.path().join("snapshots"), "").unwrap();
+        let refused = store.snapshots().create(&meta(id(3, 40))).map(drop);
+        assert!(matches!(refused, Err(StorageError::Io { .. })));
+        store.write(&suite::batch_of(3, 51..=51)).unwrap();
+    }
 }
 
+#[cfg(feature = "rocksdb")]
 #[test]
 fn disk_space_before_the_start_of_the_log_is_freed() {
     let dir = tempfile::tempdir().unwrap();
@@ -132,40 +143,46 @@ fn disk_space_before_the_start_of_the_log_is_freed() {
 
 #[test]
 fn a_snapshot_of_another_folder_is_refused() {
-    let ((dir, file), (_other, others)) = (folder_with_snapshot(), folder_with_snapshot());
-    fs::copy(others, file).unwrap();
-    let error = refused(dir.path()).to_string();
-    assert!(error.contains("does not match its name"), "{error}");
+    for _ in each_store() {
+        let ((dir, file), (_other, others)) = (folder_with_snapshot(), folder_with_snapshot());
+        fs::copy(others, file).unwrap();
+        let error = refused(dir.path()).to_string();
+        assert!(error.contains("does not match its name"), "{error}");
+    }
 }
 
 #[test]
 fn unfinished_snapshots_of_a_closed_store_do_no_harm() {
-    let dir = folder();
-    let old = open(dir.path()).unwrap().store;
-    let mut begun = old.snapshots().create(&meta(id(3, 40))).unwrap();
-    begun.write(&[1; 300_000]).unwrap();
-    drop(old);
-    let store = open(dir.path()).unwrap().store;
-    let mut sink = store.snapshots().create(&meta(id(3, 40))).unwrap();
-    sink.write(&[2; 300_000]).unwrap();
-    drop(begun);
-    sink.finish().unwrap();
-    let source = store.snapshots().open(id(3, 40)).unwrap();
-    assert!(source.read_chunk(1).unwrap().iter().all(|byte| *byte == 2));
+    for _ in each_store() {
+        let dir = folder();
+        let old = open(dir.path()).unwrap().store;
+        let mut begun = old.snapshots().create(&meta(id(3, 40))).unwrap();
+        begun.write(&[1; 300_000]).unwrap();
+        drop(old);
+        let store = open(dir.path()).unwrap().store;
+        let mut sink = store.snapshots().create(&meta(id(3, 40))).unwrap();
+        sink.write(&[2; 300_000]).unwrap();
+        drop(begun);
+        sink.finish().unwrap();
+        let source = store.snapshots().open(id(3, 40)).unwrap();
+        assert!(source.read_chunk(1).unwrap().iter().all(|byte| *byte == 2));
+    }
 }
 
 #[test]
 fn a_snapshot_that_a_write_will_refer_to_is_not_removed() {
-    let dir = folder();
-    let mut store = open(dir.path()).unwrap().store;
-    take(&*store, id(3, 40));
-    let snapshots = store.snapshots();
-    crash_point::stop_at(CrashPoint::BatchWritten);
-    store
-        .write(&named(id(3, 40), id(3, 40), false))
-        .unwrap_err();
-    snapshots.remove(id(3, 40)).unwrap();
-    drop((store, snapshots));
-    let recovered = open(dir.path()).unwrap().recovered;
-    assert_eq!(recovered.snapshot.unwrap().last, id(3, 40));
+    for _ in each_store() {
+        let dir = folder();
+        let mut store = open(dir.path()).unwrap().store;
+        take(&*store, id(3, 40));
+        let snapshots = store.snapshots();
+        crash_point::stop_at(CrashPoint::BatchWritten);
+        store
+            .write(&named(id(3, 40), id(3, 40), false))
+            .unwrap_err();
+        snapshots.remove(id(3, 40)).unwrap();
+        drop((store, snapshots));
+        let recovered = open(dir.path()).unwrap().recovered;
+        assert_eq!(recovered.snapshot.unwrap().last, id(3, 40));
+    }
 }

@@ -1,0 +1,44 @@
+//! Runs a test with each kind of store.
+
+use std::{cell::Cell, path::Path};
+
+use raft_core::NodeId;
+
+use crate::{
+    OpenError, OpenedStore, StoreKind,
+    database::{self, Change, Database, Purpose},
+    folder::mark::Mark,
+};
+
+/// The size of segments in tests, so that even short logs have several.
+pub(crate) const SEGMENT_BYTES: u64 = 4 << 10;
+
+thread_local! {
+    static STORE: Cell<StoreKind> = Cell::default();
+}
+
+/// Returns the stores of this build. In each round of a loop over them, [`open`] creates folders with that store.
+pub(crate) fn each_store() -> impl Iterator<Item = StoreKind> {
+    let stores = [StoreKind::Segments, StoreKind::RocksDb].into_iter();
+    let stores = stores.filter(|store| store.check_available(Path::new("")).is_ok());
+    stores.inspect(|store| {
+        eprintln!("store: {store}");
+        STORE.set(*store);
+    })
+}
+
+pub(crate) fn open(dir: &Path, node: Option<NodeId>) -> Result<OpenedStore, OpenError> {
+    match STORE.get() {
+        StoreKind::Segments => crate::open_small_segments(dir, node, SEGMENT_BYTES),
+        store => crate::open_folder(dir, node, store),
+    }
+}
+
+/// Changes the database of a closed folder, without the rules of the store and without its mark file.
+pub(crate) fn rewrite(dir: &Path, edit: impl FnOnce(&dyn Database, &mut Change)) {
+    let mark = Mark::read(dir).unwrap().unwrap();
+    let db = database::open(dir, &mark, Purpose::Start).unwrap();
+    let (db, mut change) = (db.into_writable().unwrap(), Change::new());
+    edit(&*db, &mut change);
+    db.write(&mut change).unwrap();
+}
