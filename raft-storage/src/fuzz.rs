@@ -114,7 +114,7 @@ pub fn segments(data: &[u8]) {
     }
     let mut replay = Replay::default();
     for (segment, file) in (1..).zip(&files) {
-        replay.segment(segment, file, u64::MAX - 1);
+        replay.segment(segment, file);
     }
     replay.finish(claim, LogIndex::ZERO);
     let mut found = Vec::new();

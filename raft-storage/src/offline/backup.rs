@@ -27,7 +27,7 @@ use super::{
     export::{ExportFormat, write},
 };
 use crate::{
-    Damage, DurableState, OpenError, SnapshotSource as _, StorageError, StoredItem,
+    Damage, OpenError, SnapshotSource as _, StorageError, StoredItem,
     database::{self, Change, Database, Purpose, segments::FrameId},
     folder::{
         DATABASE, Folder,
@@ -118,12 +118,7 @@ pub(super) fn copy_folder(
         copy_snapshot(source, &temporary.dir)?;
     }
     mark.node = owner.node;
-    mark.claim = DurableState {
-        starts,
-        records: found.state.records,
-        hard_state: found.hard_state(),
-        position: found.outline.last(),
-    };
+    mark.claim = found.claim(starts);
     Mark::create(&temporary.dir, mark)?;
     let checked = open_checked(&Folder::unlocked(&temporary.dir), mark, Purpose::Read);
     let summary = BackupSummary::of(&checked.map_err(|error| error.in_folder(to))?);

@@ -60,10 +60,10 @@ pub fn convert(dir: &Path, to: &Path) -> Result<BackupSummary, OfflineError> {
     if left.is_none_or(|copy| copy.conversion != original.conversion) {
         let view = inspect_folder(Folder::unlocked(dir), Purpose::Read);
         let view = view.map_err(|error| error.in_folder(dir))?;
-        // A copy that an interrupted conversion has left is outdated if the node has run since.
+        // A copy that an interrupted conversion has left is only used if the original has not changed since.
         let content = view.content.as_ref();
-        let state = content.map(|(_, found, owner)| (owner.starts, found.state.records));
-        if left.is_none_or(|copy| Some((copy.claim.starts, copy.claim.records)) != state) {
+        let state = content.map(|(_, found, owner)| found.claim(owner.starts));
+        if left.is_none_or(|copy| Some(copy.claim) != state) {
             check_target(dir, to)?;
             let snapshot = snapshot_of(&view)?;
             let mark = MarkRecord {
@@ -81,6 +81,9 @@ pub fn convert(dir: &Path, to: &Path) -> Result<BackupSummary, OfflineError> {
     let mut new = open_mark(to)?;
     let checked = open_checked(&copy, new.record(), Purpose::Read);
     let summary = BackupSummary::of(&checked.map_err(|error| error.in_folder(to))?);
+    if original.conversion.is_none() {
+        new.write_conversion(id)?;
+    }
     old.write_conversion(new.record().conversion)?;
     crash_point::reached(CrashPoint::OriginalDisabled)?;
     new.write_conversion(None)?;

@@ -172,8 +172,12 @@ impl SegmentFiles {
         if is_full || !self.spares().numbers.is_empty() {
             return Ok(());
         }
+        // An existing file with this name may be a spare that the writer has just taken.
+        let mut file = match options().create_new(true).open(&path) {
+            Err(error) if error.kind() == ErrorKind::AlreadyExists => return Ok(()),
+            created => created.map_err(StorageError::io("create", &path))?,
+        };
         let zeros = vec![0; bytes.min(ZEROS_BYTES) as usize];
-        let mut file = create(&path)?;
         for _ in (0..bytes / zeros.len() as u64).take_while(|_| goes_on()) {
             if let Err(error) = file.write_all(&zeros).and_then(|()| file.sync_data()) {
                 remove(&path)?;
@@ -204,10 +208,16 @@ impl SegmentFiles {
     }
 }
 
-fn create(path: &Path) -> Result<File, StorageError> {
+fn options() -> OpenOptions {
     let mut options = OpenOptions::new();
     options.write(true).create(true).mode(0o600);
-    options.open(path).map_err(StorageError::io("create", path))
+    options
+}
+
+fn create(path: &Path) -> Result<File, StorageError> {
+    options()
+        .open(path)
+        .map_err(StorageError::io("create", path))
 }
 
 fn remove(path: &Path) -> Result<(), StorageError> {

@@ -89,8 +89,8 @@ pub(super) fn exist_in(dir: &Path) -> Result<bool, StorageError> {
 }
 
 impl Segments {
-    /// Reads all segments in `dir`. Beside a running node, this ends with the frame that `mark` claims, because later
-    /// ones may be written while they are read.
+    /// Reads all segments in `dir`. Beside a running node, the frames after the one that `mark` claims may be written
+    /// while they are read, so they cannot show damage.
     pub(super) fn open(
         dir: &Path,
         mark: &MarkRecord,
@@ -100,10 +100,10 @@ impl Segments {
         let is_read_only = matches!(purpose, Purpose::Read | Purpose::ReadInUse);
         let read_lock = is_read_only.then(|| files.lock_for_reading()).flatten();
         let (mut segments, mut kept_open) = (files.segments()?, BTreeMap::new());
-        let mut limit = u64::MAX - 1;
+        let mut replay = Replay::default();
         if purpose == Purpose::ReadInUse {
-            limit = mark.frame.number;
-            for &segment in segments.range(..=mark.frame.segment) {
+            replay.written_after = Some(mark.frame.number);
+            for &segment in &segments {
                 let path = files.path(segment);
                 match File::open(&path) {
                     Ok(file) => drop(kept_open.insert(segment, file)),
@@ -114,7 +114,7 @@ impl Segments {
             }
             segments = kept_open.keys().copied().collect();
         }
-        let (mut replay, mut bytes) = (Replay::default(), Vec::new());
+        let mut bytes = Vec::new();
         for segment in segments {
             let path = files.path(segment);
             bytes.clear();
@@ -123,7 +123,7 @@ impl Segments {
                 None => File::open(&path).and_then(|mut file| file.read_to_end(&mut bytes)),
             };
             read.map_err(StorageError::io("read", &path))?;
-            replay.segment(segment, &bytes, limit);
+            replay.segment(segment, &bytes);
         }
         replay.finish(mark.frame, mark.claim.position.index);
         let writer = Writer {
@@ -231,20 +231,34 @@ impl Database for Segments {
     }
 
     fn scan(&self, from: LogIndex, through: LogIndex, each: &mut dyn FnMut(LogPart<'_>) -> bool) {
-        let (mut next, mut bytes, mut truncations) = (from, Vec::new(), None);
+        let (mut next, mut bytes) = (from, Vec::new());
+        // The number of truncations when the first run was found.
+        let mut began = None;
         loop {
             let index = lock(&self.index);
-            if *truncations.get_or_insert(index.truncations) != index.truncations {
+            let truncations = index.truncations;
+            if began.is_some_and(|began| began != truncations) {
                 return;
             }
             let extents = index.since(next).take_while(|e| e.first <= through);
             let extents: Vec<Extent> = extents.take(EXTENTS_AT_ONCE).cloned().collect();
             drop(index);
-            let scan = |extent| self.scan_extent(extent, (next, through), &mut bytes, each);
-            if !extents.iter().all(scan) || extents.len() < EXTENTS_AT_ONCE {
+            let mut outdated = false;
+            let mut each = |part: LogPart<'_>| {
+                // A truncation moves the rest of a run to the newest segment, after which its old one can be removed.
+                let failed = !matches!(part, LogPart::Run(..));
+                outdated = failed && lock(&self.index).truncations != truncations;
+                !outdated && {
+                    began = Some(truncations);
+                    each(part)
+                }
+            };
+            let scan = |extent| self.scan_extent(extent, (next, through), &mut bytes, &mut each);
+            if extents.iter().all(scan) && extents.len() == EXTENTS_AT_ONCE {
+                next = extents[EXTENTS_AT_ONCE - 1].last.next();
+            } else if !outdated {
                 return;
             }
-            next = extents[EXTENTS_AT_ONCE - 1].last.next();
         }
     }
 

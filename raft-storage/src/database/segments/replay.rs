@@ -40,12 +40,14 @@ pub(crate) struct Replay {
     pub(crate) last_frame: Option<(Position, Vec<u8>)>,
     /// What is wrong, with the number of the segment.
     pub(crate) damage: Vec<(u64, Damage)>,
+    /// Beside a running node, the last frame that is known to be complete. Later ones count as far as they follow it.
+    pub(crate) written_after: Option<u64>,
     segments: Vec<u64>,
 }
 
 impl Replay {
-    /// Reads the next segment. Frames with a number above `limit` are ignored.
-    pub(crate) fn segment(&mut self, segment: u64, bytes: &[u8], limit: u64) {
+    /// Reads the next segment.
+    pub(crate) fn segment(&mut self, segment: u64, bytes: &[u8]) {
         if self.segments.is_empty() {
             self.end = Position::start_of(segment);
         }
@@ -53,11 +55,7 @@ impl Replay {
         let (mut offset, mut last_frame) = (0, None);
         while offset < bytes.len() {
             let (at, rest) = (Position::start_of(segment).plus(offset), &bytes[offset..]);
-            let header = Header::decode(rest, at).filter(|header| {
-                header.log == *self.log.get_or_insert(header.log)
-                    && self.number < header.number
-                    && header.number <= limit
-            });
+            let header = Header::decode(rest, at);
             let frame = header.and_then(|header| self.frame(header, rest, at));
             offset += frame.map_or(SECTOR, <[u8]>::len);
             last_frame = frame.map(|frame| (at, frame)).or(last_frame);
@@ -69,10 +67,22 @@ impl Replay {
 
     /// Handles a header, and returns its frame if it is intact.
     fn frame<'b>(&mut self, header: Header, rest: &'b [u8], at: Position) -> Option<&'b [u8]> {
+        if header.log != *self.log.get_or_insert(header.log) {
+            // This file is from another folder. Further in a file, the header could be a part of an old command.
+            let foreign = (at.segment, Damage::NoRecord { at: 0 });
+            self.damage.extend((at.offset == 0).then_some(foreign));
+            return None;
+        }
+        if !(self.number + 1..u64::MAX).contains(&header.number) {
+            return None;
+        }
         // The oldest segment can begin with any number.
         let is_next = header.number == self.number + 1 || self.number == 0 && at == self.end;
         let begins_segment = self.end.offset > 0 && at == self.next_segment();
         if !is_next || at != self.end && !begins_segment {
+            if self.written_after.is_some_and(|last| last <= self.number) {
+                return None;
+            }
             self.report_gap(at);
         }
         // This frame was begun, so the one before it had been synced.

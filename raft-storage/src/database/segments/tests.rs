@@ -80,7 +80,7 @@ fn the_encoding_does_not_change() {
     let header = b"\x03\0\0\0\0\0\0\0\0\0\0\x07\0\0\0\0\0\0\0\x09\0\0\0\0\0\0\x02\0";
     assert_eq!((&frame[..28], frame.len()), (&header[..], 512));
     assert_eq!(frame[36..53], *b"\x10\0\x01\0\0\0\x01kv\x11\0\x01\0\0\0\0d");
-    assert_eq!(frame[28..36], [0; 8]);
+    assert_eq!(frame[28..36], [11, 133, 172, 89, 244, 58, 172, 211]);
 }
 
 #[test]
@@ -129,6 +129,75 @@ fn a_missing_segment_is_refused_with_its_path() {
         fs::rename(dir.path().join("db/away"), path).unwrap();
     }
     assert_eq!(open(dir.path()).unwrap().recovered.last, id(1, 17));
+}
+
+#[test]
+fn a_segment_of_another_folder_is_refused_and_not_deleted() {
+    let [dir, other] = [1, 10].map(|last| {
+        let dir = tempfile::tempdir().unwrap();
+        drop(store_with(dir.path(), last));
+        dir
+    });
+    let name = "db/000000000002.segment";
+    fs::copy(other.path().join(name), dir.path().join(name)).unwrap();
+    let error = open(dir.path()).unwrap_err().to_string();
+    assert!(
+        error.contains(name) && dir.path().join(name).exists(),
+        "{error}"
+    );
+}
+
+#[test]
+fn a_running_node_is_read_beyond_an_outdated_mark() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut store = store_with(dir.path(), 1);
+    let mark = fs::read(dir.path().join("mark")).unwrap();
+    for index in 2..=20 {
+        store.write(&batch_of(1, index..=index)).unwrap();
+    }
+    fs::write(dir.path().join("mark"), mark).unwrap();
+    let last = || {
+        assert_eq!(offline::verify(dir.path()).unwrap().problems, []);
+        offline::status(dir.path()).unwrap().content.unwrap().last
+    };
+    assert_eq!(last(), id(1, 20));
+    // The reader has passed the frame of entry 11 before it was written, and finds later ones.
+    let file = File::options()
+        .write(true)
+        .open(&files(dir.path(), SEGMENT)[1]);
+    file.unwrap().write_all_at(&[0; 512], 1536).unwrap();
+    assert_eq!(last(), id(1, 10));
+}
+
+#[test]
+fn zeros_are_not_written_into_a_spare_that_the_writer_has_taken() {
+    let dir = tempfile::tempdir().unwrap();
+    let taken = dir.path().join("000000000002.spare");
+    fs::write(&taken, "a frame").unwrap();
+    SegmentFiles::new(dir.path())
+        .write_spare(2, &|| true)
+        .unwrap();
+    assert!(fs::read(taken).unwrap() == b"a frame");
+}
+
+#[test]
+fn a_scan_ends_without_damage_if_its_segment_is_reused_after_a_truncation() {
+    let dir = tempfile::tempdir().unwrap();
+    drop(store_with(dir.path(), 10));
+    crate::test_stores::rewrite(dir.path(), |db, _| {
+        let mut found = Vec::new();
+        let scanned = db.runs(LogIndex(1), LogIndex::MAX, |run, _| {
+            if found.is_empty() {
+                let mut change = Change::new();
+                change.delete_runs(LogIndex(8), LogIndex(10));
+                db.write(&mut change).unwrap();
+                fs::write(&files(dir.path(), SEGMENT)[1], "reused").unwrap();
+            }
+            found.push(run.first.index.0);
+            Ok(true)
+        });
+        assert_eq!((scanned.is_ok(), found), (true, (1..=7).collect()));
+    });
 }
 
 #[test]
@@ -236,7 +305,7 @@ fn readers_never_see_damage_while_segments_are_deleted_and_reused() {
 }
 
 #[test]
-fn old_segments_are_reused_or_deleted_but_not_overwritten_for_another_reader() {
+fn old_segments_are_freed_but_not_overwritten_for_another_reader() {
     let dir = tempfile::tempdir().unwrap();
     let mut store = store_with(dir.path(), 200);
     let mut seen = 0;
@@ -267,13 +336,24 @@ fn old_segments_are_reused_or_deleted_but_not_overwritten_for_another_reader() {
     wait_until("space is not freed", || {
         (count(SEGMENT), count("spare")) == (1, 1)
     });
-    let old = fs::read(&files(dir.path(), "spare")[0]).unwrap();
-    assert_eq!(old[0], 3, "the spare is an old segment");
     for index in 301..=308 {
         store.write(&batch_of(1, index..=index)).unwrap();
     }
     drop(store);
     assert_eq!(open(dir.path()).unwrap().recovered.last, id(1, 308));
+}
+
+#[test]
+fn an_old_segment_becomes_a_new_one() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut files = SegmentFiles::new(dir.path());
+    files.max_bytes = 4;
+    files.start_writing(1).unwrap();
+    fs::write(files.path(1), "old").unwrap();
+    files.remove_before(2).unwrap();
+    files.begin(3).unwrap();
+    assert_eq!(files.segments().unwrap(), [3].into());
+    assert_eq!(fs::read(files.path(3)).unwrap(), b"old");
 }
 
 #[test]

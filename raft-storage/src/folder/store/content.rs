@@ -103,6 +103,16 @@ impl DatabaseContent {
         self.state.hard_state
     }
 
+    /// Returns the claim of a mark file for this content and this number of starts.
+    pub(crate) fn claim(&self, starts: u64) -> DurableState {
+        DurableState {
+            starts,
+            records: self.state.records,
+            hard_state: self.hard_state(),
+            position: self.outline.last(),
+        }
+    }
+
     /// Returns the state for `raft_core`.
     pub(crate) fn recovered(&mut self) -> Recovered {
         let snapshot = self.state.pointer.as_ref();
@@ -189,10 +199,8 @@ impl DatabaseContent {
             || !self.outline.contained(marked.position);
         if lost {
             let found = DurableState {
-                starts,
-                records: self.state.records,
-                hard_state: theirs,
                 position: self.at_or_last(marked.position.index),
+                ..self.claim(starts)
             };
             let (marked, found) = (marked.into(), found.into());
             return Err(OpenError::LogLost { dir, marked, found });

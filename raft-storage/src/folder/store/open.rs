@@ -21,7 +21,7 @@ use super::{
     state::{self, NodeRecords},
 };
 use crate::{
-    Damage, DurableState, Identity, OpenError, OpenedStore, StorageError, StoreKind, StoredItem,
+    Damage, Identity, OpenError, OpenedStore, StorageError, StoreKind, StoredItem,
     database::{self, Change, Database, Purpose},
     folder::{
         Folder, exists, limits,
@@ -191,13 +191,7 @@ fn record_start(
     crash_point::reached(CrashPoint::IdentityWritten)?;
     // An earlier start may have created files, and ended before it synced the folder.
     sync_folder(folder.path())?;
-    let claim = DurableState {
-        starts: owner.starts,
-        records: found.state.records,
-        hard_state: found.hard_state(),
-        position: found.outline.last(),
-    };
-    mark.write_both(owner.node, claim)
+    mark.write_both(owner.node, found.claim(owner.starts))
 }
 
 /// A database that was read and contains everything that it must, with its content and its owner.

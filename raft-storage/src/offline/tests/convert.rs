@@ -4,9 +4,10 @@ use super::*;
 use crate::folder::store::crash_point::{self, CrashPoint};
 
 fn is_disabled(dir: &Path) -> bool {
-    let before = files(dir);
+    let content = || (files(&dir.join("db")), fs::read(dir.join("mark")).unwrap());
+    let before = content();
     let opened = test_stores::open(dir, Some(NODE));
-    matches!(opened, Err(OpenError::Converted { .. })) && files(dir) == before
+    matches!(opened, Err(OpenError::Converted { .. })) && content() == before
 }
 
 #[test]
@@ -24,7 +25,6 @@ fn a_conversion_keeps_everything_and_disables_the_original() {
             let error = convert(dir.path(), target).unwrap_err().to_string();
             assert!(error.contains("was disabled by a conversion"), "{error}");
         }
-        convert(&to, dir.path()).unwrap_err();
         convert(&to, &back).unwrap();
         assert_eq!(
             (store_kind(&back).unwrap(), content(&back)),
