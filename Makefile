@@ -3,6 +3,7 @@
 # CARGO_TARGET_DIR   cargo's target folder (default: target)
 # RAFT_ACTOR_CACHE   what is kept between builds: the RocksDB archive, tools, released programs (default: ~/.cache/raft-actor)
 # PROFILE            the profile of the nodes and the harness: release (default) or dev, which has debug assertions
+# STORE=segments     `make demo` and `make chat` without RocksDB; `make kill` and `make crash` with this store only
 # QUICK=1            the short form of a verification tool or benchmark
 
 SHELL := /bin/bash
@@ -13,7 +14,8 @@ MAKEFLAGS += --no-print-directory
 TARGET := $(abspath $(or $(CARGO_TARGET_DIR),target))
 PORT ?= 7001
 PROFILE ?= release
-PROGRAMS = $(TARGET)/$(if $(filter dev,$(PROFILE)),debug,$(PROFILE))
+PROFILE_FOLDER = $(if $(filter dev,$(PROFILE)),debug,$(PROFILE))
+PROGRAMS = $(TARGET)/$(PROFILE_FOLDER)
 
 export CARGO_TARGET_DIR := $(TARGET)
 # Programs that measure write their figures here, and print them as `FIGURE area.name value unit floor ok|missed`.
@@ -35,10 +37,23 @@ LIBRARIES = $(addprefix --package ,raft-actor-core raft-actor-storage raft-actor
 help: ## this list
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "  make %-14s %s\n", $$1, $$2 }' $(firstword $(MAKEFILE_LIST))
 
+# Without RocksDB, the programs and their data have a folder of their own. The dependencies are shared.
+ifeq ($(STORE),segments)
+demo chat: export CARGO_TARGET_DIR := $(TARGET)/segments
+demo chat: export CARGO_BUILD_BUILD_DIR := $(TARGET)
+demo chat: PROGRAMS = $(TARGET)/segments/$(PROFILE_FOLDER)
+demo chat: BUILD = cargo build $(LOCKED) --package demo-chat --package harness --no-default-features --profile $(PROFILE)
+endif
+
+.PHONY: store
+store: $(if $(filter-out rocksdb,$(STORE)),,rocksdb)
+	$(if $(filter-out rocksdb segments,$(STORE)),$(error STORE= must be rocksdb or segments; it is $(STORE)))
+	@scripts/setup rust
+
 # With QUICK=1, as in `docs-check`, the scripted conversation reuses the programs of `make test`.
 .PHONY: demo
 demo: PROFILE := dev
-demo: rocksdb ## run three nodes, and chat on the first one (PORT=7001: the first of three ports)
+demo: store ## run three nodes, and chat on the first one (PORT=7001: the first of three ports; STORE=segments: no C++)
 	@if [[ -t 0 && -t 1 ]]; then \
 		$(BUILD) --bin demo-chat; PROGRAMS=$(PROGRAMS) PORT=$(PORT) scripts/demo; \
 	else \
@@ -47,7 +62,7 @@ demo: rocksdb ## run three nodes, and chat on the first one (PORT=7001: the firs
 
 .PHONY: chat
 chat: PROFILE := dev
-chat: rocksdb ## run node ID=1, 2 or 3 of a chat in this terminal
+chat: store ## run node ID=1, 2 or 3 of a chat in this terminal
 	@$(BUILD) --bin demo-chat
 	@PROGRAMS=$(PROGRAMS) PORT=$(PORT) ID=$(ID) scripts/chat
 
@@ -86,6 +101,7 @@ lint: setup-lint rocksdb ## check format, clippy, API documentation, licences, a
 	@for file in scripts/* .ci/run; do bash -n "$$file"; done
 	scripts/purity
 	cargo clippy $(LOCKED) --workspace --all-targets -- -D warnings
+	cargo clippy $(LOCKED) $(addprefix --package ,demo-chat raftctl examples harness) --no-default-features -- -D warnings
 	cargo clippy $(LOCKED) $(LIBRARIES) --lib --features raft-actor-storage/fuzzing,raft-actor-net/fuzzing,raft-actor/fuzzing -- -D warnings
 	cargo clippy $(LOCKED) --manifest-path tests/fuzz/Cargo.toml -- -D warnings
 	scripts/peers --lint

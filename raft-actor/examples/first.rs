@@ -1,39 +1,34 @@
 //! Runs node 1, 2 or 3 of a cluster: the argument says which one.
 
-use anyhow::Context as _;
 use raft_actor::{Config, Event, NodeId, Phase, Position, Raft};
 
-#[tokio::main]
-async fn main() -> anyhow::Result<()> {
-    let id: u64 = std::env::args()
-        .nth(1)
-        .context("missing node id: 1, 2 or 3")?
-        .parse()?;
-    let peers = (1..=3).map(|n| (NodeId(n), format!("127.0.0.1:{}", 7000 + n)));
-    let config = Config::new(NodeId(id))
-        .peers(peers)
-        .data_dir(format!("data/{id}"));
-
-    let raft = Raft::start(config).await?;
-    // A new cluster starts only when all of its nodes have been started.
-    let mut node = raft.watch().await?;
-    while matches!(node.borrow().phase, Phase::Forming { .. }) {
-        eprintln!("{:?}", node.borrow_and_update().phase);
-        node.changed().await?;
+fn main() {
+    if let Err(error) = raft_actor::block_on(run()) {
+        eprintln!("error: {error}");
+        std::process::exit(1);
     }
+}
 
-    let mut events = raft.subscribe(Position::Start).await?;
+async fn run() -> Result<(), Box<dyn std::error::Error>> {
+    let id = std::env::args().nth(1).and_then(|id| id.parse().ok());
+    let id = id.ok_or("expected a node id: 1, 2 or 3")?;
+    let peers = (1..=3).map(|n| (NodeId(n), format!("127.0.0.1:{}", 7000 + n)));
+    let config = Config::new(NodeId(id)).peers(peers);
+    let raft = Raft::start(config.data_dir(format!("data/{id}"))).await?;
+
+    eprintln!("waiting for the other nodes");
+    let mut node = raft.watch().await?;
+    node.wait_for(|node| node.leader.is_some() || matches!(node.phase, Phase::Failed(_)))
+        .await?;
 
     let committed = raft.propose(format!("hello from {id}")).await?;
     println!("committed at {}", committed.index);
 
+    let mut events = raft.subscribe(Position::Start).await?;
     loop {
         if let Event::Delivered(event) = events.recv().await? {
-            println!(
-                "{} {}",
-                event.index,
-                String::from_utf8_lossy(&event.command)
-            );
+            let text = String::from_utf8_lossy(&event.command);
+            println!("{} {text}", event.index);
         }
     }
 }

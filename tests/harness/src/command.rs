@@ -67,7 +67,7 @@ enum Command {
     },
     /// Tests outcomes, reads, subscriptions and snapshots of a replicated program under kills, pauses and partitions.
     Api {
-        /// Runs only this part [default: all except first-from-nothing; --quick also skips first].
+        /// Runs only this part [default: all].
         part: Option<api::Part>,
         #[command(flatten)]
         form: Form,
@@ -198,9 +198,7 @@ fn run(command: Command) -> Result<bool> {
         } => catchup::run(mib, mib_per_s, form),
         Command::Hostile { form } => hostile::run(form),
         Command::Docs { documents, form } => docs::run(&documents, form),
-        Command::First { program, folder } => {
-            api::first::deliver(&program, &folder).map(|_took| true)
-        }
+        Command::First { program, folder } => api::first::deliver(&program, &folder).map(|()| true),
         Command::Replica(arguments) => std::process::exit(replicas::program::run(&arguments)),
         Command::Crashed(process) => crash::process(process),
         Command::StandIn { name, arguments } => docs::stand_in(&name, &arguments),

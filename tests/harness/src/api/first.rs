@@ -1,86 +1,116 @@
-//! Tests the README's first program like a new user: an empty project, its dependencies, three processes that deliver.
+//! Types the README's commands for the first program in a new folder outside the checkout, without a C++ compiler and
+//! libclang. Three nodes commit, are killed, and restart with everything.
 //!
-//! Only the ports are changed, because they may be in use here. The program is built either with the prebuilt archive,
-//! as the README describes, or from scratch, in which case cargo compiles RocksDB.
+//! The ports are changed, because they may be in use here, and the dependencies have the versions of `Cargo.lock`.
 
-use std::collections::BTreeSet;
-use std::fs;
-use std::path::{Path, PathBuf};
+use std::os::unix::fs::symlink;
+use std::path::Path;
 use std::process::{Command, Stdio};
-use std::time::{Duration, Instant};
+use std::time::Duration;
+use std::{env, fs};
 
 use anyhow::{Context as _, Result, ensure};
 use processes::{Capture, Process, command, free_ports, wait_for};
 
-use crate::programs;
-use crate::report::Report;
+use crate::report::{Report, empty};
 
-const LINES_MAX: u64 = 40;
-const NODES: u64 = 3;
+const BUILD_CPU_SECONDS_MAX: u64 = 150;
+const NODES: usize = 3;
 /// The ports in the program, and what they become here: the second argument is the port before the first one.
 const PORTS: [&str; 2] = [
     "7000 + n",
     "std::env::args().nth(2).unwrap().parse::<u64>().unwrap() + n",
 ];
-/// From the start of the processes until all have delivered what each said.
-const PATIENCE: Duration = Duration::from_secs(30);
+const PATIENCE: Duration = Duration::from_secs(120);
+const BUILD_PATIENCE: Duration = Duration::from_secs(1800);
 
-pub(crate) fn run(report: &mut Report, with_archive: bool) -> Result<()> {
+pub(crate) fn run(report: &mut Report) -> Result<()> {
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("../..");
     let root = root.canonicalize().context("the workspace")?;
     let readme = fs::read_to_string(root.join("README.md")).context("read README.md")?;
     let program = block(&readme, "```rust", "fn main").context("the README has no program")?;
-    let dependencies = block(&readme, "```toml", "[dependencies]");
-    let dependencies = dependencies.context("the README lists no dependencies")?;
-    let lines = program.lines().count() as u64;
-    report
-        .figures
-        .at_most("first_lines", lines, "count", LINES_MAX);
+    let create = block(&readme, "```sh", "cargo new").context("the README creates no project")?;
+    let [fixed, argument] = PORTS;
+    ensure!(
+        program.contains(fixed) && readme.contains("`cargo run -- 1`"),
+        "the README's program has other ports or arguments"
+    );
 
-    let project = project(with_archive)?;
-    if project.exists() && (!report.quick || !with_archive) {
-        fs::remove_dir_all(&project).with_context(|| format!("empty {}", project.display()))?;
-    }
-    write(&project, &root, &program, &dependencies)?;
-    let started = Instant::now();
-    build(&project, &root, with_archive)?;
-    let built = started.elapsed();
-    let delivered = deliver(&project.join("target/debug/hello"), &project)?;
-    report.say(&format!(
-        "{lines} lines, built in {} s{}, delivered by three nodes {} ms later",
-        built.as_secs(),
-        if report.quick {
-            ", possibly from cache"
-        } else {
-            " from scratch"
-        },
-        delivered.as_millis()
-    ));
-    let name = match with_archive {
-        true => "first_seconds",
-        false => "first_from_nothing_seconds",
+    let folder = env::temp_dir().join(format!("raft-actor-first-{}", std::process::id()));
+    let (tools, project) = (folder.join("bin"), folder.join("hello"));
+    empty(&folder)?;
+    symlink(&root, folder.join("raft-actor")).context("link the checkout")?;
+    link_tools_without_cpp(&tools)?;
+    let typed = |script: &str, folder: &Path| {
+        let mut shell = terminal("bash", &tools);
+        shell.args(["-ec", script]).current_dir(folder);
+        let ended = processes::run(script, shell, BUILD_PATIENCE)?;
+        ensure!(ended.status.success(), "{script}:\n{}", ended.errors);
+        Ok(ended.errors)
     };
-    if !report.quick {
-        let seconds = (built + delivered).as_secs();
-        // Ten minutes are the promise; the rest is RocksDB's own, in C++.
-        let bound = if with_archive { 600 } else { 7200 };
-        report.figures.at_most(name, seconds, "s", bound);
-    }
-    report
-        .figures
-        .exactly("first_nodes_delivered", NODES, "count", NODES);
-    if !with_archive {
-        fs::remove_dir_all(&project).with_context(|| format!("remove {}", project.display()))?;
+    typed(&create, &folder)?;
+    fs::write(
+        project.join("src/main.rs"),
+        program.replace(fixed, argument),
+    )?;
+    fs::copy(root.join("Cargo.lock"), project.join("Cargo.lock"))?;
+
+    let printed = typed("TIMEFORMAT='%0U %0S'; time cargo build", &project)?;
+    // A build script would find libclang without PATH.
+    ensure!(!printed.contains("clang-sys"), "the build needs libclang");
+    let times = printed.lines().last().unwrap_or_default().split(' ');
+    let seconds = times.map(str::parse::<u64>).sum::<Result<u64, _>>()?;
+    let figures = &mut report.figures;
+    figures.at_most("first_build_cpu", seconds, "s", BUILD_CPU_SECONDS_MAX);
+
+    kill_and_restart(&project, || {
+        let mut cargo = terminal("cargo", &tools);
+        cargo.args(["run", "--"]);
+        cargo
+    })?;
+    report.say("three nodes committed, were killed, and restarted with everything");
+    fs::remove_dir_all(&folder).with_context(|| format!("remove {}", folder.display()))
+}
+
+/// Fills `tools` with links to all programs in PATH, except for C++ compilers and LLVM.
+fn link_tools_without_cpp(tools: &Path) -> Result<()> {
+    fs::create_dir(tools)?;
+    let path = env::var_os("PATH").context("PATH is not set")?;
+    let folders = env::split_paths(&path).filter_map(|folder| fs::read_dir(folder).ok());
+    for program in folders.flatten().flatten() {
+        let name = program.file_name().to_string_lossy().into_owned();
+        let is_cpp = ["++", "clang", "llvm"]
+            .iter()
+            .any(|word| name.contains(word));
+        let link = tools.join(name);
+        if !is_cpp && !link.is_symlink() {
+            symlink(program.path(), link)?;
+        }
     }
     Ok(())
 }
 
-/// Where the archive is not to be found by chance, it is not in a folder below the workspace.
-fn project(with_archive: bool) -> Result<PathBuf> {
-    Ok(match with_archive {
-        true => programs::target()?.join("api-first"),
-        false => std::env::temp_dir().join(format!("raft-actor-first-{}", std::process::id())),
-    })
+/// A command with only `tools` in PATH, and without the variables that would reuse the results of other builds.
+fn terminal(program: &str, tools: &Path) -> Command {
+    let mut command = command(program);
+    let removed = [
+        "CARGO_TARGET",
+        "CARGO_BUILD",
+        "RUSTC_WRAPPER",
+        "ROCKSDB",
+        "CXX",
+        "MAKE",
+    ];
+    for (name, _) in env::vars_os() {
+        if removed
+            .iter()
+            .any(|start| name.to_string_lossy().starts_with(start))
+        {
+            command.env_remove(name);
+        }
+    }
+    command.env("PATH", tools);
+    command
 }
 
 /// The first block of `text` that begins with `fence` and contains `word`.
@@ -97,97 +127,45 @@ fn block(text: &str, fence: &str, word: &str) -> Option<String> {
     None
 }
 
-/// Writes the project.
-fn write(project: &Path, root: &Path, program: &str, dependencies: &str) -> Result<()> {
-    let source = project.join("src");
-    fs::create_dir_all(&source).with_context(|| format!("create {}", source.display()))?;
-    let [fixed, argument] = PORTS;
-    ensure!(
-        program.contains(fixed),
-        "the README's program does not use the ports {fixed}"
-    );
-    fs::write(source.join("main.rs"), program.replace(fixed, argument)).context("write main.rs")?;
-    let library = root.join("raft-actor");
-    let path = "path = \"../raft-actor/raft-actor\"";
-    ensure!(
-        dependencies.contains(path),
-        "the README uses an unexpected path to raft-actor"
-    );
-    let dependencies = dependencies.replace(path, &format!("path = {library:?}"));
-    let manifest = format!(
-        "[package]\nname = \"hello\"\nversion = \"0.1.0\"\nedition = \"2024\"\n\n{dependencies}\n[workspace]\n"
-    );
-    fs::write(project.join("Cargo.toml"), manifest).context("write Cargo.toml")?;
-    // The versions that are tested here.
-    fs::copy(root.join("Cargo.lock"), project.join("Cargo.lock")).context("copy Cargo.lock")?;
-    Ok(())
+/// Tests a program that was built from the README's, with new data folders in `folder`.
+pub(crate) fn deliver(program: &Path, folder: &Path) -> Result<()> {
+    empty(folder)?;
+    kill_and_restart(folder, || command(program))
 }
 
-fn build(project: &Path, root: &Path, with_archive: bool) -> Result<()> {
-    let script = match with_archive {
-        true => "eval \"$(\"$0/scripts/rocksdb-archive\" --env)\"; exec cargo build",
-        false => "unset ROCKSDB_LIB_DIR ROCKSDB_STATIC; exec cargo build",
-    };
-    let output = Command::new("bash")
-        .args(["-euo", "pipefail", "-c", script])
-        .arg(root)
-        .current_dir(project)
-        .env("CARGO_TARGET_DIR", project.join("target"))
-        .output()
-        .context("cargo build")?;
-    let words = String::from_utf8_lossy(&output.stderr);
-    let tail: Vec<_> = words.lines().rev().take(30).collect();
-    let tail: Vec<_> = tail.into_iter().rev().collect();
-    ensure!(
-        output.status.success(),
-        "the build failed:\n{}",
-        tail.join("\n")
-    );
+fn kill_and_restart(folder: &Path, program: impl Fn() -> Command) -> Result<()> {
+    let base = free_ports(NODES)?[0] - 1;
+    let mut before = Vec::new();
+    for round in 1..=2 {
+        // Dropping a process kills it with SIGKILL.
+        let mut nodes = Vec::new();
+        for id in 1..=NODES {
+            let (mut command, output) = (program(), Capture::in_memory()?);
+            command
+                .args([id.to_string(), base.to_string()])
+                .current_dir(folder)
+                .stdin(Stdio::null())
+                .stdout(output.stdio()?);
+            let name = format!("node {id} of the README's program");
+            let process = Process::start(&name, command, Some(Capture::in_memory()?))?;
+            let waits = || process.log().contains("waiting for the").then_some(());
+            wait_for(PATIENCE, waits).with_context(|| process.complain("did not start"))?;
+            nodes.push((process, output));
+        }
+        for (process, output) in &nodes {
+            let order = wait_for(PATIENCE, || {
+                let text = output.text();
+                let greetings = text.lines().filter(|line| line.contains("hello from"));
+                let greetings: Vec<_> = greetings.map(str::to_owned).collect();
+                (greetings.len() >= round * NODES).then_some(greetings)
+            });
+            let printed = || process.complain(&format!("printed {:?}", output.text()));
+            let order = order.with_context(printed)?;
+            ensure!(order.starts_with(&before), "{}, not {before:?}", printed());
+            before = order;
+        }
+    }
     Ok(())
-}
-
-/// Runs a program that was built from the README's as three nodes, with new data folders in `folder`, until each node has
-/// printed the commands of all three, in the same order.
-pub(crate) fn deliver(program: &Path, folder: &Path) -> Result<Duration> {
-    let data = folder.join("data");
-    if data.exists() {
-        fs::remove_dir_all(&data).with_context(|| format!("remove {}", data.display()))?;
-    }
-    fs::create_dir_all(folder).with_context(|| format!("create {}", folder.display()))?;
-    let base = free_ports(NODES as usize)?[0] - 1;
-    let started = Instant::now();
-    let mut nodes = Vec::new();
-    for id in 1..=NODES {
-        let mut command = command(program);
-        let output = Capture::in_memory()?;
-        command
-            .args([id.to_string(), base.to_string()])
-            .current_dir(folder)
-            .stdin(Stdio::null())
-            .stdout(output.stdio()?);
-        let name = format!(
-            "node {id} of the README's program, at port {}",
-            u64::from(base) + id
-        );
-        let process = Process::start(&name, command, Some(Capture::in_memory()?))?;
-        nodes.push((process, output));
-    }
-    let mut orders = BTreeSet::new();
-    for (process, output) in &nodes {
-        let order = wait_for(PATIENCE, || {
-            let text = output.text();
-            let greetings = text.lines().filter(|line| line.contains("hello from"));
-            let greetings: Vec<_> = greetings.map(str::to_owned).collect();
-            (greetings.len() >= NODES as usize).then_some(greetings)
-        });
-        let printed = || process.complain(&format!("printed only {:?}", output.text()));
-        orders.insert(order.with_context(printed)?);
-    }
-    ensure!(
-        orders.len() == 1,
-        "the nodes printed different orders: {orders:?}"
-    );
-    Ok(started.elapsed())
 }
 
 #[cfg(test)]

@@ -29,20 +29,14 @@ pub(crate) enum Part {
     Big,
     /// A replica that diverges reports it and stops serving.
     Diverge,
-    /// The README's first program, in an empty project, with the prebuilt archive.
+    /// The README's first program builds without a C++ compiler, and its nodes survive being killed.
     First,
-    /// The same without the archive: RocksDB is compiled, which takes many minutes.
-    FirstFromNothing,
 }
 
 pub(crate) fn run(part: Option<Part>, form: Form) -> Result<bool> {
     report::run("api", form, |report| {
         let mut parts = Part::value_variants().to_vec();
-        parts.retain(|other| match part {
-            Some(part) => *other == part,
-            // Both compile for minutes.
-            None => *other != Part::FirstFromNothing && !(report.quick && *other == Part::First),
-        });
+        parts.retain(|other| part.is_none_or(|part| *other == part));
         report.parts(&parts, |part, report, random| match part {
             Part::Once => once::run(report, random),
             Part::Linear => linear::run(report, random),
@@ -50,8 +44,7 @@ pub(crate) fn run(part: Option<Part>, form: Form) -> Result<bool> {
             Part::Slow => slow::run(report),
             Part::Big => big::run(report),
             Part::Diverge => diverge::run(report),
-            Part::First => first::run(report, true),
-            Part::FirstFromNothing => first::run(report, false),
+            Part::First => first::run(report),
         })
     })
 }

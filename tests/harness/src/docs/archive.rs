@@ -1,4 +1,4 @@
-//! Follows the README's instructions for linking the RocksDB archive into a project, and checks what cargo links.
+//! Follows docs/stores.md to link the RocksDB archive into a project, and checks what cargo links.
 //!
 //! Only the package that would compile RocksDB is built: its build script decides and reports what is linked.
 
@@ -7,14 +7,15 @@ use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-const README: &str = include_str!("../../../../README.md");
+const PAGE: &str = include_str!("../../../../docs/stores.md");
+
 /// The body of the fence of `language` that contains `word`.
 fn fence<'a>(language: &str, word: &str) -> &'a str {
     let opening = format!("```{language}\n");
-    let bodies = README.split(opening.as_str()).skip(1);
+    let bodies = PAGE.split(opening.as_str()).skip(1);
     let mut bodies = bodies.filter_map(|rest| rest.split("```").next());
     let body = bodies.find(|body| body.contains(word));
-    body.unwrap_or_else(|| panic!("the README has no {language} with {word}"))
+    body.unwrap_or_else(|| panic!("the page has no {language} with {word}"))
 }
 
 /// Cargo's target folder, in which this test lies.
@@ -23,7 +24,7 @@ fn target() -> PathBuf {
     test.ancestors().nth(3).unwrap().to_path_buf()
 }
 
-/// Runs `script` in `folder` as a new terminal would: without what the README's other commands have exported.
+/// Runs `script` in `folder` as a new terminal would: without what the page's other commands have exported.
 fn run(folder: &Path, script: &str) -> String {
     let output = Command::new("bash")
         .args(["-euo", "pipefail", "-c", script])
@@ -44,7 +45,7 @@ fn run(folder: &Path, script: &str) -> String {
     printed
 }
 
-/// A project with the README's dependencies, beside `raft-actor`.
+/// A project with the page's dependencies, beside `raft-actor`.
 fn project(folder: &Path) {
     let dependencies = fence("toml", "[dependencies]");
     fs::create_dir_all(folder.join("src")).unwrap();
@@ -55,7 +56,7 @@ fn project(folder: &Path) {
 }
 
 #[test]
-fn a_project_that_does_what_the_readme_says_links_the_archive_and_compiles_no_cpp() {
+fn a_project_that_does_what_the_page_says_links_the_archive_and_compiles_no_cpp() {
     let root = Path::new(env!("CARGO_MANIFEST_DIR"))
         .ancestors()
         .nth(2)

@@ -4,6 +4,7 @@
 //!   was built with. Targets that `make test` already runs are skipped.
 //! - `cargo run -p P --bin B` runs the built program B from that profile, whatever the command asks for, because
 //!   `--release` would rebuild the workspace. `cargo build` does nothing.
+//! - `cargo new` only creates the folder, and `cargo add` does nothing: `make api PART=first` runs them.
 
 use std::collections::BTreeSet;
 use std::env;
@@ -175,6 +176,11 @@ impl Repository {
     }
 
     fn cargo(&self, arguments: &[String]) -> Result<Option<Command>> {
+        match arguments {
+            [new, name] if new == "new" => return Ok(fs::create_dir(name).map(|()| None)?),
+            [add, ..] if add == "add" => return Ok(None),
+            _ => {}
+        }
         let own = arguments.iter().position(|word| word == "--");
         let (own, handed_on) = match own {
             Some(place) => (&arguments[..place], &arguments[place + 1..]),
