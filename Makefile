@@ -3,7 +3,7 @@
 # CARGO_TARGET_DIR   cargo's target folder (default: target)
 # RAFT_ACTOR_CACHE   what is kept between builds: the RocksDB archive, tools, released programs (default: ~/.cache/raft-actor)
 # PROFILE            the profile of the nodes and the harness: release (default) or dev, which has debug assertions
-# STORE=segments     `make demo` and `make chat` without RocksDB; `make kill` and `make crash` with this store only
+# STORE=segments     `make demo` and `make chat` without RocksDB; kill, crash and the benchmarks with this store only
 # QUICK=1            the short form of a verification tool or benchmark
 
 SHELL := /bin/bash
@@ -29,6 +29,7 @@ LOCKED := $(if $(wildcard Cargo.lock),--locked)
 BUILD = cargo build $(LOCKED) --workspace --profile $(PROFILE)
 # With --examples, the dependencies get the same features as for the tests, so the libraries are compiled only once.
 ALL_PROGRAMS = --bins $(if $(filter dev,$(PROFILE)),--examples)
+STORE_FLAG = $(if $(STORE),--store $(STORE))
 
 WORKSPACES = . tests/fuzz bench/peers
 LIBRARIES = $(addprefix --package ,raft-actor-core raft-actor-storage raft-actor-net raft-actor)
@@ -120,7 +121,7 @@ doc: rocksdb ## build the API documentation
 bench: rocksdb ## measure throughput, latency and CPU time of clusters
 	@mkdir -p $(FIGURES_DIR)
 	cargo build $(LOCKED) --profile fast --package bench --bins
-	scripts/tcmalloc $(TARGET)/fast/bench matrix $(if $(QUICK),--quick) $(if $(ONLY),--only "$(ONLY)")
+	scripts/tcmalloc $(TARGET)/fast/bench matrix $(STORE_FLAG) $(if $(QUICK),--quick) $(if $(ONLY),--only "$(ONLY)")
 
 # PWD is the folder in which make was called, and not the one that -C names.
 .PHONY: archive-toml
@@ -162,13 +163,13 @@ order: programs
 
 .PHONY: kill
 kill: programs
-	$(HARNESS) kill $(if $(STORE),--store $(STORE)) $(if $(ROUNDS),--rounds $(ROUNDS)) $(FORM)
+	$(HARNESS) kill $(STORE_FLAG) $(if $(ROUNDS),--rounds $(ROUNDS)) $(FORM)
 
 # Mounting needs root, and failing system calls need strace. The short form skips by name what it cannot do.
 .PHONY: crash
 crash: programs
 	@scripts/setup crash$(if $(QUICK), || true)
-	$(HARNESS) crash $(PART) $(if $(STORE),--store $(STORE)) $(FORM)
+	$(HARNESS) crash $(PART) $(STORE_FLAG) $(FORM)
 
 .PHONY: api
 api: programs
@@ -290,14 +291,14 @@ instructions: rocksdb
 bench-storage: rocksdb
 	@mkdir -p $(FIGURES_DIR)
 	cargo build $(LOCKED) --release --workspace --bins
-	$(TARGET)/release/bench storage $(if $(QUICK),--quick)
+	$(TARGET)/release/bench storage $(STORE_FLAG) $(if $(QUICK),--quick)
 
 # A workspace of its own, and a folder of its own in the target folder. An interrupted run continues where it stopped.
 .PHONY: peers
 peers: rocksdb
 	@mkdir -p $(FIGURES_DIR)
 	cargo build $(LOCKED) --profile fast --package bench --bins
-	scripts/peers --bench $(TARGET)/fast/bench $(if $(QUICK),--quick) $(if $(PEERS),--peers $(PEERS))
+	scripts/peers --bench $(TARGET)/fast/bench $(STORE_FLAG) $(if $(QUICK),--quick) $(if $(PEERS),--peers $(PEERS))
 
 # Known vulnerabilities, if the advisory database can be downloaded.
 .PHONY: audit
