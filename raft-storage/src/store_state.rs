@@ -365,7 +365,7 @@ mod tests {
             log_start: LogId::new(Term(1), LogIndex(2)),
             replaces_log: false,
         });
-        state.write(&batch).unwrap();
+        StoreState::write(&mut state, &batch).unwrap();
         state
     }
 
@@ -373,7 +373,11 @@ mod tests {
     fn the_encoding_is_stable_and_detects_damage() {
         let mut bytes = used().encode();
         assert_eq!(StoreState::load("here", Some(&bytes)).unwrap(), used());
-        assert_eq!(crc32c::crc32c(&bytes), 0, "users have stored these bytes");
+        assert_eq!(
+            crc32c::crc32c(&bytes),
+            0xebf1_6a7b,
+            "users have stored these bytes"
+        );
         bytes[20] ^= 1;
         let error = StoreState::load("here", Some(&bytes)).unwrap_err();
         let expected = "here: the record \"state\" does not match its checksum";

@@ -2,10 +2,10 @@
 
 use std::thread;
 
-use raft_core::Term;
+use raft_core::{ClusterId, HardState, Term};
 
 use super::*;
-use crate::{Batch, MetadataUpdate, suite};
+use crate::{Batch, MetadataUpdate, StorageError, suite};
 
 const NODE: NodeId = NodeId(1);
 
