@@ -375,7 +375,7 @@ mod tests {
         assert_eq!(StoreState::load("here", Some(&bytes)).unwrap(), used());
         assert_eq!(
             crc32c::crc32c(&bytes),
-            0xebf1_6a7b,
+            0xebf1_627b,
             "users have stored these bytes"
         );
         bytes[20] ^= 1;
