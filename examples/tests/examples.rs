@@ -94,3 +94,11 @@ fn tail_continues_where_it_stopped_and_mails_each_order_once() {
         "{lines:#?}"
     );
 }
+
+#[test]
+fn store_continues_its_log_after_each_restart() {
+    let lines = run("store", env!("CARGO_BIN_EXE_store"));
+    let indexes = after(&lines, "committed entry ").into_iter().map(number);
+    assert_eq!(lines.len(), 3, "{lines:#?}");
+    assert!(indexes.is_sorted_by(|a, b| a < b), "{lines:#?}");
+}

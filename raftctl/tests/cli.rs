@@ -18,7 +18,7 @@ use raft_core::{
     ClusterId, Entry, EntryKind, HardState, Incarnation, LogId, LogIndex, NodeId, SnapshotMeta,
     SnapshotWrite, Term, membership::Configuration,
 };
-use raft_storage::{Batch, MetadataUpdate, open_rocksdb, suite};
+use raft_storage::{Batch, MetadataUpdate, OpenError, OpenedStore, StoreKind, open_folder, suite};
 use serde_json::Value;
 use tempfile::TempDir;
 
@@ -38,10 +38,24 @@ fn known() -> Configuration {
     known
 }
 
-/// The folder of a member of a cluster of three, with 120 entries in term 3.
+fn open(dir: &Path, node: Option<NodeId>) -> Result<OpenedStore, OpenError> {
+    open_folder(dir, node, StoreKind::default())
+}
+
+/// The stores that this build includes.
+fn stores() -> impl Iterator<Item = StoreKind> {
+    let other = Some(StoreKind::Segments).filter(|store| *store != StoreKind::default());
+    other.into_iter().chain([StoreKind::default()])
+}
+
 fn member() -> TempDir {
+    member_with(StoreKind::default())
+}
+
+/// The folder of a member of a cluster of three, with 120 entries in term 3.
+fn member_with(kind: StoreKind) -> TempDir {
     let dir = tempfile::tempdir().unwrap();
-    let mut store = open_rocksdb(dir.path(), Some(NODE)).unwrap().store;
+    let mut store = open_folder(dir.path(), Some(NODE), kind).unwrap().store;
     let record = MetadataUpdate {
         known: Some(known()),
         cluster: Some(ClusterId(0xabc)),
@@ -62,7 +76,7 @@ fn member() -> TempDir {
 }
 
 fn compact(dir: &Path, last: LogId) {
-    let mut store = open_rocksdb(dir, Some(NODE)).unwrap().store;
+    let mut store = open(dir, Some(NODE)).unwrap().store;
     let meta = SnapshotMeta {
         last,
         configuration: Configuration::of([NodeId(1), NODE, NodeId(3)]).into(),
@@ -93,40 +107,44 @@ fn path(dir: &Path) -> &str {
 
 #[test]
 fn a_status_tells_people_and_scripts_the_same() {
-    let dir = member();
-    let dir = path(dir.path());
-    let (code, text, _) = told(&["log", "status", dir]);
-    assert_eq!(code, 0, "{text}");
-    for expected in [
-        "node           2\n",
-        "in use         no\n",
-        "members        1 (incarnation 00000000000000000000000000000001)\n",
-        "               3 (incarnation 00000000000000000000000000000003, at 10.0.0.3:7001)\n",
-        "log            entries 1 to 120 (120 entries",
-        "terms          term 3: 1 to 120",
-        "cursors        \"printer\" at 9",
-        "a vote for node 1, entries up to 120 (of term 3)",
-        "a node can start on this folder",
-    ] {
-        assert!(text.contains(expected), "{expected}\nis not in\n{text}");
+    for kind in stores() {
+        let dir = member_with(kind);
+        let dir = path(dir.path());
+        let (code, text, _) = told(&["log", "status", dir]);
+        assert_eq!(code, 0, "{text}");
+        for expected in [
+            "node           2\n",
+            "in use         no\n",
+            "members        1 (incarnation 00000000000000000000000000000001)\n",
+            "               3 (incarnation 00000000000000000000000000000003, at 10.0.0.3:7001)\n",
+            "log            entries 1 to 120 (120 entries",
+            "terms          term 3: 1 to 120",
+            "cursors        \"printer\" at 9",
+            "a vote for node 1, entries up to 120 (of term 3)",
+            "a node can start on this folder",
+        ] {
+            assert!(text.contains(expected), "{expected}\nis not in\n{text}");
+        }
+        let (code, lines) = json(&["log", "status", dir]);
+        let status = &lines[0];
+        assert_eq!((code, lines.len()), (0, 1));
+        assert_eq!(
+            (status["opens"].as_bool(), status["node"].as_u64()),
+            (Some(true), Some(2))
+        );
+        assert_eq!(status["content"]["log"]["entries"], 120);
+        assert_eq!(status["content"]["cursors"]["printer"], 9);
+        assert_eq!(status["mark"], status["database"]);
+        assert_eq!(status["departed"], false);
+        assert_eq!(status["store"], kind.to_string());
+        assert!(text.contains(&format!("store          {kind}\n")), "{text}");
+        let third = &status["content"]["members"]["3"];
+        assert_eq!(
+            (&third["votes"], &third["tls_name"]),
+            (&true.into(), &Value::Null)
+        );
+        assert_eq!(third["address"], "10.0.0.3:7001");
     }
-    let (code, lines) = json(&["log", "status", dir]);
-    let status = &lines[0];
-    assert_eq!((code, lines.len()), (0, 1));
-    assert_eq!(
-        (status["opens"].as_bool(), status["node"].as_u64()),
-        (Some(true), Some(2))
-    );
-    assert_eq!(status["content"]["log"]["entries"], 120);
-    assert_eq!(status["content"]["cursors"]["printer"], 9);
-    assert_eq!(status["mark"], status["database"]);
-    assert_eq!(status["departed"], false);
-    let third = &status["content"]["members"]["3"];
-    assert_eq!(
-        (&third["votes"], &third["tls_name"]),
-        (&true.into(), &Value::Null)
-    );
-    assert_eq!(third["address"], "10.0.0.3:7001");
 }
 
 /// Runs it with a limit of the shell: its exit code, and all that it wrote.
@@ -139,7 +157,7 @@ fn limited(limit: &str, args: &[&str]) -> (i32, String) {
 fn too_few_open_files_are_not_said_to_be_the_folders_fault() {
     let dir = member();
     // A node runs on it.
-    let _node = open_rocksdb(dir.path(), Some(NODE)).unwrap();
+    let _node = open(dir.path(), Some(NODE)).unwrap();
     let temp = tempfile::tempdir().unwrap();
     let copy = temp.path().join("copy");
     let (dir, copy) = (path(dir.path()), path(&copy));
@@ -278,7 +296,7 @@ fn a_node_would_not_start_on_a_read_only_file_system() {
 #[test]
 fn a_status_tells_who_is_not_a_member_yet_and_who_is_none_any_more() {
     let dir = tempfile::tempdir().unwrap();
-    drop(open_rocksdb(dir.path(), None).unwrap());
+    drop(open(dir.path(), None).unwrap());
     let (code, text, _) = told(&["log", "status", path(dir.path())]);
     assert_eq!(code, 0, "{text}");
     assert!(text.contains("node           not a member yet"), "{text}");
@@ -291,7 +309,7 @@ fn a_status_tells_who_is_not_a_member_yet_and_who_is_none_any_more() {
         known: Some(known().reduced_to([NodeId(1), NodeId(3)])),
         ..MetadataUpdate::default()
     };
-    let mut store = open_rocksdb(dir.path(), None).unwrap().store;
+    let mut store = open(dir.path(), None).unwrap().store;
     store.record(&left).unwrap();
     store.close().unwrap();
     let (code, text, _) = told(&["log", "status", path(dir.path())]);
@@ -323,7 +341,7 @@ fn the_members_are_told_as_recorded_and_as_in_the_log() {
         text.contains("in the log     no membership change"),
         "{text}"
     );
-    let mut store = open_rocksdb(dir.path(), None).unwrap().store;
+    let mut store = open(dir.path(), None).unwrap().store;
     let mut configuration = known().reduced_to([NODE, NodeId(3)]);
     configuration.learners.extend([4, 5].map(NodeId));
     configuration.joining.insert(NodeId(4));
@@ -363,45 +381,47 @@ fn the_members_are_told_as_recorded_and_as_in_the_log() {
 
 #[test]
 fn a_refused_folder_is_told_in_the_nodes_own_words() {
-    let dir = member();
-    fs::remove_file(dir.path().join("mark")).unwrap();
-    let refusal = open_rocksdb(dir.path(), Some(NODE))
-        .unwrap_err()
-        .to_string();
-    let (code, text, _) = told(&["log", "status", path(dir.path())]);
-    assert_eq!(code, 1);
-    assert!(
-        text.contains(&format!("a node would not start on this folder: {refusal}")),
-        "{text}"
-    );
-    let (code, lines) = json(&["log", "status", path(dir.path())]);
-    assert_eq!((code, &lines[0]["refusal"]), (1, &Value::from(refusal)));
-    let (code, lines) = json(&["log", "verify", path(dir.path())]);
-    assert_eq!((code, &lines[0]["whole"]), (1, &Value::from(false)));
+    for kind in stores() {
+        let dir = member_with(kind);
+        fs::remove_file(dir.path().join("mark")).unwrap();
+        let refusal = open(dir.path(), Some(NODE)).unwrap_err().to_string();
+        let (code, text, _) = told(&["log", "status", path(dir.path())]);
+        assert_eq!(code, 1);
+        assert!(
+            text.contains(&format!("a node would not start on this folder: {refusal}")),
+            "{text}"
+        );
+        let (code, lines) = json(&["log", "status", path(dir.path())]);
+        assert_eq!((code, &lines[0]["refusal"]), (1, &Value::from(refusal)));
+        let (code, lines) = json(&["log", "verify", path(dir.path())]);
+        assert_eq!((code, &lines[0]["whole"]), (1, &Value::from(false)));
+    }
 }
 
 #[test]
 fn entries_are_listed_from_and_through() {
-    let dir = member();
-    let dir = path(dir.path());
-    let (code, text, _) = told(&["log", "entries", dir, "--from", "118", "--through", "119"]);
-    let lines: Vec<_> = text
-        .lines()
-        .map(|l| l.split_whitespace().collect::<Vec<_>>())
-        .collect();
-    assert_eq!(code, 0);
-    assert_eq!(lines[0], ["index", "term", "kind", "bytes", "data"]);
-    assert_eq!(
-        lines[1],
-        [
-            "118", "3", "command", "19", "entry", "118", "of", "term", "3"
-        ]
-    );
-    assert_eq!(lines.len(), 3);
-    let (_, lines) = json(&["log", "entries", dir, "--limit", "2", "--data"]);
-    assert_eq!(lines.len(), 2);
-    assert_eq!(lines[0]["preview"], "entry 1 of term 3");
-    assert_eq!(lines[0]["data_hex"], "656e7472792031206f66207465726d2033");
+    for kind in stores() {
+        let dir = member_with(kind);
+        let dir = path(dir.path());
+        let (code, text, _) = told(&["log", "entries", dir, "--from", "118", "--through", "119"]);
+        let lines: Vec<_> = text
+            .lines()
+            .map(|l| l.split_whitespace().collect::<Vec<_>>())
+            .collect();
+        assert_eq!(code, 0);
+        assert_eq!(lines[0], ["index", "term", "kind", "bytes", "data"]);
+        assert_eq!(
+            lines[1],
+            [
+                "118", "3", "command", "19", "entry", "118", "of", "term", "3"
+            ]
+        );
+        assert_eq!(lines.len(), 3);
+        let (_, lines) = json(&["log", "entries", dir, "--limit", "2", "--data"]);
+        assert_eq!(lines.len(), 2);
+        assert_eq!(lines[0]["preview"], "entry 1 of term 3");
+        assert_eq!(lines[0]["data_hex"], "656e7472792031206f66207465726d2033");
+    }
 }
 
 #[test]
@@ -422,7 +442,7 @@ fn a_range_without_entries_is_explained() {
 #[test]
 fn the_first_entry_is_described_to_people_and_keeps_its_name_for_scripts() {
     let dir = tempfile::tempdir().unwrap();
-    let mut store = open_rocksdb(dir.path(), Some(NODE)).unwrap().store;
+    let mut store = open(dir.path(), Some(NODE)).unwrap().store;
     // The encoding of `ClusterFormation`: version 1, cluster 0xabc, and node 2 with folder 7.
     let number = |number: u128| [&[0xc4_u8, 16][..], &number.to_be_bytes()].concat();
     let data = [&[0x93, 1][..], &number(0xabc), &[0x91, 0x92, 2], &number(7)].concat();
@@ -450,91 +470,95 @@ fn the_first_entry_is_described_to_people_and_keeps_its_name_for_scripts() {
 
 #[test]
 fn a_verification_ends_with_0_with_1_or_with_2() {
-    let dir = member();
-    compact(dir.path(), id(3, 100));
-    let (code, text, _) = told(&["log", "verify", path(dir.path())]);
-    assert_eq!(code, 0, "{text}");
-    assert!(
-        text.contains("1 snapshot chunks") && text.contains("no problem found"),
-        "{text}"
-    );
-    let folder = fs::read_dir(dir.path().join("snapshots")).unwrap();
-    let file = folder.last().unwrap().unwrap().path();
-    let mut bytes = fs::read(&file).unwrap();
-    let at = bytes.len() - 30;
-    bytes[at] ^= 1;
-    fs::write(&file, bytes).unwrap();
-    let (code, text, _) = told(&["log", "verify", path(dir.path())]);
-    assert_eq!(code, 1);
-    let problem = format!(
-        "problem: {}: chunk 0 of the snapshot: does not match its checksum",
-        file.display()
-    );
-    assert!(
-        text.contains(&problem) && text.contains("1 problem found"),
-        "{text}"
-    );
-    let (code, lines) = json(&["log", "verify", path(dir.path())]);
-    assert_eq!(code, 1);
-    assert_eq!(lines[0]["problems"][0]["item"], "chunk 0 of the snapshot");
-    let (code, _, error) = told(&["log", "verify", "/nowhere/at/all"]);
-    assert_eq!(code, 2);
-    assert!(
-        error.contains("/nowhere/at/all is not a data folder: it does not exist"),
-        "{error}"
-    );
+    for kind in stores() {
+        let dir = member_with(kind);
+        compact(dir.path(), id(3, 100));
+        let (code, text, _) = told(&["log", "verify", path(dir.path())]);
+        assert_eq!(code, 0, "{text}");
+        assert!(
+            text.contains("1 snapshot chunks") && text.contains("no problem found"),
+            "{text}"
+        );
+        let folder = fs::read_dir(dir.path().join("snapshots")).unwrap();
+        let file = folder.last().unwrap().unwrap().path();
+        let mut bytes = fs::read(&file).unwrap();
+        let at = bytes.len() - 30;
+        bytes[at] ^= 1;
+        fs::write(&file, bytes).unwrap();
+        let (code, text, _) = told(&["log", "verify", path(dir.path())]);
+        assert_eq!(code, 1);
+        let problem = format!(
+            "problem: {}: chunk 0 of the snapshot: does not match its checksum",
+            file.display()
+        );
+        assert!(
+            text.contains(&problem) && text.contains("1 problem found"),
+            "{text}"
+        );
+        let (code, lines) = json(&["log", "verify", path(dir.path())]);
+        assert_eq!(code, 1);
+        assert_eq!(lines[0]["problems"][0]["item"], "chunk 0 of the snapshot");
+        let (code, _, error) = told(&["log", "verify", "/nowhere/at/all"]);
+        assert_eq!(code, 2);
+        assert!(
+            error.contains("/nowhere/at/all is not a data folder: it does not exist"),
+            "{error}"
+        );
+    }
 }
 
 #[test]
 fn a_snapshot_goes_from_one_folder_to_another() {
-    let (from, to, temp) = (member(), member(), tempfile::tempdir().unwrap());
-    compact(from.path(), id(3, 100));
-    let file = temp.path().join("snapshot");
-    let export = ["snapshot", "export", path(from.path()), "--to", path(&file)];
-    let (code, text, _) = told(&export);
-    assert_eq!(code, 0, "{text}");
-    assert!(
-        text.contains("through entry 100 of term 3, 15 bytes of state"),
-        "{text}"
-    );
-    let (code, _, error) = told(&export);
-    assert_eq!(code, 2);
-    assert!(
-        error.contains("already exists") && error.contains("--force"),
-        "{error}"
-    );
-    assert_eq!(told(&[&export[..], &["--force"]].concat()).0, 0);
-    let (_, raw, _) = told(&[
-        "snapshot",
-        "export",
-        path(from.path()),
-        "--to",
-        "-",
-        "--raw",
-    ]);
-    assert_eq!(raw, "the whole state");
+    for kind in stores() {
+        let (from, to, temp) = (member_with(kind), member(), tempfile::tempdir().unwrap());
+        compact(from.path(), id(3, 100));
+        let file = temp.path().join("snapshot");
+        let export = ["snapshot", "export", path(from.path()), "--to", path(&file)];
+        let (code, text, _) = told(&export);
+        assert_eq!(code, 0, "{text}");
+        assert!(
+            text.contains("through entry 100 of term 3, 15 bytes of state"),
+            "{text}"
+        );
+        let (code, _, error) = told(&export);
+        assert_eq!(code, 2);
+        assert!(
+            error.contains("already exists") && error.contains("--force"),
+            "{error}"
+        );
+        assert_eq!(told(&[&export[..], &["--force"]].concat()).0, 0);
+        let (_, raw, _) = told(&[
+            "snapshot",
+            "export",
+            path(from.path()),
+            "--to",
+            "-",
+            "--raw",
+        ]);
+        assert_eq!(raw, "the whole state");
 
-    let import = ["snapshot", "import", path(to.path()), path(&file)];
-    let (code, text, _) = told(&import);
-    assert_eq!(code, 2);
-    assert!(
-        text.contains("20 entries stay") && text.contains("add --yes"),
-        "{text}"
-    );
-    let (_, lines) = json(&["log", "status", path(to.path())]);
-    assert_eq!(lines[0]["snapshot"], Value::Null);
-    let (code, lines) = json(&[&import[..], &["--yes"]].concat());
-    assert_eq!((code, &lines[0]["done"]), (0, &Value::from(true)));
-    assert_eq!(lines[0]["entries_kept"], 20);
-    let (_, lines) = json(&["log", "status", path(to.path())]);
-    assert_eq!(lines[0]["snapshot"]["last"]["index"], 100);
-    assert_eq!(lines[0]["content"]["log"]["entries"], 20);
-    let (code, _, error) = told(&[&import[..], &["--yes"]].concat());
-    assert_eq!(code, 1);
-    assert!(
-        error.contains("only a newer one can be imported"),
-        "{error}"
-    );
+        let import = ["snapshot", "import", path(to.path()), path(&file)];
+        let (code, text, _) = told(&import);
+        assert_eq!(code, 2);
+        assert!(
+            text.contains("20 entries stay") && text.contains("add --yes"),
+            "{text}"
+        );
+        let (_, lines) = json(&["log", "status", path(to.path())]);
+        assert_eq!(lines[0]["snapshot"], Value::Null);
+        let (code, lines) = json(&[&import[..], &["--yes"]].concat());
+        assert_eq!((code, &lines[0]["done"]), (0, &Value::from(true)));
+        assert_eq!(lines[0]["entries_kept"], 20);
+        let (_, lines) = json(&["log", "status", path(to.path())]);
+        assert_eq!(lines[0]["snapshot"]["last"]["index"], 100);
+        assert_eq!(lines[0]["content"]["log"]["entries"], 20);
+        let (code, _, error) = told(&[&import[..], &["--yes"]].concat());
+        assert_eq!(code, 1);
+        assert!(
+            error.contains("only a newer one can be imported"),
+            "{error}"
+        );
+    }
 }
 
 #[test]
@@ -563,53 +587,57 @@ fn a_file_that_is_no_snapshot_is_not_said_to_be_the_folders_fault() {
 
 #[test]
 fn a_backup_says_what_it_is_for() {
-    let (dir, temp) = (member(), tempfile::tempdir().unwrap());
-    let to = temp.path().join("copy");
-    let (code, text, _) = told(&["backup", path(dir.path()), path(&to)]);
-    assert_eq!(code, 0, "{text}");
-    assert!(
-        text.contains("120 entries of node 2") && text.contains("Never start it"),
-        "{text}"
-    );
-    let (code, _, error) = told(&["backup", path(dir.path()), path(&to)]);
-    assert_eq!(code, 2);
-    assert!(error.contains("not empty"), "{error}");
-    let (_, lines) = json(&["log", "status", path(&to)]);
-    assert_eq!(lines[0]["content"]["starts"], 0);
-    assert_eq!(lines[0]["opens"], true);
-    assert_eq!(lines[0]["backup"], true);
-    let (code, text, _) = told(&["log", "status", path(&to)]);
-    assert_eq!(code, 0, "{text}");
-    assert!(text.contains("is a backup: never start a node"), "{text}");
-    assert!(!text.contains("can start"), "{text}");
+    for kind in stores() {
+        let (dir, temp) = (member_with(kind), tempfile::tempdir().unwrap());
+        let to = temp.path().join("copy");
+        let (code, text, _) = told(&["backup", path(dir.path()), path(&to)]);
+        assert_eq!(code, 0, "{text}");
+        assert!(
+            text.contains("120 entries of node 2") && text.contains("Never start it"),
+            "{text}"
+        );
+        let (code, _, error) = told(&["backup", path(dir.path()), path(&to)]);
+        assert_eq!(code, 2);
+        assert!(error.contains("not empty"), "{error}");
+        let (_, lines) = json(&["log", "status", path(&to)]);
+        assert_eq!(lines[0]["content"]["starts"], 0);
+        assert_eq!(lines[0]["opens"], true);
+        assert_eq!(lines[0]["backup"], true);
+        let (code, text, _) = told(&["log", "status", path(&to)]);
+        assert_eq!(code, 0, "{text}");
+        assert!(text.contains("is a backup: never start a node"), "{text}");
+        assert!(!text.contains("can start"), "{text}");
+    }
 }
 
 #[test]
 fn each_restore_of_a_backup_is_another_cluster_unless_several_nodes_remain() {
-    let (dir, temp) = (member(), tempfile::tempdir().unwrap());
-    let restore = |from: &Path, name: &str, voters: &str| {
-        let copy = temp.path().join(name);
-        assert_eq!(told(&["backup", path(from), path(&copy)]).0, 0);
-        let recover = ["recover", path(&copy), "--voters", voters, "--yes"];
-        let (first, repeated) = (json(&recover).1, json(&recover).1);
-        assert_eq!(repeated[0]["done_before"], true);
-        assert_eq!(repeated[0]["cluster"], first[0]["cluster"]);
-        let (_, text, _) = told(&["log", "status", path(&copy)]);
-        assert!(
-            text.ends_with("a node can start on this folder\n"),
-            "{text}"
-        );
-        let opened = open_rocksdb(&copy, Some(NODE)).unwrap();
-        let cluster = opened.identity.cluster.unwrap();
-        assert_eq!(first[0]["cluster"], cluster.to_string());
-        cluster
-    };
-    let alone = restore(dir.path(), "a", "2");
-    assert_ne!(restore(dir.path(), "b", "2"), alone);
-    assert_ne!(restore(&temp.path().join("a"), "a2", "2"), alone);
-    let several = restore(dir.path(), "c", "2,3");
-    assert_eq!(restore(dir.path(), "d", "2,3"), several);
-    assert_eq!(restore(&temp.path().join("c"), "c2", "2,3"), several);
+    for kind in stores() {
+        let (dir, temp) = (member_with(kind), tempfile::tempdir().unwrap());
+        let restore = |from: &Path, name: &str, voters: &str| {
+            let copy = temp.path().join(name);
+            assert_eq!(told(&["backup", path(from), path(&copy)]).0, 0);
+            let recover = ["recover", path(&copy), "--voters", voters, "--yes"];
+            let (first, repeated) = (json(&recover).1, json(&recover).1);
+            assert_eq!(repeated[0]["done_before"], true);
+            assert_eq!(repeated[0]["cluster"], first[0]["cluster"]);
+            let (_, text, _) = told(&["log", "status", path(&copy)]);
+            assert!(
+                text.ends_with("a node can start on this folder\n"),
+                "{text}"
+            );
+            let opened = open(&copy, Some(NODE)).unwrap();
+            let cluster = opened.identity.cluster.unwrap();
+            assert_eq!(first[0]["cluster"], cluster.to_string());
+            cluster
+        };
+        let alone = restore(dir.path(), "a", "2");
+        assert_ne!(restore(dir.path(), "b", "2"), alone);
+        assert_ne!(restore(&temp.path().join("a"), "a2", "2"), alone);
+        let several = restore(dir.path(), "c", "2,3");
+        assert_eq!(restore(dir.path(), "d", "2,3"), several);
+        assert_eq!(restore(&temp.path().join("c"), "c2", "2,3"), several);
+    }
 }
 
 #[test]
@@ -638,7 +666,7 @@ fn commands_in_messagepack_are_shown_as_json_and_text_as_text() {
         Entry::new(Term(3), LogIndex(index), EntryKind::Command, data.into())
     };
     let dir = member();
-    let mut store = open_rocksdb(dir.path(), None).unwrap().store;
+    let mut store = open(dir.path(), None).unwrap().store;
     let mut batch = Batch::new();
     batch.push(None, None, (121..).zip(commands).map(entry).collect());
     store.write(&batch).unwrap();
@@ -657,41 +685,43 @@ fn commands_in_messagepack_are_shown_as_json_and_text_as_text() {
 
 #[test]
 fn a_recovery_says_its_price_and_waits_for_a_yes() {
-    let dir = member();
-    let dir = path(dir.path());
-    let (_, before) = json(&["log", "status", dir]);
-    let (code, text, _) = told(&["recover", dir, "--voters", "2"]);
-    assert_eq!(code, 2);
-    for expected in [
-        "1 of 3 voters remain (2)",
-        "gone for good",
-        "may become committed",
-        "the lost nodes (1, 3) must never be started again",
-        "with the same list",
-        "raftctl log status",
-        "the log ends at entry 120 of term 3, and there is no snapshot",
-        "nothing was changed: to do it, add --yes",
-    ] {
-        assert!(text.contains(expected), "{expected}\nis not in\n{text}");
-    }
-    let (code, lines) = json(&["recover", dir, "--voters", "2"]);
-    assert_eq!((code, &lines[0]["done"]), (2, &Value::from(false)));
-    assert!(lines[0]["costs"].as_array().unwrap().len() >= 5);
-    let (_, after) = json(&["log", "status", dir]);
-    assert_eq!(before, after, "without a yes nothing changes");
+    for kind in stores() {
+        let dir = member_with(kind);
+        let dir = path(dir.path());
+        let (_, before) = json(&["log", "status", dir]);
+        let (code, text, _) = told(&["recover", dir, "--voters", "2"]);
+        assert_eq!(code, 2);
+        for expected in [
+            "1 of 3 voters remain (2)",
+            "gone for good",
+            "may become committed",
+            "the lost nodes (1, 3) must never be started again",
+            "with the same list",
+            "raftctl log status",
+            "the log ends at entry 120 of term 3, and there is no snapshot",
+            "nothing was changed: to do it, add --yes",
+        ] {
+            assert!(text.contains(expected), "{expected}\nis not in\n{text}");
+        }
+        let (code, lines) = json(&["recover", dir, "--voters", "2"]);
+        assert_eq!((code, &lines[0]["done"]), (2, &Value::from(false)));
+        assert!(lines[0]["costs"].as_array().unwrap().len() >= 5);
+        let (_, after) = json(&["log", "status", dir]);
+        assert_eq!(before, after, "without a yes nothing changes");
 
-    let (code, lines) = json(&["recover", dir, "--voters", "2", "--yes"]);
-    assert_eq!((code, &lines[0]["done"]), (0, &Value::from(true)));
-    let (_, status) = json(&["log", "status", dir]);
-    assert_eq!(status[0]["content"]["cluster"], lines[0]["cluster"]);
-    assert_eq!(
-        status[0]["content"]["forced"]["voters"],
-        Value::from(vec![2])
-    );
-    assert_eq!(status[0]["opens"], true);
-    let (code, text, _) = told(&["recover", dir, "--voters", "2", "--yes"]);
-    assert_eq!(code, 0);
-    assert!(text.contains("nothing was changed"), "{text}");
+        let (code, lines) = json(&["recover", dir, "--voters", "2", "--yes"]);
+        assert_eq!((code, &lines[0]["done"]), (0, &Value::from(true)));
+        let (_, status) = json(&["log", "status", dir]);
+        assert_eq!(status[0]["content"]["cluster"], lines[0]["cluster"]);
+        assert_eq!(
+            status[0]["content"]["forced"]["voters"],
+            Value::from(vec![2])
+        );
+        assert_eq!(status[0]["opens"], true);
+        let (code, text, _) = told(&["recover", dir, "--voters", "2", "--yes"]);
+        assert_eq!(code, 0);
+        assert!(text.contains("nothing was changed"), "{text}");
+    }
 }
 
 #[test]
@@ -725,15 +755,67 @@ fn wrong_questions_end_with_2_and_a_sentence() {
 
 #[test]
 fn a_running_nodes_folder_is_read_and_not_written() {
-    let dir = member();
-    let store = open_rocksdb(dir.path(), Some(NODE)).unwrap().store;
-    let (code, text, _) = told(&["log", "status", path(dir.path())]);
-    assert_eq!(code, 0, "{text}");
-    assert!(text.contains("when it is no longer in use"), "{text}");
-    let (_, lines) = json(&["log", "status", path(dir.path())]);
-    assert_eq!(lines[0]["in_use"], true);
-    let (code, _, error) = told(&["recover", path(dir.path()), "--voters", "2", "--yes"]);
-    assert_eq!(code, 1);
-    assert!(error.contains("in use"), "{error}");
-    drop(store);
+    for kind in stores() {
+        let dir = member_with(kind);
+        let store = open(dir.path(), Some(NODE)).unwrap().store;
+        let (code, text, _) = told(&["log", "status", path(dir.path())]);
+        assert_eq!(code, 0, "{text}");
+        assert!(text.contains("when it is no longer in use"), "{text}");
+        let (_, lines) = json(&["log", "status", path(dir.path())]);
+        assert_eq!(lines[0]["in_use"], true);
+        let (code, _, error) = told(&["recover", path(dir.path()), "--voters", "2", "--yes"]);
+        assert_eq!(code, 1);
+        assert!(error.contains("in use"), "{error}");
+        drop(store);
+    }
+}
+
+#[test]
+fn a_folder_is_converted_to_the_other_store_and_back() {
+    let (first, temp) = (
+        member_with(StoreKind::Segments),
+        tempfile::tempdir().unwrap(),
+    );
+    compact(first.path(), id(3, 100));
+    let (second, third) = (temp.path().join("second"), temp.path().join("third"));
+    let (first, second, third) = (path(first.path()), path(&second), path(&third));
+    let status = |dir| json(&["log", "status", dir]).1.remove(0);
+    let entries = |dir| json(&["log", "entries", dir, "--data"]);
+    let (before, logged) = (status(first), entries(first));
+    if stores().count() == 1 {
+        let (code, _, error) = told(&["convert", first, second, "--yes"]);
+        assert!(code == 1 && error.contains("feature `rocksdb`"), "{error}");
+        return assert_eq!(status(first), before);
+    }
+    for (from, to, store) in [(first, second, "rocksdb"), (second, third, "segments")] {
+        let (code, text, _) = told(&["convert", from, to]);
+        assert!(
+            code == 2 && text.contains(&format!(" to {store}:")),
+            "{text}"
+        );
+        assert!(text.ends_with("add --yes\n") && !Path::new(to).exists());
+
+        let convert = ["convert", from, to, "--yes"];
+        let running = open(Path::new(from), None).unwrap();
+        let (code, _, error) = told(&convert);
+        assert!(code == 1 && error.contains("in use"), "{error}");
+        drop(running);
+        let before = status(from);
+        let (code, lines) = json(&convert);
+        assert_eq!((code, &lines[0]["store"]), (0, &store.into()));
+        let after = status(to);
+        assert_eq!(after["store"], store);
+        for field in ["opens", "node", "incarnation", "content"] {
+            assert_eq!(after[field], before[field]);
+        }
+        assert_eq!(entries(to), logged);
+        assert_eq!(told(&["log", "verify", to]).0, 0);
+
+        let refusal = open(Path::new(from), None).unwrap_err();
+        assert!(matches!(refusal, OpenError::Converted { .. }), "{refusal}");
+        assert_eq!(status(from)["opens"], false);
+        let another = temp.path().join("another");
+        let (code, _, error) = told(&["convert", from, path(&another), "--yes"]);
+        assert!(code == 1 && error.contains("disabled"), "{error}");
+    }
 }

@@ -26,6 +26,7 @@ mod serving;
 mod session_limit;
 mod sessions;
 mod snapshot_checks;
+mod stores;
 mod support;
 mod threads;
 mod tls;

@@ -133,8 +133,8 @@ impl StorageError {
         false
     }
 
-    /// For `map_err`: adds what was tried, and with which file.
-    pub(crate) fn io(
+    /// Returns a function for `map_err` that makes an [`Io`](Self::Io) error with this action and path.
+    pub fn io(
         action: &'static str,
         path: impl AsRef<std::path::Path>,
     ) -> impl FnOnce(io::Error) -> Self {

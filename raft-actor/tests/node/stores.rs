@@ -1,0 +1,62 @@
+//! The choice of the store: by the setting, by the existing folder, or by the program.
+
+use raft_actor::{
+    Config, LogIndex, MemoryDisk, NodeId, OpenError, Raft, StartError, StoreKind, block_on,
+};
+use raft_storage::offline::store_kind;
+
+use crate::support::lines::Lines;
+
+fn alone(name: &str) -> Config {
+    Config::new(NodeId(1)).peers([(NodeId(1), format!("memory/stores-{name}:1"))])
+}
+
+/// Starts the node, commits a command, and stops the node. No async runtime is involved.
+fn commit(config: Config) -> LogIndex {
+    let raft = block_on(Raft::start(config)).unwrap();
+    let committed = block_on(raft.propose("command")).unwrap();
+    block_on(raft.shutdown()).unwrap();
+    committed.index
+}
+
+#[test]
+fn a_new_folder_gets_the_configured_store_and_keeps_it() {
+    let dir = tempfile::tempdir().unwrap();
+    let config = alone("kept").data_dir(dir.path());
+    let (lines, _guard) = Lines::collect("raft_actor=warn");
+    let warnings = || lines.all().concat().matches("raftctl convert").count();
+    let first = commit(config.clone().store(StoreKind::Segments));
+    let second = commit(config.clone());
+    assert_eq!(warnings(), 0);
+    let third = commit(config.store(StoreKind::RocksDb));
+    assert_eq!(warnings(), 1);
+    assert!(first < second && second < third);
+    assert_eq!(store_kind(dir.path()).unwrap(), StoreKind::Segments);
+}
+
+#[test]
+fn the_default_is_rocksdb_if_the_program_includes_it() {
+    let dir = tempfile::tempdir().unwrap();
+    commit(alone("default").data_dir(dir.path()));
+    assert_eq!(store_kind(dir.path()).unwrap(), StoreKind::default());
+    #[cfg(feature = "rocksdb")]
+    assert_eq!(StoreKind::default(), StoreKind::RocksDb);
+}
+
+#[test]
+fn a_custom_store_is_opened_at_each_start() {
+    let disk = MemoryDisk::new();
+    let config = alone("custom").custom_store(move |node| {
+        assert_eq!(node, Some(NodeId(1)));
+        disk.open(node)
+    });
+    let first = commit(config.clone());
+    assert!(commit(config.clone()) > first);
+
+    let locked = |_| Err(OpenError::Locked { dir: "mine".into() });
+    let error = block_on(Raft::start(config.custom_store(locked))).unwrap_err();
+    assert!(
+        matches!(&error, StartError::Open(error) if error.to_string().contains("mine")),
+        "{error}"
+    );
+}
