@@ -1,7 +1,8 @@
 //! The choice of the store: by the setting, by the existing folder, or by the program.
 
 use raft_actor::{
-    Config, LogIndex, MemoryDisk, NodeId, OpenError, Raft, StartError, StoreKind, block_on,
+    Config, LogIndex, MemoryDisk, NodeId, OpenError, Propose, Raft, RaftActor, Shutdown,
+    StartError, StoreKind, block_on,
 };
 use raft_storage::offline::store_kind;
 
@@ -19,19 +20,26 @@ fn commit(config: Config) -> LogIndex {
     committed.index
 }
 
-#[test]
-fn a_new_folder_gets_the_configured_store_and_keeps_it() {
+#[actix::test]
+async fn a_new_folder_gets_the_configured_store_and_keeps_it() {
+    use StoreKind::{RocksDb, Segments};
     let dir = tempfile::tempdir().unwrap();
-    let config = alone("kept").data_dir(dir.path());
+    let config = || alone("kept").data_dir(dir.path()).current_thread();
     let (lines, _guard) = Lines::collect("raft_actor=warn");
-    let warnings = || lines.all().concat().matches("raftctl convert").count();
-    let first = commit(config.clone().store(StoreKind::Segments));
-    let second = commit(config.clone());
-    assert_eq!(warnings(), 0);
-    let third = commit(config.store(StoreKind::RocksDb));
-    assert_eq!(warnings(), 1);
-    assert!(first < second && second < third);
-    assert_eq!(store_kind(dir.path()).unwrap(), StoreKind::Segments);
+    let mut last = LogIndex::ZERO;
+    for (config, warnings) in [
+        (config().store(Segments), 0),
+        (config(), 0),
+        (config().store(RocksDb), 1),
+    ] {
+        let node = RaftActor::spawn(config).unwrap();
+        let committed = node.send(Propose::new("command")).await.unwrap().unwrap();
+        node.send(Shutdown).await.unwrap().unwrap();
+        assert!(std::mem::replace(&mut last, committed.index) < last);
+        assert_eq!(store_kind(dir.path()).unwrap(), Segments);
+        let logged = lines.all().concat();
+        assert_eq!(logged.matches("raftctl convert").count(), warnings);
+    }
 }
 
 #[test]
