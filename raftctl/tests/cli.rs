@@ -154,6 +154,7 @@ fn limited(limit: &str, args: &[&str]) -> (i32, String) {
 }
 
 #[test]
+#[cfg(feature = "rocksdb")]
 fn too_few_open_files_are_not_said_to_be_the_folders_fault() {
     let dir = member();
     // A node runs on it.
@@ -177,6 +178,7 @@ fn too_few_open_files_are_not_said_to_be_the_folders_fault() {
 }
 
 #[test]
+#[cfg(feature = "rocksdb")]
 fn what_the_system_refuses_is_not_said_to_be_the_folders_fault() {
     let dir = member();
     let current = fs::read_to_string(dir.path().join("db/CURRENT")).unwrap();
