@@ -11,6 +11,7 @@ use std::time::Duration;
 use anyhow::{Context as _, Result};
 use processes::free_ports;
 
+use super::PATIENCE;
 use super::check::ask;
 use super::node::{Command, FAILED, NOT_STARTED};
 use super::store::Store;
@@ -46,8 +47,6 @@ const K_MAX: u64 = 50;
 const LIVES: u64 = 5;
 /// How soon a node must have ended.
 const END_WITHIN_MICROS: u64 = 1_000_000;
-/// A call that has not come by then never does.
-const PATIENCE: Duration = Duration::from_secs(15);
 
 const fn injection(call: &'static str, how: &'static str, files: Files) -> Injection {
     Injection {
@@ -71,8 +70,9 @@ pub(crate) fn run(report: &mut Report, mut random: Random, store: Store) -> Resu
     } else {
         ROCKSDB
     };
-    let small = store.small(8192);
     for &kind in kinds {
+        // With the smallest segments, almost every command begins a new one.
+        let small = store.small(if kind.call == "fsync" { 1024 } else { 8192 });
         let name = format!("{}-{:?}", kind.call, kind.files);
         let mut node = Node::new(report, small, &name)?;
         let mut starts = 0;
@@ -100,7 +100,7 @@ pub(crate) fn run(report: &mut Report, mut random: Random, store: Store) -> Resu
     }
     let mut extra = 0;
     for when in 1..=if report.quick { 2 } else { AT_START_MAX } {
-        let mut node = Node::new(report, small, &format!("start-{when}"))?;
+        let mut node = Node::new(report, store, &format!("start-{when}"))?;
         extra += u64::from(node.fail(report, Injection { when, ..AT_START })?.is_some());
     }
     report.say(&format!("fsync: {extra} calls failed"));
@@ -153,7 +153,7 @@ impl Node {
     fn fail_spares(&mut self, report: &mut Report) -> Result<()> {
         let mut traced = self.start(injection("write,pwrite64", "error=ENOSPC", Files::Spares))?;
         let is_done = |traced: &mut Traced| traced.acks().len() >= 300;
-        traced.wait(super::PATIENCE, is_done);
+        traced.wait(PATIENCE, is_done);
         let has_continued = is_done(&mut traced);
         let ended = traced.end()?;
         let what = "no space for spare segments";

@@ -4,6 +4,7 @@ use std::thread;
 use std::time::Duration;
 
 use anyhow::Result;
+use processes::wait_for;
 
 use super::check::look;
 use super::store::Store;
@@ -27,9 +28,15 @@ pub(crate) fn run(report: &mut Report, mut random: Random, mut store: Store) -> 
         }
         store = store.varied(&mut random);
         let before = known.acks;
-        let writer = Writer::start(store, &dir, known.clone(), random.number(), &[])?;
-        // The opening takes some tens of milliseconds, and is to be hit too.
-        let within_ms = if random.below(4) == 0 { 80 } else { 500 };
+        let mut writer = Writer::start(store, &dir, known.clone(), random.number(), &[])?;
+        // The opening takes some tens of milliseconds, and is to be hit too. On a busy machine it takes much longer.
+        let mut within_ms = 80;
+        if random.below(4) != 0 {
+            wait_for(PATIENCE, || {
+                (writer.known().acks > before || writer.has_ended()).then_some(())
+            });
+            within_ms = 300;
+        }
         thread::sleep(Duration::from_micros(random.below(within_ms * 1000)));
         writer.kill();
         let ended = writer.end(PATIENCE)?;
