@@ -6,7 +6,7 @@
 use std::os::unix::fs::symlink;
 use std::path::Path;
 use std::process::{Command, Stdio};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 use std::{env, fs};
 
 use anyhow::{Context as _, Result, ensure};
@@ -55,19 +55,19 @@ pub(crate) fn run(report: &mut Report) -> Result<()> {
     )?;
     fs::copy(root.join("Cargo.lock"), project.join("Cargo.lock"))?;
 
-    let started = Instant::now();
     let printed = typed("TIMEFORMAT='%0U %0S'; time cargo build", &project)?;
     // A build script would find libclang without PATH.
     ensure!(!printed.contains("clang-sys"), "the build needs libclang");
     let times = printed.lines().last().unwrap_or_default().split(' ');
     let seconds = times.map(str::parse::<u64>).sum::<Result<u64, _>>()?;
-    let figures = &mut report.figures;
-    // Competing processes also raise the CPU time, so the limit applies only if the build got more than one processor.
-    if started.elapsed().as_secs() < seconds {
-        figures.at_most("first_build_cpu", seconds, "s", BUILD_CPU_SECONDS_MAX);
-    } else {
-        figures.seen("first_build_cpu_on_busy_machine", seconds as f64, "s");
-    }
+    // The time depends on the machine and its load, and the short form must pass on any machine.
+    let limit = report.form(Some(BUILD_CPU_SECONDS_MAX), None);
+    match limit {
+        Some(limit) => report
+            .figures
+            .at_most("first_build_cpu", seconds, "s", limit),
+        None => report.figures.seen("first_build_cpu", seconds as f64, "s"),
+    };
 
     kill_and_restart(&project, || {
         let mut cargo = terminal("cargo", &tools);
