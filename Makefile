@@ -120,8 +120,8 @@ doc: rocksdb ## build the API documentation
 .PHONY: bench
 bench: rocksdb ## measure throughput, latency and CPU time of clusters
 	@mkdir -p $(FIGURES_DIR)
-	cargo build $(LOCKED) --profile fast --package bench --bins
-	scripts/tcmalloc $(TARGET)/fast/bench matrix $(STORE_FLAG) $(if $(QUICK),--quick) $(if $(ONLY),--only "$(ONLY)")
+	cargo build $(LOCKED) --profile $(PROFILE) --package bench --bins
+	$(PROGRAMS)/bench matrix $(STORE_FLAG) $(if $(QUICK),--quick) $(if $(ONLY),--only "$(ONLY)")
 
 # PWD is the folder in which make was called, and not the one that -C names.
 .PHONY: archive-toml
@@ -297,8 +297,8 @@ bench-storage: rocksdb
 .PHONY: peers
 peers: rocksdb
 	@mkdir -p $(FIGURES_DIR)
-	cargo build $(LOCKED) --profile fast --package bench --bins
-	scripts/peers --bench $(TARGET)/fast/bench $(STORE_FLAG) $(if $(QUICK),--quick) $(if $(PEERS),--peers $(PEERS))
+	cargo build $(LOCKED) --profile $(PROFILE) --package bench --bins
+	scripts/peers --bench $(PROGRAMS)/bench $(STORE_FLAG) $(if $(QUICK),--quick) $(if $(PEERS),--peers $(PEERS))
 
 # Known vulnerabilities, if the advisory database can be downloaded.
 .PHONY: audit
