@@ -19,6 +19,8 @@ pub(super) const STATE: &str = "state";
 /// need twice the memory and disk space of 32 MiB, and 1.7 times as long to open. 8 MiB halved the throughput of
 /// batches of 1,024 in a single run.
 const MEMTABLE_BYTES: usize = 32 << 20;
+/// Table files are passed to the disk in pieces of this size.
+const TABLE_WRITE_BYTES: u64 = 256 << 10;
 /// The number of log files that are kept, to be overwritten.
 const LOG_FILES_RECYCLED: usize = 2;
 /// The minimum and the maximum number of table files that stay open. In between, they are a quarter of the files that
@@ -39,6 +41,9 @@ pub(super) fn database(fresh: bool) -> Options {
     options.set_manual_wal_flush(false);
     // Every write is synced anyway. An additional sync in the background would only slow it down.
     options.set_wal_bytes_per_sync(0);
+    // Otherwise a whole table file reaches the disk at once, and the syncs of the log wait behind it.
+    options.set_bytes_per_sync(TABLE_WRITE_BYTES);
+    options.set_writable_file_max_buffer_size(TABLE_WRITE_BYTES);
     // A power failure can damage the last record, and after that, the database must open. So recovery stops at the
     // first damaged record instead of failing. It does the same, without an error, if the damage is in the middle; the
     // mark file detects this. The alternatives are worse: tolerate-tail refuses some ordinary power failures and
