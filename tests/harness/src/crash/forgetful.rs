@@ -6,6 +6,7 @@
 //! Invariant: it is unmounted on drop. If this process dies first, the [sweeper](crate::crash::mounts) unmounts it.
 
 use std::ffi::OsStr;
+use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
@@ -55,9 +56,11 @@ impl Mounted {
     /// Unmounts, and waits until nobody is served any more.
     pub fn unmount(mut self) -> Result<()> {
         let session = self.session.take().context("mounted")?;
-        session
-            .umount_and_join()
-            .with_context(|| format!("unmount {}", self.point.display()))
+        match session.umount_and_join() {
+            // The kernel returns this if the unmount overtakes a request, such as the release of a closed file.
+            Err(error) if error.kind() == ErrorKind::ConnectionAborted => Ok(()),
+            ended => ended.with_context(|| format!("unmount {}", self.point.display())),
+        }
     }
 }
 
