@@ -100,7 +100,7 @@ pub(crate) fn run(report: &mut Report, mut random: Random, store: Store) -> Resu
     }
     let mut extra = 0;
     for when in 1..=if report.quick { 2 } else { AT_START_MAX } {
-        let mut node = Node::new(report, store, &format!("start-{when}"))?;
+        let mut node = Node::new(report, store.small(1024), &format!("start-{when}"))?;
         extra += u64::from(node.fail(report, Injection { when, ..AT_START })?.is_some());
     }
     report.say(&format!("fsync: {extra} calls failed"));
