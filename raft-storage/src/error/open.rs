@@ -118,7 +118,7 @@ pub enum OpenError {
     },
     /// The folder uses RocksDB, or is new and should use it, but the program was built without the feature `rocksdb`.
     #[error("data folder {} needs the store rocksdb, but this program was built without the feature `rocksdb`: build it \
-             with this feature, or use the store segments. `raftctl convert` converts an existing folder", dir.display())]
+             with this feature, or use the store segments. A `raftctl` with this feature can convert an existing folder", dir.display())]
     #[non_exhaustive]
     NoRocksDb {
         /// The path that was given as the data folder.
