@@ -16,10 +16,18 @@ pub(crate) fn convert(args: &ConvertArgs, out: &mut Out) -> anyhow::Result<Exit>
     let (dir, to) = (args.dir.display(), args.to.display());
     let entries = if args.yes {
         let entries = offline::convert(&args.dir, &args.to)?.entries;
+        let next = match crate::log::is_backup(&offline::status(&args.to)?) {
+            true => {
+                format!("{to} is a backup, too: never start a node on it without `raftctl recover`")
+            }
+            false => format!(
+                "Start the node with the data folder {to}, or move that folder to the old path. If you use the setting \
+                 `store`, change it to {store}"
+            ),
+        };
         out.line(format!(
             "done: {to} uses the store {store}, and its {entries} entries were checked. {dir} is disabled, and can be \
-             deleted.\nStart the node with the data folder {to}, or move that folder to the old path. If you use the \
-             setting `store`, change it to {store}"
+             deleted.\n{next}"
         ))?;
         Some(entries)
     } else {

@@ -84,7 +84,7 @@ fn store(status: &FolderStatus) -> Option<String> {
 }
 
 /// Whether the folder is a backup that was neither started nor recovered. Only a backup has an owner but no starts.
-fn is_backup(status: &FolderStatus) -> bool {
+pub(crate) fn is_backup(status: &FolderStatus) -> bool {
     let owner = status.content.as_ref().and_then(|content| content.owner);
     matches!(owner, Some((_, _, 0)))
 }

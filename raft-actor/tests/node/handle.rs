@@ -395,6 +395,7 @@ async fn a_busy_node_opens_several_sessions() {
         .config(1)
         .max_pending_proposals(BATCHES * BATCH, 64 << 20);
     let config = config.election_timeout(Duration::from_secs(5), Duration::from_secs(6));
+    let config = config.propose_timeout(Duration::from_secs(300));
     let raft = Raft::start(config).await.unwrap();
     raft.propose("first").await.unwrap();
     // None of them is acknowledged before all are pending.

@@ -126,8 +126,8 @@ pub enum OpenError {
     },
     /// The folder was [converted](crate::offline::convert) to the other store, or is the result of a conversion that
     /// was interrupted.
-    #[error("data folder {} was disabled by a conversion to another store: start the node with the new folder. If `raftctl \
-             convert` was interrupted, run it again with the same arguments", dir.display())]
+    #[error("data folder {} was disabled by a conversion to another store: start the node with the new folder. If that one is \
+             disabled too, the conversion was interrupted: run `raftctl convert` again with the same arguments", dir.display())]
     #[non_exhaustive]
     Converted {
         /// The path that was given as the data folder.

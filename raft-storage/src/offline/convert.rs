@@ -3,13 +3,13 @@
 //! The copy is the same node: it has the same id, the same incarnation and the same number of starts. If both folders
 //! were started, the node could vote twice. So the mark files are written in this order, each durably:
 //!
-//! 1. The copy is created disabled, with a random id of the conversion.
-//! 2. The original is disabled with the same id.
+//! 1. The copy is created disabled, with a random even number as the id of the conversion.
+//! 2. The original is disabled with the next odd number.
 //! 3. The copy is enabled.
 //!
 //! Invariants:
 //! - At no time can both folders be started, not even by older programs.
-//! - A disabled folder leads to at most one enabled folder: the copy with its id.
+//! - A disabled folder leads to at most one enabled folder: its copy. An original is never enabled again.
 
 use std::path::Path;
 
@@ -53,11 +53,12 @@ pub fn convert(dir: &Path, to: &Path) -> Result<BackupSummary, OfflineError> {
     };
     original.store.check_available(dir)?;
     store.check_available(to)?;
-    let id = Some(random_id()? as u64);
+    let id = Some(random_id()? as u64 & !1);
+    let of_original = |id: Option<u64>| id.map(|id| id | 1);
     let left = Mark::read(to).ok().flatten();
     let left = left.filter(|copy| copy.incarnation == original.incarnation && copy.store == store);
-    let left = left.filter(|copy| copy.conversion.is_some());
-    if left.is_none_or(|copy| copy.conversion != original.conversion) {
+    let left = left.filter(|copy| copy.conversion.is_some_and(|id| id % 2 == 0));
+    if left.is_none_or(|copy| of_original(copy.conversion) != original.conversion) {
         let view = inspect_folder(Folder::unlocked(dir), Purpose::Read);
         let view = view.map_err(|error| error.in_folder(dir))?;
         // A copy that an interrupted conversion has left is only used if the original has not changed since.
@@ -84,7 +85,7 @@ pub fn convert(dir: &Path, to: &Path) -> Result<BackupSummary, OfflineError> {
     if original.conversion.is_none() {
         new.write_conversion(id)?;
     }
-    old.write_conversion(new.record().conversion)?;
+    old.write_conversion(of_original(new.record().conversion))?;
     crash_point::reached(CrashPoint::OriginalDisabled)?;
     new.write_conversion(None)?;
     Ok(summary)

@@ -25,6 +25,7 @@ fn a_conversion_keeps_everything_and_disables_the_original() {
             let error = convert(dir.path(), target).unwrap_err().to_string();
             assert!(error.contains("was disabled by a conversion"), "{error}");
         }
+        convert(&to, dir.path()).unwrap_err();
         convert(&to, &back).unwrap();
         assert_eq!(
             (store_kind(&back).unwrap(), content(&back)),
