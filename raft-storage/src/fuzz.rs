@@ -64,6 +64,7 @@ pub fn segments(data: &[u8]) {
     let (mut change, mut claim, mut is_intact) = (Change::new(), FrameId::default(), true);
     // The log according to the frames, and with the items of the next frame: the first entry and the size of each run.
     let (mut written, mut log) = (Vec::new(), Vec::<(u64, u64)>::new());
+    let mut shortened = None;
     for &[step, a, b, c] in data.as_chunks().0.iter().take(200) {
         let next = log.last().map_or(1, |(first, count)| first + count);
         let (segment, place) = (files.len() as u64, usize::from(u16::from_be_bytes([a, b])));
@@ -93,10 +94,7 @@ pub fn segments(data: &[u8]) {
             6 if place < file.len() && c != 0 => {
                 (file[place], is_intact) = (file[place] ^ c, false)
             }
-            7 if place < file.len() => {
-                file.truncate(place);
-                is_intact = false;
-            }
+            7 => shortened = Some((segment as usize - 1, place)),
             // Any bytes as items, in a frame with valid checksums.
             8 => {
                 let at = Position::start_of(segment).plus(file.len());
@@ -111,6 +109,10 @@ pub fn segments(data: &[u8]) {
             }
             _ => {}
         }
+    }
+    if let Some((file, len)) = shortened {
+        files[file].truncate(len);
+        is_intact = false;
     }
     let mut replay = Replay::default();
     for (segment, file) in (1..).zip(&files) {

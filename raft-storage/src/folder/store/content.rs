@@ -59,8 +59,9 @@ impl DatabaseContent {
         let (mut last_runs, mut last_bytes) = (VecDeque::new(), 0);
         // The run that contains the first entry of the log can also contain earlier ones, which do not count.
         let first = start.index.next();
-        db.runs(first, LogIndex::MAX, |run, value| {
-            if run.first.index < pointer.first_run {
+        // Earlier runs are read, too. RocksDB would find their damage in a compaction, after the folder was changed.
+        db.runs(LogIndex::ZERO, LogIndex::MAX, |run, value| {
+            if run.last() < first || run.first.index < pointer.first_run {
                 return Ok(true);
             }
             check_follows(&outline, run, first).map_err(db.damaged_run(run))?;
