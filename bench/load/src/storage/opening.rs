@@ -11,8 +11,9 @@ use std::time::{Duration, Instant};
 use anyhow::{Result, ensure};
 use processes::Figures;
 use processes::{Process, run};
+use raft_storage::open_folder;
 
-use super::writer::Store;
+use super::writer::{NODE, Store};
 use super::{Folder, PAYLOAD, field, median};
 
 /// Options of the child process that fills a store.
@@ -63,9 +64,9 @@ pub(crate) fn measure(folder: &Folder, quick: bool, figures: &mut Figures) -> Re
             let copied = folder.join("copy");
             copy(&made.path, &copied.path)?;
             let before = Instant::now();
-            let opened = Store::open(&copied)?;
+            let opened = open_folder(&copied.path, Some(NODE), copied.store)?;
             times.push(before.elapsed().as_secs_f64());
-            let found = opened.last().index.0;
+            let found = opened.recovered.last.index.0;
             ensure!(found == entries, "found {found} of {entries} entries");
             drop(opened);
             fs::remove_dir_all(&copied.path)?;
@@ -88,11 +89,11 @@ pub(crate) fn measure(folder: &Folder, quick: bool, figures: &mut Figures) -> Re
 /// The child that opens a store. It prints the seconds that this takes, and the bytes of memory that it uses then.
 pub(crate) fn open(folder: &Folder) -> Result<()> {
     let before = Instant::now();
-    let store = Store::open(folder)?;
+    let mut opened = open_folder(&folder.path, Some(NODE), folder.store)?;
     let seconds = before.elapsed().as_secs_f64();
     let memory = 1024 * field("/proc/self/status", "RssAnon:")?;
     println!("[{seconds}, {memory}]");
-    store.close()
+    Ok(opened.store.close()?)
 }
 
 /// Opens a log of `entries` entries, and one of ten times as many. Returns the ratio of the times, and the additional
@@ -102,8 +103,9 @@ pub(crate) fn growth(folder: &Folder, entries: u64) -> Result<(f64, f64)> {
         make(folder, more, 1_024, true)?;
         let open = |_| -> Result<(f64, f64)> {
             let mut command = folder.command("storage-open")?;
-            // tcmalloc would keep the buffers that were freed.
+            // The allocator must return large buffers when they are freed.
             command.env_remove("LD_PRELOAD");
+            command.env("MALLOC_MMAP_THRESHOLD_", "65536");
             let ended = run(
                 "the process that opens the store",
                 command,
