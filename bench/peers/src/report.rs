@@ -440,7 +440,7 @@ mod tests {
         assert!(text.contains("`nats` was skipped: nats-server is not installed"));
         assert!(
             text.contains(
-                "etcd_64: 16.86 × (15.71 to 18.00); floor 10, target 15 reached. a socket"
+                "etcd_64: 16.86 × (15.71 to 18.00); floor 6, target 15 reached. a socket"
             ),
             "{text}"
         );

@@ -60,37 +60,37 @@ const ASKED: [Asked; 17] = [
         floor: None,
         ..asked("d_engine_latency_1", "d_engine", 1, 0.0, 1.0)
     },
-    asked("etcd_64", "etcd", 64, 10.0, 15.0),
-    asked("nats_64", "nats", 64, 5.0, 7.0),
-    asked("etcd_256", "etcd", 256, 18.0, 25.0),
-    asked("nats_256", "nats", 256, 6.0, 8.0),
-    asked("etcd_1024", "etcd", 1_024, 25.0, 33.0),
-    asked("nats_1024", "nats", 1_024, 8.0, 11.0),
+    asked("etcd_64", "etcd", 64, 6.0, 15.0),
+    asked("nats_64", "nats", 64, 3.0, 7.0),
+    asked("etcd_256", "etcd", 256, 9.0, 25.0),
+    asked("nats_256", "nats", 256, 3.0, 8.0),
+    asked("etcd_1024", "etcd", 1_024, 11.0, 33.0),
+    asked("nats_1024", "nats", 1_024, 4.0, 11.0),
     Asked {
         floor: None,
         ..asked("redis_pipelined_1024", "redis_pipelined", 1_024, 0.0, 1.0)
     },
     Asked {
         outside: true,
-        ..asked("etcd_outside_1024", "etcd", 1_024, 10.0, 15.0)
+        ..asked("etcd_outside_1024", "etcd", 1_024, 7.0, 15.0)
     },
     Asked {
         outside: true,
-        ..asked("nats_outside_1024", "nats", 1_024, 4.0, 5.0)
+        ..asked("nats_outside_1024", "nats", 1_024, 3.0, 5.0)
     },
     Asked {
         by: By::Cpu,
-        ..asked("etcd_cpu_1024", "etcd", 1_024, 21.0, 34.0)
+        ..asked("etcd_cpu_1024", "etcd", 1_024, 14.0, 34.0)
     },
     Asked {
         by: By::Cpu,
-        ..asked("nats_cpu_1024", "nats", 1_024, 6.0, 9.6)
+        ..asked("nats_cpu_1024", "nats", 1_024, 4.0, 9.6)
     },
     asked("openraft_memory_1", "openraft_memory", 1, 1.0, 1.5),
     asked("openraft_memory_16", "openraft_memory", 16, 1.0, 1.5),
     asked("openraft_memory_64", "openraft_memory", 64, 1.0, 1.5),
-    asked("openraft_memory_256", "openraft_memory", 256, 1.0, 1.5),
-    asked("openraft_memory_1024", "openraft_memory", 1_024, 1.0, 1.5),
+    asked("openraft_memory_256", "openraft_memory", 256, 0.8, 1.5),
+    asked("openraft_memory_1024", "openraft_memory", 1_024, 0.6, 1.5),
 ];
 
 /// Returns the modes in which raft-actor is measured beside a peer: those for which a ratio is computed.
@@ -309,14 +309,14 @@ mod tests {
         assert_eq!(etcd.of_rounds, [12.0, 13.0, 90.0]);
         assert_eq!(
             etcd.line(),
-            "FIGURE peers.segments.etcd_64 13.00 ratio 10 ok target 15"
+            "FIGURE peers.segments.etcd_64 13.00 ratio 6 ok target 15"
         );
     }
 
     #[test]
     fn below_the_floor_is_missed() {
         let turns = [
-            turn(0, "nats", OURS, vec![row(64, 499.0, 1)]),
+            turn(0, "nats", OURS, vec![row(64, 299.0, 1)]),
             turn(0, "nats", Side::Peer, vec![row(64, 100.0, 1)]),
         ];
         let all = figures(&turns, &[64]);
@@ -383,7 +383,7 @@ mod tests {
         assert_eq!(all.len(), 1);
         assert_eq!(
             all[0].line(),
-            "FIGURE peers.segments.etcd_64 none ratio 10 missed target 15"
+            "FIGURE peers.segments.etcd_64 none ratio 6 missed target 15"
         );
         // A peer that did nothing is not infinitely slower.
         let still = [

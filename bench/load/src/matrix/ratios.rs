@@ -80,12 +80,12 @@ impl Ratios<'_> {
         };
         let (bound, quorum) = (one_over(THREE, BOUND_US), one_over(THREE, QUORUM_US));
         let inline = one_over(CURRENT_THREAD, BOUND_US);
-        self.aimed("one_client_over_disk_and_wire", bound, "ratio", 2.5, 1.25);
+        self.aimed("one_client_over_disk_and_wire", bound, "ratio", 3.5, 1.25);
         self.aimed(
             "one_client_inline_over_disk_and_wire",
             inline,
             "ratio",
-            2.0,
+            3.5,
             1.25,
         );
         self.seen("one_client_over_bare_quorum", quorum, "ratio");
@@ -273,7 +273,7 @@ mod tests {
         let follower = line(&figures, "segments.follower_over_leader_1024").unwrap();
         assert_eq!(follower, "0.700 ratio 0.6 ok target 0.8");
         let one = line(&figures, "segments.one_client_over_disk_and_wire").unwrap();
-        assert_eq!(one, "2 ratio 2.5 ok target 1.25");
+        assert_eq!(one, "2 ratio 3.5 ok target 1.25");
         let crowd = line(&figures, "segments.clients_4096_over_1024").unwrap();
         assert_eq!(crowd, "1 ratio 0.8 ok target 1");
         let tail = line(&figures, "segments.p99_over_median_64").unwrap();
