@@ -277,8 +277,8 @@ fn thousands(number: f64) -> String {
     text
 }
 
-/// The name under which a side of a turn is shown.
-fn shown(turn: &Turn) -> String {
+/// Returns the name of the measured system, for tables and plots.
+fn system_name(turn: &Turn) -> String {
     match turn.side {
         Side::Peer => turn.peer.clone(),
         Side::Ours(mode) => mode.name(),
@@ -289,7 +289,7 @@ fn line(name: &str, turns: &[Turn]) -> Line {
     let mut rows: BTreeMap<usize, Vec<&Row>> = BTreeMap::new();
     for row in turns
         .iter()
-        .filter(|turn| shown(turn) == name)
+        .filter(|turn| system_name(turn) == name)
         .flat_map(|turn| &turn.rows)
     {
         rows.entry(row.clients).or_default().push(row);
@@ -324,7 +324,7 @@ fn cell(rows: &[&Row]) -> Cell {
 
 /// What is said when a side of a turn is over.
 pub(crate) fn progress(turn: &Turn, rounds: usize, took: Duration) -> String {
-    let mut text = format!("{}/{rounds} {:<21}", turn.round + 1, shown(turn));
+    let mut text = format!("{}/{rounds} {:<21}", turn.round + 1, system_name(turn));
     for row in &turn.rows {
         let _ = write!(
             text,

@@ -102,7 +102,7 @@ pub(crate) enum LogPart<'v> {
         from: LogIndex,
         /// The last entry, or `None` if nothing after the range can be read.
         through: Option<LogIndex>,
-        /// The reason.
+        /// The error of the failed read.
         cause: StorageError,
     },
 }

@@ -12,13 +12,13 @@ use crate::cluster::Shape;
 use crate::clusters::Clusters;
 use crate::report::{Report, Row};
 
-/// What was measured of both.
+/// The comparison of a cluster with a plain one, measured alternately.
 pub(super) struct Beside {
-    /// Both measurements.
+    /// The results of the two clusters.
     pub(super) rows: Vec<Row>,
-    /// Commits a second of the other cluster, for each of the plain one.
+    /// The commits per second of the other cluster, divided by those of the plain one.
     pub(super) ratio: f64,
-    /// Whether every subscriber was handed everything.
+    /// Whether every subscriber received all commands.
     pub(super) delivered: bool,
 }
 

@@ -141,7 +141,7 @@ fn an_import_replaces_a_log_without_the_snapshots_last_entry() {
 }
 
 #[test]
-fn an_unusable_snapshot_file_is_not_said_to_be_the_folders_fault() {
+fn an_unusable_snapshot_file_is_not_reported_as_damage_of_the_folder() {
     for _ in each_store() {
         let temp = tempfile::tempdir().unwrap();
         let file = exported(member_with_snapshot().path(), temp.path());
@@ -370,7 +370,10 @@ fn a_recovery_lists_the_membership_changes_in_the_log() {
         let dir = member();
         let mut store = open(dir.path()).store;
         store
-            .write(&said(301, &Configuration::of([NodeId(1), NODE])))
+            .write(&configuration_batch(
+                301,
+                &Configuration::of([NodeId(1), NODE]),
+            ))
             .unwrap();
         store.close().unwrap();
         let recovery = Recovery::plan(dir.path(), &nodes([2])).unwrap();
@@ -387,7 +390,7 @@ fn a_recovery_lists_the_membership_changes_in_the_log() {
 }
 
 /// Returns a write of an entry with a configuration.
-fn said(index: u64, configuration: &Configuration) -> Batch {
+fn configuration_batch(index: u64, configuration: &Configuration) -> Batch {
     let entry = Entry::new(
         Term(4),
         LogIndex(index),
@@ -411,7 +414,7 @@ fn members_that_are_only_in_the_log_can_remain() {
         let moved = in_log.about.get_mut(&NodeId(1)).unwrap();
         moved.address = "10.0.1.1:7001".to_owned();
         let moved = moved.clone();
-        store.write(&said(301, &in_log)).unwrap();
+        store.write(&configuration_batch(301, &in_log)).unwrap();
         store.close().unwrap();
         let error = Recovery::plan(dir.path(), &nodes([2, 6])).unwrap_err();
         assert!(
@@ -453,7 +456,9 @@ fn a_joined_node_can_remain_if_its_log_lacks_its_own_joining() {
         store.write(&hard_state(4, None)).unwrap();
         // The log ends with an older configuration, which does not contain node 4.
         store.write(&suite::batch_of(4, 1..=300)).unwrap();
-        store.write(&said(301, &known([1, 2, 3]))).unwrap();
+        store
+            .write(&configuration_batch(301, &known([1, 2, 3])))
+            .unwrap();
         store.close().unwrap();
         let error = Recovery::plan(dir.path(), &nodes([3, 4])).unwrap_err();
         assert!(

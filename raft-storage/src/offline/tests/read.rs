@@ -164,7 +164,7 @@ fn a_path_that_is_no_data_folder_is_described() {
 /// The test uses a link to itself, because missing permissions would not stop root.
 #[cfg(feature = "rocksdb")]
 #[test]
-fn what_cannot_be_accessed_is_not_said_to_be_missing() {
+fn an_inaccessible_file_is_not_reported_as_missing() {
     let temp = tempfile::tempdir().unwrap();
     let link = temp.path().join("link");
     symlink(&link, &link).unwrap();

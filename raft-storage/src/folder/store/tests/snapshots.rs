@@ -141,6 +141,20 @@ fn disk_space_before_the_start_of_the_log_is_freed() {
     assert_eq!(entries.unwrap().len(), 20);
 }
 
+/// RocksDB would find this damage in a compaction, after the start has changed the folder.
+#[cfg(feature = "rocksdb")]
+#[test]
+fn damage_before_the_start_of_the_log_is_refused_without_a_change() {
+    let (dir, _) = folder_with_snapshot();
+    rewrite(dir.path(), |_, change| {
+        change.put_run(LogIndex(7), b"\x01not a run")
+    });
+    let before = files(dir.path());
+    let error = refused(dir.path()).to_string();
+    assert!(error.contains("the entries from 7 on"), "{error}");
+    assert!(before == files(dir.path()), "the folder was changed");
+}
+
 #[test]
 fn a_snapshot_of_another_folder_is_refused() {
     for _ in each_store() {
