@@ -27,7 +27,7 @@ const SPARE: &str = "spare";
 const LOCK: &str = "LOCK";
 
 /// The size of the first segment. Each further one is twice as large, so that small logs need little space.
-const FIRST_BYTES: u64 = 1 << 20;
+pub(super) const FIRST_BYTES: u64 = 1 << 20;
 /// The size up to which segments grow.
 const MAX_BYTES: u64 = 32 << 20;
 /// The most old segments that are kept for reuse. This is what a compaction frees with the default settings.
@@ -62,6 +62,10 @@ impl SegmentFiles {
 
     fn spares(&self) -> MutexGuard<'_, Spares> {
         self.spares.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(super) fn has_spare(&self) -> bool {
+        !self.spares().numbers.is_empty()
     }
 
     pub(super) fn path(&self, segment: u64) -> PathBuf {
@@ -169,7 +173,7 @@ impl SegmentFiles {
         let disk = rustix::fs::statvfs(&self.dir);
         let is_full =
             disk.is_ok_and(|disk| disk.f_bavail.saturating_mul(disk.f_frsize) < 4 * bytes);
-        if is_full || !self.spares().numbers.is_empty() {
+        if is_full || self.has_spare() {
             return Ok(());
         }
         // An existing file with this name may be a spare that the writer has just taken.

@@ -77,10 +77,26 @@ struct Writer {
     end: Position,
     /// The newest segment, or `None` if the database is only read.
     file: Option<(File, KnownFile)>,
+    /// The length that the newest segment had when it was opened. Frames beyond it extend the file.
+    prepared_bytes: u64,
     /// A moving average of the lengths of the frames.
     frame_bytes: u64,
     /// The last segment for which a spare was requested.
     requested_spare: u64,
+}
+
+impl Writer {
+    /// Returns whether small frames are extending a large segment. They would take very long to fill it.
+    fn extends_slowly(&self) -> bool {
+        self.frame_bytes < SMALL_FRAME_BYTES
+            && self.end.offset >= self.prepared_bytes.max(files::FIRST_BYTES)
+    }
+
+    fn set_file(&mut self, file: File, path: &Path) -> Result<(), StorageError> {
+        self.prepared_bytes = file.metadata().map_or(0, |file| file.len());
+        self.file = Some((file, KnownFile::new(path)?));
+        Ok(())
+    }
 }
 
 /// Returns whether there are segments in `dir`.
@@ -134,6 +150,7 @@ impl Segments {
             number: replay.number,
             end: replay.end.max(Position::start_of(1)),
             file: None,
+            prepared_bytes: 0,
             frame_bytes: 0,
             requested_spare: 0,
         };
@@ -203,12 +220,12 @@ impl Segments {
         file.sync_data().map_err(|error| failed("sync", error))
     }
 
-    /// Requests a spare for the next segment if small frames have filled half of this one.
+    /// Requests a spare for the next segment if small frames have filled half of this one, or are extending it.
     fn request_spare(&self, writer: &mut Writer) -> bool {
         let Position { segment, offset } = writer.end;
         let is_due = writer.requested_spare <= segment
             && writer.frame_bytes < SMALL_FRAME_BYTES
-            && offset >= self.files.capacity(segment) / 2;
+            && (offset >= self.files.capacity(segment) / 2 || writer.extends_slowly());
         if is_due {
             writer.requested_spare = segment + 1;
             self.wanted_spare.store(segment + 1, Ordering::Relaxed);
@@ -274,16 +291,17 @@ impl Database for Segments {
         let segment = lock(&self.writer).end.segment;
         self.files.start_writing(segment)?;
         let file = self.files.open(segment)?;
-        lock(&self.writer).file = Some((file, KnownFile::new(&self.files.path(segment))?));
+        lock(&self.writer).set_file(file, &self.files.path(segment))?;
         Ok(self)
     }
 
     fn write(&self, change: &mut Change) -> Result<Written, StorageError> {
         let writer = &mut *lock(&self.writer);
         let Position { segment, offset } = writer.end;
-        if offset > 0 && offset + change.size_bytes() as u64 > self.files.capacity(segment) {
+        let is_full = offset + change.size_bytes() as u64 > self.files.capacity(segment);
+        if offset > 0 && (is_full || writer.extends_slowly() && self.files.has_spare()) {
             let file = self.files.begin(segment + 1)?;
-            writer.file = Some((file, KnownFile::new(&self.files.path(segment + 1))?));
+            writer.set_file(file, &self.files.path(segment + 1))?;
             writer.end = Position::start_of(segment + 1);
         }
         for item in change.items() {

@@ -386,3 +386,39 @@ fn the_index_needs_less_than_a_thousandth_of_the_log() {
     }
     assert_eq!(index.since(LogIndex(1_000_000)).count(), 1);
 }
+
+#[test]
+fn small_frames_leave_a_growing_segment_when_zeros_are_ready() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut store = open_small_segments(dir.path(), None, u64::MAX)
+        .unwrap()
+        .store;
+    let mut last = 0;
+    let mut append = |bytes: usize| {
+        last += 1;
+        let entry = Entry {
+            id: id(1, last),
+            kind: EntryKind::Command,
+            data: vec![7; bytes].into(),
+        };
+        let mut batch = Batch::new();
+        batch.push(None, None, [entry].into());
+        store.write(&batch).unwrap();
+    };
+    // Large frames, for which no zeros are written: a quarter of the fourth segment is filled.
+    (0..9).for_each(|_| append(1_000_000));
+    let count = |extension| files(dir.path(), extension).len();
+    assert_eq!((count(SEGMENT), count("spare")), (4, 0));
+
+    (0..50).for_each(|_| append(1));
+    let is_full_size = |path: &PathBuf| fs::metadata(path).is_ok_and(|f| f.len() == 16 << 20);
+    // At most 12,000 frames of 512 bytes, which do not fill the fourth segment.
+    let began = (0..12_000).any(|_| {
+        thread::sleep(Duration::from_millis(5));
+        append(1);
+        count(SEGMENT) == 5
+    });
+    assert!(began && is_full_size(&files(dir.path(), SEGMENT)[4]));
+    drop(store);
+    assert_eq!(open(dir.path()).unwrap().recovered.last, id(1, last));
+}
