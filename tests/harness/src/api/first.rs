@@ -39,7 +39,6 @@ pub(crate) fn run(report: &mut Report) -> Result<()> {
     let folder = env::temp_dir().join(format!("raft-actor-first-{}", std::process::id()));
     let (tools, project) = (folder.join("bin"), folder.join("hello"));
     empty(&folder)?;
-    symlink(&root, folder.join("raft-actor")).context("link the checkout")?;
     link_tools_without_cpp(&tools)?;
     let typed = |script: &str, folder: &Path| {
         let mut shell = terminal("bash", &tools);
@@ -48,6 +47,12 @@ pub(crate) fn run(report: &mut Report) -> Result<()> {
         ensure!(ended.status.success(), "{script}:\n{}", ended.errors);
         Ok(ended.errors)
     };
+    // The "clone" has one commit with the files of the checkout, which may be shallow or have uncommitted changes.
+    let clone = format!(
+        "git init --quiet raft-actor; cd raft-actor; git --work-tree={root:?} add --all
+         git -c user.name=test -c user.email=test@localhost -c commit.gpgsign=false commit --quiet --message test"
+    );
+    typed(&clone, &folder)?;
     typed(&create, &folder)?;
     fs::write(
         project.join("src/main.rs"),
