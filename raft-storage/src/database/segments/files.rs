@@ -35,7 +35,7 @@ const MAX_SPARES: usize = 8;
 /// If no segment was begun for so long, one spare is enough.
 const SPARE_TIMEOUT: Duration = Duration::from_secs(2);
 /// So many zeros are written and synced at a time, so that they do not delay the syncs of the log for long.
-const ZEROS_BYTES: u64 = 1 << 20;
+const ZEROS_BYTES: u64 = 128 << 10;
 
 /// The files in the folder of the database.
 pub(super) struct SegmentFiles {
