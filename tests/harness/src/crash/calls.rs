@@ -23,6 +23,8 @@ use crate::random::Random;
 use crate::report::Report;
 
 const RUN: [&str; 3] = ["--steps=16", "--batch=12", "--snapshot-every=6"];
+/// A run whose writes span several pages. A later write to the same page would repair a failed sync by chance.
+const LARGE_RUN: [&str; 4] = ["--steps=16", "--batch=100", "--full", "--snapshot-every=6"];
 
 pub(crate) fn run(report: &mut Report, mut random: Random, store: Store) -> Result<()> {
     if let Some(missing) = mounts::missing(true) {
@@ -45,10 +47,9 @@ pub(crate) fn run(report: &mut Report, mut random: Random, store: Store) -> Resu
     let seed = random.number();
     let mut complete = new.clone();
     complete.write(seed, &RUN)?;
-    let (calls, syncs) = (complete.disk.calls(), complete.disk.syncs());
-    let reused = complete.disk.logs_reused();
+    let (calls, reused) = (complete.disk.calls(), complete.disk.logs_reused());
     report.say(&format!(
-        "the run makes {calls} calls, of which {syncs} are syncs, and reuses {reused} log files"
+        "the run makes {calls} calls, and reuses {reused} log files"
     ));
 
     let (mut cuts, mut right) = (0, 0);
@@ -75,10 +76,14 @@ pub(crate) fn run(report: &mut Report, mut random: Random, store: Store) -> Resu
     report.figures.exactly("calls_cut", right, "count", cuts);
 
     let (mut failed, mut right) = (0, 0);
-    for sync in random.spread(syncs, max_calls) {
+    let store = store.small(64 << 10);
+    let new = Folder { store, ..new };
+    let mut complete = new.clone();
+    complete.write(seed, &LARGE_RUN)?;
+    for sync in random.spread(complete.disk.syncs(), max_calls) {
         let mut folder = new.clone();
         folder.disk.fail_sync(Some(sync));
-        folder.write(seed, &RUN)?;
+        folder.write(seed, &LARGE_RUN)?;
         folder.disk.fail_sync(None);
         let acks = folder.known.acks;
         let words = folder.write(seed, &["--steps=1", "--batch=1", "--killed"])?;
