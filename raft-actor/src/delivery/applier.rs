@@ -9,7 +9,7 @@
 //! - A proposal gets the outcome that the ledger returns when its entry is applied. It is superseded only when an entry
 //!   of another term is applied in its place.
 //! - A program that does not support the current versions applies nothing. The node waits for a newer program.
-//! - Applying yields after [`TURN`], so other messages wait no longer than for that and one command.
+//! - Applying yields after [`MAX_TURN_TIME`], so other messages wait no longer than for that and one command.
 //!
 //! Limit: the node limits the committed entries that wait in memory. Beyond that, it passes only their index.
 
@@ -17,7 +17,6 @@ mod applying;
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
-use std::ops::Range;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -28,27 +27,27 @@ use raft_storage::{ReadEntries, Snapshots};
 
 use super::answers::Answers;
 use super::digests::{Digests, Verdict};
-use super::message::{Apply, FromDelivery, LeadershipChanged, PeerDigest};
-use super::reads::{Reads, ReadsReady};
+use super::message::{Apply, FromDelivery, ToDelivery};
+use super::reads::Reads;
 use super::replica::Replica;
+use super::subscription::Log;
 use crate::delivery::lag::Lag;
 use crate::ledger::ApplyProgress;
 use crate::ledger::Settlement;
 use crate::metrics::{DeliveryMetrics, Registry};
 use crate::proposals::router::AnswerSender;
 use crate::proposals::{Proposal, Settled};
-use crate::snapshots::LogBegins;
 use crate::view::NotSent;
 use crate::{NodeFailure, UnknownCause};
 
 /// The shortest pause between two announcements of a digest.
-const ANNOUNCE: Duration = Duration::from_millis(100);
+const MIN_ANNOUNCE_INTERVAL: Duration = Duration::from_millis(100);
 /// The time that one turn spends on applying.
-pub(super) const TURN: Duration = Duration::from_millis(5);
+pub(super) const MAX_TURN_TIME: Duration = Duration::from_millis(5);
 /// The clock is read after the first, second, fourth and eighth entry, and then after every 16th.
-const LOOK_AT_CLOCK: usize = 16;
+const CLOCK_CHECK_STRIDE: usize = 16;
 /// Entries that are read from the log at once, in bytes.
-const READ_BYTES: usize = 1 << 20;
+const MAX_READ_BYTES: usize = 1 << 20;
 
 /// What an [`Applier`] needs from the world outside it. No method waits or calls back.
 pub(crate) trait ApplierPorts {
@@ -60,24 +59,19 @@ pub(crate) trait ApplierPorts {
     fn boot_time(&self) -> Duration;
     fn send(&mut self, to: &Self::Link, frame: Frame) -> Result<(), NotSent>;
     /// Sends something to the node.
-    fn tell(&mut self, told: FromDelivery);
+    fn send_to_node(&mut self, message: FromDelivery);
     /// Reports that no more entries can be applied.
     fn fail(&mut self, failure: NodeFailure);
     /// Reads entries of the log. [`Applier::entries_read`] receives them.
     fn read(&mut self, read: ReadEntries);
     /// Calls [`Applier::resume`] after the messages that are already waiting.
-    fn go_on_later(&mut self);
-    /// Calls [`Applier::go_on`] after a moment, because the log does not have the entries yet.
-    fn try_later(&mut self);
-    /// Makes these applied entries available to subscribers.
-    fn applied(&mut self, run: &Arc<[Entry]>, part: Range<usize>);
-    /// A snapshot has replaced the applied entries.
-    fn replaced(&mut self);
-    /// The log now begins at `first`. Returns the first entry for which the ledger must still know whether its command
-    /// was suppressed.
-    fn log_begins(&mut self, first: LogIndex, snapshot: LogId) -> LogIndex;
+    fn resume_later(&mut self);
+    /// Calls [`Applier::apply_committed`] after a moment, because the log does not have the entries yet.
+    fn retry_later(&mut self);
+    /// The view of the log that the subscriptions share.
+    fn log(&self) -> &Log;
     /// Publishes how far commands are applied.
-    fn show(&mut self, progress: ApplyProgress);
+    fn publish(&mut self, progress: ApplyProgress);
 }
 
 /// If the applier's thread has died, the callers learn that the node has ended.
@@ -101,19 +95,19 @@ pub(crate) struct Applier<P: ApplierPorts> {
     target: LogIndex,
     /// Whether entries are being read from the log.
     reading: bool,
-    going_on: bool,
+    is_resume_scheduled: bool,
     answer_sender: AnswerSender,
     waiting_reads: Reads,
     pub(super) digests: Digests,
-    leadership: LeadershipChanged,
+    is_leader: bool,
     announced_at: Instant,
     pub(super) metrics: DeliveryMetrics,
     /// The progress that was published last.
-    shown: ApplyProgress,
+    published: ApplyProgress,
     /// Whether it has failed, or the node is ending.
     pub(super) ended: bool,
     /// Whether the callers run on the same thread.
-    is_with_callers: bool,
+    shares_caller_thread: bool,
 }
 
 impl<P: ApplierPorts> Applier<P> {
@@ -123,10 +117,10 @@ impl<P: ApplierPorts> Applier<P> {
         replica: Rc<RefCell<Replica>>,
         lag: Arc<Lag>,
         snapshots: Arc<dyn Snapshots>,
-        is_with_callers: bool,
+        shares_caller_thread: bool,
         ports: P,
     ) -> Self {
-        let shown = replica.borrow().progress();
+        let published = replica.borrow().progress();
         Self {
             announced_at: ports.now(),
             ports,
@@ -136,17 +130,17 @@ impl<P: ApplierPorts> Applier<P> {
             peers: BTreeMap::new(),
             voters: BTreeSet::new(),
             ready: VecDeque::new(),
-            target: shown.index,
+            target: published.index,
             reading: false,
-            going_on: false,
+            is_resume_scheduled: false,
             answer_sender: AnswerSender::default(),
             waiting_reads: Reads::default(),
             digests: Digests::new(id, metrics),
-            leadership: LeadershipChanged { leads: false },
+            is_leader: false,
             metrics: DeliveryMetrics::new(metrics),
-            shown,
+            published,
             ended: false,
-            is_with_callers,
+            shares_caller_thread,
         }
     }
 
@@ -160,8 +154,31 @@ impl<P: ApplierPorts> Applier<P> {
         &mut self.ports
     }
 
-    /// Adds committed entries.
-    pub(crate) fn commit(&mut self, message: Apply) {
+    /// Handles a message from the node.
+    pub(crate) fn handle(&mut self, message: ToDelivery<P::Link>) {
+        match message {
+            ToDelivery::Apply(apply) => self.commit(apply),
+            ToDelivery::LeadershipChanged(change) => self.set_leader(change.leads),
+            ToDelivery::Peers { links, voters } => (self.peers, self.voters) = (links, voters),
+            ToDelivery::LogBegins(log) => self.set_log_start(log.first, log.snapshot),
+            // After the end, a dropped read answers its caller with `ReadError::NodeEnded`.
+            _ if self.ended => {}
+            ToDelivery::Digest(peer) => {
+                self.digests
+                    .heard(peer.from, peer.index, peer.digest, peer.announced);
+                self.compare_digests(self.ports.now());
+            }
+            ToDelivery::Capture(_) => self.capture(),
+            ToDelivery::Reads(ready) => {
+                self.waiting_reads.add(ready);
+                if !self.is_resume_scheduled {
+                    self.answer_reads();
+                }
+            }
+        }
+    }
+
+    fn commit(&mut self, message: Apply) {
         match message {
             Apply::Commits(commits) => {
                 for commit in commits {
@@ -173,80 +190,47 @@ impl<P: ApplierPorts> Applier<P> {
             }
             Apply::Restore(meta) => self.restore(&meta),
         }
-        // If the applier is already set to continue later, it does so after the waiting messages, so that a series of
-        // commits does not delay them.
-        if !self.going_on {
-            self.go_on();
+        // A scheduled resume comes after the waiting messages, so that a series of commits does not delay them.
+        if !self.is_resume_scheduled {
+            self.apply_committed();
         }
     }
 
-    /// Does what [`ApplierPorts::go_on_later`] has requested.
+    /// Continues applying, as requested with [`ApplierPorts::resume_later`].
     pub(crate) fn resume(&mut self) {
-        self.going_on = false;
-        self.go_on();
+        self.is_resume_scheduled = false;
+        self.apply_committed();
     }
 
-    /// This node has become the leader, or has stopped leading.
-    pub(crate) fn leads(&mut self, leadership: LeadershipChanged) {
-        if self.leadership.leads && !leadership.leads {
+    fn set_leader(&mut self, is_leader: bool) {
+        if self.is_leader && !is_leader {
             // The next leader may have these entries or not. The node sends them again, and they are applied once.
             let mut answers = self.answers();
             for proposal in self.lag.proposals.lock().take(Proposal::may_be_sent_again) {
                 answers.may_be_applied(proposal, UnknownCause::NodeEnded);
             }
-            self.tell(answers);
+            self.send_answers(answers);
         }
-        self.leadership = leadership;
-    }
-
-    pub(crate) fn set_peers(&mut self, links: BTreeMap<NodeId, P::Link>, voters: BTreeSet<NodeId>) {
-        (self.peers, self.voters) = (links, voters);
-    }
-
-    /// The log has been compacted.
-    pub(crate) fn log_begins(&mut self, LogBegins { first, snapshot }: LogBegins) {
-        self.begins(first, snapshot);
-    }
-
-    /// A peer has sent its digest.
-    pub(crate) fn heard_digest(&mut self, said: PeerDigest) {
-        if !self.ended {
-            self.digests
-                .heard(said.from, said.index, said.digest, said.announced);
-            self.compare_digests(self.ports.now());
-        }
+        self.is_leader = is_leader;
     }
 
     /// Captures the state for a snapshot.
-    pub(crate) fn capture(&mut self) {
+    fn capture(&mut self) {
         // If the state machine does not have the state that belongs to the ledger, both must not be captured together.
         // The node waits for a newer program, and takes its next snapshot then.
-        if self.ended {
-            return;
-        }
         if !self.replica.borrow().has_state() {
-            return self.ports.tell(FromDelivery::NotCaptured);
+            return self.ports.send_to_node(FromDelivery::NotCaptured);
         }
         let captured = self.replica.borrow_mut().capture();
         match captured {
-            Ok(captured) => self.ports.tell(FromDelivery::Captured(Box::new(captured))),
+            Ok(captured) => self
+                .ports
+                .send_to_node(FromDelivery::Captured(Box::new(captured))),
             Err(failure) => self.fail(failure),
         }
     }
 
-    /// Answers these reads when enough entries are applied.
-    pub(crate) fn read(&mut self, ready: ReadsReady) {
-        if self.ended {
-            return; // Dropping the reads answers their callers with `ReadError::NodeEnded`.
-        }
-        self.waiting_reads.add(ready);
-        // If the applier is already set to continue later, it answers the reads then.
-        if !self.going_on {
-            self.answer_reads();
-        }
-    }
-
-    /// The node ends. All waiting callers are answered.
+    /// Answers all waiting callers, because the node ends.
     pub(crate) fn finish(&mut self) {
         self.ended = true;
         let mut answers = self.answers();
@@ -254,7 +238,7 @@ impl<P: ApplierPorts> Applier<P> {
             let error = proposal.unknown(UnknownCause::NodeEnded);
             answers.give(proposal, Err(error));
         }
-        self.tell(answers);
+        self.send_answers(answers);
         self.waiting_reads = Reads::default();
     }
 
@@ -266,18 +250,18 @@ impl<P: ApplierPorts> Applier<P> {
         self.replica.borrow().applied().index
     }
 
-    fn is_over(&self, began: Instant) -> bool {
-        self.ports.now().saturating_duration_since(began) >= TURN
+    fn is_turn_over(&self, began: Instant) -> bool {
+        self.ports.now().saturating_duration_since(began) >= MAX_TURN_TIME
     }
 
     fn waits_for_program(&self) -> bool {
         self.replica.borrow().waits_for_program()
     }
 
-    fn show(&mut self, news: bool, progress: ApplyProgress) {
-        if news {
-            self.shown = progress;
-            self.ports.show(progress);
+    fn publish_if_changed(&mut self, progress: ApplyProgress) {
+        if self.published != progress {
+            self.published = progress;
+            self.ports.publish(progress);
         }
     }
 
@@ -294,16 +278,16 @@ impl<P: ApplierPorts> Applier<P> {
             .waiting_reads
             .answer(&self.replica.borrow(), || ports.boot_time());
         if !again.is_empty() {
-            self.ports.tell(FromDelivery::Reads(again));
+            self.ports.send_to_node(FromDelivery::Reads(again));
         }
         if are_left {
-            self.go_on_later();
+            self.resume_later();
         }
     }
 
-    fn go_on_later(&mut self) {
-        if !std::mem::replace(&mut self.going_on, true) {
-            self.ports.go_on_later();
+    fn resume_later(&mut self) {
+        if !std::mem::replace(&mut self.is_resume_scheduled, true) {
+            self.ports.resume_later();
         }
     }
 
@@ -325,27 +309,27 @@ impl<P: ApplierPorts> Applier<P> {
             }
         }
         drop(waiting);
-        self.tell(answers);
+        self.send_answers(answers);
     }
 
     /// Announces a digest, and compares those of the peers. Called every 50 ms.
     pub(crate) fn sweep(&mut self) {
         // This reports answers that were dropped.
-        self.tell(self.answers());
+        self.send_answers(self.answers());
         let now = self.ports.now();
-        if self.leadership.leads
-            && now.saturating_duration_since(self.announced_at) >= ANNOUNCE
+        if self.is_leader
+            && now.saturating_duration_since(self.announced_at) >= MIN_ANNOUNCE_INTERVAL
             && let Some((index, digest)) = self.digests.announce()
         {
             self.announced_at = now;
-            self.say_digest(index, digest, true);
+            self.send_digest(index, digest, true);
         }
         self.compare_digests(now);
     }
 
     fn compare_digests(&mut self, now: Instant) {
         for (index, digest) in self.digests.answers() {
-            self.say_digest(index, digest, false);
+            self.send_digest(index, digest, false);
         }
         match self.digests.verdict(&self.voters, now) {
             Verdict::Fine => {}
@@ -361,7 +345,7 @@ impl<P: ApplierPorts> Applier<P> {
         }
     }
 
-    fn say_digest(&mut self, index: LogIndex, digest: u128, announced: bool) {
+    fn send_digest(&mut self, index: LogIndex, digest: u128, announced: bool) {
         let frame = Frame::Digest {
             index,
             digest,
@@ -374,13 +358,14 @@ impl<P: ApplierPorts> Applier<P> {
     }
 
     /// Sends peers the outcomes of the proposals that they have forwarded, and returns others to the node.
-    fn tell(&mut self, answers: Answers) {
+    fn send_answers(&mut self, answers: Answers) {
         self.answer_sender.send(answers.peers, |id, frame| {
             let link = self.peers.get(&id).ok_or(NotSent::Dropped)?;
             self.ports.send(link, frame)
         });
         if !answers.back.is_empty() {
-            self.ports.tell(FromDelivery::Returned(answers.back));
+            self.ports
+                .send_to_node(FromDelivery::Returned(answers.back));
         }
     }
 

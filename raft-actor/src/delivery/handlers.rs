@@ -1,21 +1,17 @@
 //! The message handlers of [`Delivery`].
 
-use std::rc::Rc;
-
-use actix::prelude::*;
-use raft_core::LogIndex;
-
 use super::*;
 use crate::GetHealthWarnings;
-use crate::snapshots::LogBegins;
+#[cfg(feature = "simulation")]
+use crate::simulation::{Work, tape};
 
 impl Actor for Delivery {
     type Context = Context<Self>;
 
     fn started(&mut self, ctx: &mut Self::Context) {
-        ctx.run_interval(SWEEP, |delivery, ctx| {
+        ctx.run_interval(SWEEP_INTERVAL, |delivery, ctx| {
             delivery.sweep(ctx);
-            if delivery.is_left_alone() {
+            if delivery.is_orphaned() {
                 ctx.stop();
             }
         });
@@ -39,36 +35,26 @@ impl Handler<Stop> for Delivery {
     }
 }
 
-/// Messages that are for the applier.
-macro_rules! applied {
-    ($($message:ty => $call:expr,)*) => {$(
-        impl Handler<$message> for Delivery {
-            type Result = ();
+impl Handler<ToDelivery<PeerSender>> for Delivery {
+    type Result = ();
 
-            fn handle(&mut self, message: $message, ctx: &mut Self::Context) {
-                #[cfg(feature = "simulation")]
-                {
-                    use crate::simulation::{Work, tape};
-                    let is_more = std::any::TypeId::of::<$message>() == std::any::TypeId::of::<GoOn>();
-                    let work = if is_more { Work::ApplyMore } else { Work::Apply };
-                    tape::applier(self.applier.ports.id, work);
-                }
-                let call: fn(&mut Applier<Actors>, $message) = $call;
-                self.apply(ctx, |applier| call(applier, message));
-            }
-        }
-    )*};
+    fn handle(&mut self, message: ToDelivery<PeerSender>, ctx: &mut Self::Context) {
+        #[cfg(feature = "simulation")]
+        tape::applier(self.applier.ports.id, Work::Apply);
+        self.applier.handle(message);
+        self.run_deferred(ctx);
+    }
 }
 
-applied! {
-    Apply => Applier::commit,
-    GoOn => |applier, _| applier.resume(),
-    LeadershipChanged => Applier::leads,
-    PeersChanged => |applier, PeersChanged { senders, voters }| applier.set_peers(senders, voters),
-    LogBegins => Applier::log_begins,
-    PeerDigest => Applier::heard_digest,
-    CaptureState => |applier, _| applier.capture(),
-    ReadsReady => Applier::read,
+impl Handler<Resume> for Delivery {
+    type Result = ();
+
+    fn handle(&mut self, _: Resume, ctx: &mut Self::Context) {
+        #[cfg(feature = "simulation")]
+        tape::applier(self.applier.ports.id, Work::ApplyMore);
+        self.applier.resume();
+        self.run_deferred(ctx);
+    }
 }
 
 impl Handler<Subscribe> for Delivery {
@@ -91,23 +77,11 @@ impl Handler<Subscribe> for Delivery {
         if next < first && message.compacted.is_none() {
             return Err(SubscribeError::Compacted { first });
         }
-        let ending = Ending::default();
-        self.log().subscriptions.update(|count| count + 1);
-        let subscription = Subscription {
-            to: message.to,
-            compacted: message.compacted,
-            next,
-            replays_through: self.applier.applied().max(self.log().at_start),
-            cursor,
-            progress: self.applier.ports.progress.subscribe(),
-            log: Rc::clone(self.log()),
-            ending: ending.clone(),
-            handed: None,
-            permit: None,
-            has_handled: false,
-            first_request: message.first_request,
-            stands_at: Rc::new(Cell::new(next.prev())),
-        };
+        let progress = self.applier.ports.progress.subscribe();
+        let mut subscription =
+            Subscription::new(self.log(), progress, next, message.to, message.compacted);
+        (subscription.cursor, subscription.first_request) = (cursor, message.first_request);
+        let ending = subscription.ending.clone();
         self.positions.push(Rc::downgrade(&subscription.stands_at));
         let delivery = ctx.address();
         self.subscriptions.retain(|task| !task.is_finished());
@@ -146,7 +120,8 @@ impl Handler<Finish> for Delivery {
     type Result = ResponseActFuture<Self, ()>;
 
     fn handle(&mut self, _: Finish, ctx: &mut Self::Context) -> Self::Result {
-        self.apply(ctx, Applier::finish);
+        self.applier.finish();
+        self.run_deferred(ctx);
         for task in self.subscriptions.drain(..) {
             task.abort();
         }

@@ -4,12 +4,12 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use actix::Message;
 use raft_core::{ClusterId, Commit, LogIndex, NodeId, SnapshotMeta, Term};
-use raft_net::PeerSender;
 use tokio::sync::OwnedSemaphorePermit;
 
-use super::reads::ReadJob;
+use super::reads::{ReadJob, ReadsReady};
 use crate::NodeFailure;
 use crate::proposals::{Proposal, Settled};
+use crate::snapshots::LogBegins;
 use crate::snapshots::file::Captured;
 
 /// A part of the node has failed.
@@ -24,9 +24,26 @@ pub(crate) struct Await {
     pub(crate) proposals: Vec<Proposal>,
 }
 
-/// Committed entries or a snapshot, to be applied in log order.
+/// A message from the node to the applier. `L` is the connection to one peer.
 #[derive(Message)]
 #[rtype(result = "()")]
+pub(crate) enum ToDelivery<L> {
+    Apply(Apply),
+    LeadershipChanged(LeadershipChanged),
+    /// The peers have changed. A majority of `voters` decides which digest is correct.
+    Peers {
+        links: BTreeMap<NodeId, L>,
+        voters: BTreeSet<NodeId>,
+    },
+    /// The log has been compacted.
+    LogBegins(LogBegins),
+    Digest(PeerDigest),
+    Capture(CaptureState),
+    /// Confirmed reads, to be answered when enough entries are applied.
+    Reads(ReadsReady),
+}
+
+/// Committed entries or a snapshot, to be applied in log order.
 pub(crate) enum Apply {
     /// More entries are committed.
     Commits(Vec<Commit>),
@@ -35,25 +52,11 @@ pub(crate) enum Apply {
 }
 
 /// This node has become the leader, or has stopped leading.
-#[derive(Message)]
-#[rtype(result = "()")]
 pub(crate) struct LeadershipChanged {
     pub(crate) leads: bool,
 }
 
-/// The nodes to which this one connects have changed.
-#[derive(Message)]
-#[rtype(result = "()")]
-pub(crate) struct PeersChanged {
-    /// The connections to them.
-    pub(crate) senders: BTreeMap<NodeId, PeerSender>,
-    /// The voters, whose majority decides which state is correct.
-    pub(crate) voters: BTreeSet<NodeId>,
-}
-
-/// A peer has sent its digest.
-#[derive(Message)]
-#[rtype(result = "()")]
+/// The digest of a peer's state after the entry at `index`.
 pub(crate) struct PeerDigest {
     pub(crate) from: NodeId,
     pub(crate) index: LogIndex,
@@ -64,8 +67,6 @@ pub(crate) struct PeerDigest {
 }
 
 /// The state must be captured for a snapshot.
-#[derive(Message)]
-#[rtype(result = "()")]
 pub(crate) struct CaptureState;
 
 /// The node ends. All callers are answered, and the cursors are saved before the reply.

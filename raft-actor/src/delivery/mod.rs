@@ -19,13 +19,12 @@ mod waiting;
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
-use std::ops::Range;
 use std::rc::{Rc, Weak};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use actix::prelude::*;
-use raft_core::{Entry, LogId, LogIndex, NodeId};
+use raft_core::{LogId, LogIndex, NodeId};
 use raft_net::{Frame, FrameEncoder, PeerSender};
 use raft_storage::{LogReads, LogStorage, ReadEntries, Snapshots};
 use tokio::sync::{Semaphore, watch};
@@ -36,9 +35,7 @@ use crate::delivery::lag::Lag;
 use crate::delivery::recent::Recent;
 use crate::delivery::subscription::{Log, Subscription};
 use crate::ledger::ApplyProgress;
-use crate::message::Stop;
-use crate::message::ending::Ending;
-use crate::message::{Start, Subscribe};
+use crate::message::{Start, Stop, Subscribe};
 use crate::metrics::Registry;
 use crate::view::link::send_frame;
 use crate::view::{NotSent, Urgency};
@@ -49,7 +46,7 @@ use batches::BatchMemory;
 use cursors::Cursors;
 pub(crate) use message::{
     Apply, Await, CaptureState, Finish, FromDelivery, LeadershipChanged, PartFailed, PeerDigest,
-    PeersChanged, Returned,
+    Returned, ToDelivery,
 };
 pub(crate) use reads::{ReadJob, ReadTimeouts, ReadsReady};
 pub(crate) use replica::{RecoverError, Replica};
@@ -59,14 +56,14 @@ const RECENT_BYTES_MAX: usize = 8 << 20;
 /// The most subscriptions that read the log at a time. Their reads need memory, and delay those of the protocol.
 const LOG_READS_MAX: usize = 4;
 /// How often cursors are saved, and digests announced.
-const SWEEP: Duration = Duration::from_millis(50);
+const SWEEP_INTERVAL: Duration = Duration::from_millis(50);
 /// `Delivery` stops when its node has been gone for this long. An orderly shutdown takes less.
-const ALONE: Duration = Duration::from_secs(15);
+const ORPHAN_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// Makes the applier continue with the remaining entries.
 #[derive(Message)]
 #[rtype(result = "()")]
-struct GoOn;
+struct Resume;
 
 /// The thread on which `Delivery` runs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -103,18 +100,18 @@ pub(crate) struct DeliveryParts {
 
 /// See the [module](self).
 pub(crate) struct Delivery {
-    applier: Applier<Actors>,
+    applier: Applier<ActorPorts>,
     cursors: Cursors,
     subscriptions: Vec<tokio::task::JoinHandle<()>>,
     /// The positions of the current subscriptions.
     positions: Vec<Weak<Cell<LogIndex>>>,
     thread: Thread,
     /// When this actor first noticed that the node is gone without having stopped it.
-    alone_since: Option<Instant>,
+    orphaned_since: Option<Instant>,
 }
 
 /// The [`ApplierPorts`] of a running node.
-struct Actors {
+struct ActorPorts {
     #[cfg(feature = "simulation")]
     id: NodeId,
     log: Rc<Log>,
@@ -122,18 +119,18 @@ struct Actors {
     node: Recipient<FromDelivery>,
     failed: Recipient<PartFailed>,
     encoder: FrameEncoder,
-    next: ForContext,
+    deferred: DeferredActions,
 }
 
 /// Actions that need the actor's context. They are carried out after the applier has handled a message.
 #[derive(Default)]
-struct ForContext {
-    go_on: bool,
-    try_later: bool,
+struct DeferredActions {
+    resume: bool,
+    retry_later: bool,
     read: Option<ReadEntries>,
 }
 
-impl ApplierPorts for Actors {
+impl ApplierPorts for ActorPorts {
     type Link = PeerSender;
 
     fn now(&self) -> Instant {
@@ -150,8 +147,8 @@ impl ApplierPorts for Actors {
         send_frame(&mut self.encoder, to, frame, Urgency::Gathered)
     }
 
-    fn tell(&mut self, told: FromDelivery) {
-        self.node.do_send(told);
+    fn send_to_node(&mut self, message: FromDelivery) {
+        self.node.do_send(message);
     }
 
     fn fail(&mut self, failure: NodeFailure) {
@@ -159,109 +156,95 @@ impl ApplierPorts for Actors {
     }
 
     fn read(&mut self, read: ReadEntries) {
-        self.next.read = Some(read);
+        self.deferred.read = Some(read);
     }
 
-    fn go_on_later(&mut self) {
-        self.next.go_on = true;
+    fn resume_later(&mut self) {
+        self.deferred.resume = true;
     }
 
-    fn try_later(&mut self) {
-        self.next.try_later = true;
+    fn retry_later(&mut self) {
+        self.deferred.retry_later = true;
     }
 
-    fn applied(&mut self, run: &Arc<[Entry]>, part: Range<usize>) {
-        self.log.recent.borrow_mut().extend(run, part);
+    fn log(&self) -> &Log {
+        &self.log
     }
 
-    fn replaced(&mut self) {
-        self.log.recent.borrow_mut().clear();
-    }
-
-    fn log_begins(&mut self, first: LogIndex, snapshot: LogId) -> LogIndex {
-        self.log.begin_at(first, snapshot)
-    }
-
-    fn show(&mut self, progress: ApplyProgress) {
+    fn publish(&mut self, progress: ApplyProgress) {
         self.progress.send_replace(progress);
     }
 }
 
 impl Delivery {
-    pub(crate) fn new(making: DeliveryParts, thread: Thread) -> Self {
-        let replica = Rc::new(RefCell::new(making.replica));
+    pub(crate) fn new(parts: DeliveryParts, thread: Thread) -> Self {
+        let replica = Rc::new(RefCell::new(parts.replica));
         let log = Log {
             recent: RefCell::new(Recent::new(RECENT_BYTES_MAX)),
             replica: Rc::clone(&replica),
-            snapshots: Arc::clone(&making.snapshots),
-            reads: making.reads,
-            begins: Cell::new((making.first, making.snapshot)),
-            at_start: making.last,
+            snapshots: Arc::clone(&parts.snapshots),
+            reads: parts.reads,
+            begins: Cell::new((parts.first, parts.snapshot)),
+            at_start: parts.last,
             subscriptions: Cell::new(0),
             shared: RefCell::new(None),
             memory: RefCell::new(BatchMemory::new()),
             log_reads: Semaphore::new(LOG_READS_MAX),
         };
-        let actors = Actors {
+        let actors = ActorPorts {
             #[cfg(feature = "simulation")]
-            id: making.id,
+            id: parts.id,
             log: Rc::new(log),
-            progress: making.progress,
-            node: making.node,
-            failed: making.failed,
-            encoder: making.encoder,
-            next: ForContext::default(),
+            progress: parts.progress,
+            node: parts.node,
+            failed: parts.failed,
+            encoder: parts.encoder,
+            deferred: DeferredActions::default(),
         };
-        let (lag, snapshots) = (making.lag, making.snapshots);
-        let is_with_callers = thread == Thread::Nodes;
+        let (lag, snapshots) = (parts.lag, parts.snapshots);
+        let shares_caller_thread = thread == Thread::Nodes;
         Self {
             applier: Applier::new(
-                making.id,
-                &making.metrics,
+                parts.id,
+                &parts.metrics,
                 replica,
                 lag,
                 snapshots,
-                is_with_callers,
+                shares_caller_thread,
                 actors,
             ),
-            cursors: Cursors::new(making.cursors, making.storage),
+            cursors: Cursors::new(parts.cursors, parts.storage),
             subscriptions: Vec::new(),
             positions: Vec::new(),
             thread,
-            alone_since: None,
+            orphaned_since: None,
         }
     }
 
-    /// Calls the applier.
-    fn apply(&mut self, ctx: &mut Context<Self>, call: impl FnOnce(&mut Applier<Actors>)) {
-        call(&mut self.applier);
-        self.do_next(ctx);
-    }
-
-    /// Carries out the actions that the applier has requested in [`ForContext`].
-    fn do_next(&mut self, ctx: &mut Context<Self>) {
-        let next = std::mem::take(&mut self.applier.ports.next);
+    /// Carries out the actions that the applier has requested in [`DeferredActions`].
+    fn run_deferred(&mut self, ctx: &mut Context<Self>) {
+        let next = std::mem::take(&mut self.applier.ports.deferred);
         if let Some(read) = next.read {
             let sent = self.log().reads.send(read).into_actor(self);
             ctx.spawn(sent.map(|result, delivery, ctx| {
                 // An error means that the node is ending.
                 if let Ok(result) = result {
                     delivery.applier.entries_read(result);
-                    delivery.do_next(ctx);
+                    delivery.run_deferred(ctx);
                 }
             }));
         }
-        if next.try_later {
-            ctx.run_later(SWEEP, |delivery, ctx| {
-                delivery.applier.go_on();
-                delivery.do_next(ctx);
+        if next.retry_later {
+            ctx.run_later(SWEEP_INTERVAL, |delivery, ctx| {
+                delivery.applier.apply_committed();
+                delivery.run_deferred(ctx);
             });
         }
-        if next.go_on {
+        if next.resume {
             // The applier continues after up to 256 waiting messages and the other tasks of this thread, which may
             // include the node. Without the yield, the message would be handled before those tasks.
             ctx.wait(yield_now().into_actor(self));
-            ctx.notify(GoOn);
+            ctx.notify(Resume);
         }
     }
 
@@ -272,23 +255,27 @@ impl Delivery {
     fn sweep(&mut self, ctx: &mut Context<Self>) {
         #[cfg(feature = "simulation")]
         crate::simulation::tape::sweep(self.applier.ports.id);
-        self.apply(ctx, Applier::sweep);
+        self.applier.sweep();
+        self.run_deferred(ctx);
         if !self.applier.ended {
             self.cursors.keep(Instant::now());
         }
-        self.measure();
+        self.update_metrics();
     }
 
     /// Whether the node has been gone for a while without having ended this actor, for example together with its
     /// thread.
-    fn is_left_alone(&mut self) -> bool {
+    fn is_orphaned(&mut self) -> bool {
         if self.applier.ports.node.connected() {
             return false;
         }
-        self.alone_since.get_or_insert_with(Instant::now).elapsed() >= ALONE
+        self.orphaned_since
+            .get_or_insert_with(Instant::now)
+            .elapsed()
+            >= ORPHAN_TIMEOUT
     }
 
-    fn measure(&mut self) {
+    fn update_metrics(&mut self) {
         let applied = self.applier.applied();
         self.positions.retain(|at| at.strong_count() > 0);
         let lags = self.positions.iter().filter_map(Weak::upgrade);

@@ -4,11 +4,10 @@ use std::collections::VecDeque;
 use std::sync::{Arc, Mutex, Weak};
 use std::time::{Duration, Instant};
 
-use actix::Message;
 use raft_core::LogIndex;
 
 use super::Replica;
-use super::applier::TURN;
+use super::applier::MAX_TURN_TIME;
 use super::waiting::lock;
 use crate::ReadError;
 use crate::error::ReadTimeoutReason;
@@ -45,8 +44,6 @@ impl ReadJob {
 }
 
 /// Reads that can run when this index is applied.
-#[derive(Message)]
-#[rtype(result = "()")]
 pub(crate) struct ReadsReady {
     pub(crate) index: LogIndex,
     /// When the lease on which the reads rely ends, on the clock of [`Now::boot`](crate::view::Now::boot).
@@ -101,7 +98,7 @@ impl Reads {
         self.0.push(ready);
     }
 
-    /// Runs the reads for which `replica` has applied enough, for [`TURN`] at most. Returns those whose lease has
+    /// Runs the reads for which `replica` has applied enough, for [`MAX_TURN_TIME`] at most. Returns those whose lease has
     /// ended, and whether some are left.
     pub(crate) fn answer(
         &mut self,
@@ -119,7 +116,7 @@ impl Reads {
         let is_due = |ready: &ReadsReady| ready.index <= applied;
         for ready in self.0.iter().filter(|ready| is_due(ready)) {
             // The clock is read after each read, because a read can take long, and the lease may end meanwhile.
-            while now.saturating_sub(began) < TURN
+            while now.saturating_sub(began) < MAX_TURN_TIME
                 && let Some(job) = ready.pop()
             {
                 if ready.until.is_some_and(|until| now >= until) {

@@ -99,21 +99,21 @@ pub(crate) struct Batch {
 }
 
 pub(crate) struct Subscription {
-    pub(crate) to: Subscriber,
-    pub(crate) compacted: Option<Recipient<Compacted>>,
-    pub(crate) next: LogIndex,
+    to: Subscriber,
+    compacted: Option<Recipient<Compacted>>,
+    next: LogIndex,
     /// How far the log was applied when the subscription began.
-    pub(crate) replays_through: LogIndex,
+    replays_through: LogIndex,
     pub(crate) cursor: Option<Cursor>,
-    pub(crate) progress: watch::Receiver<ApplyProgress>,
-    pub(crate) log: Rc<Log>,
+    progress: watch::Receiver<ApplyProgress>,
+    log: Rc<Log>,
     pub(crate) ending: Ending,
     /// The last batch, and its last entry.
-    pub(crate) handed: Option<(Handed, LogIndex)>,
+    handed: Option<(Handed, LogIndex)>,
     /// The permit of that batch, if it needs one.
-    pub(crate) permit: Option<Rc<Permit>>,
+    permit: Option<Rc<Permit>>,
     /// Whether the subscriber has handled anything. Until then, it gets no permit.
-    pub(crate) has_handled: bool,
+    has_handled: bool,
     /// See [`Subscribe::first_request`](crate::Subscribe::first_request).
     pub(crate) first_request: Option<oneshot::Receiver<()>>,
     /// The position, to measure how far the subscriber is behind.
@@ -164,6 +164,31 @@ enum NextBatch {
 }
 
 impl Subscription {
+    /// A subscription without a cursor, whose first entry is `next`.
+    pub(crate) fn new(
+        log: &Rc<Log>,
+        progress: watch::Receiver<ApplyProgress>,
+        next: LogIndex,
+        to: Subscriber,
+        compacted: Option<Recipient<Compacted>>,
+    ) -> Self {
+        log.subscriptions.update(|count| count + 1);
+        Self {
+            to,
+            compacted,
+            next,
+            replays_through: log.replica.borrow().applied().index.max(log.at_start),
+            cursor: None,
+            progress,
+            log: Rc::clone(log),
+            ending: Ending::default(),
+            handed: None,
+            permit: None,
+            has_handled: false,
+            first_request: None,
+            stands_at: Rc::new(Cell::new(next.prev())),
+        }
+    }
     /// Serves the subscriber until it is gone, cancels the subscription, or the node ends.
     ///
     /// # Errors
@@ -472,4 +497,4 @@ impl Subscription {
 }
 
 /// A batch that was passed on, and whether it is handled. An error means that the subscriber is gone.
-pub(crate) type Handed = MaybeDone<LocalBoxFuture<'static, Result<(), MailboxError>>>;
+type Handed = MaybeDone<LocalBoxFuture<'static, Result<(), MailboxError>>>;

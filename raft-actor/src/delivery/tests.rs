@@ -3,12 +3,12 @@
 use std::sync::Mutex;
 
 use bytes::Bytes;
-use raft_core::{Commit, EntryKind, SnapshotMeta, Term};
+use raft_core::{Commit, Entry, EntryKind, SnapshotMeta, Term};
 use raft_net::Limits;
 use raft_storage::MemoryDisk;
 
 use super::*;
-use crate::ledger::{Request as Asked, Settlement};
+use crate::ledger::{Request as LedgerRequest, Settlement};
 use crate::message::reply::{DeferredReply, deferred_reply};
 use crate::proposals::{Budget, Proposal, ReplyTo, Settled, Waiter};
 use crate::{
@@ -35,8 +35,8 @@ impl Handler<PartFailed> for Node {
 impl Handler<FromDelivery> for Node {
     type Result = ();
 
-    fn handle(&mut self, told: FromDelivery, _: &mut Self::Context) {
-        if let FromDelivery::Returned(back) = told {
+    fn handle(&mut self, message: FromDelivery, _: &mut Self::Context) {
+        if let FromDelivery::Returned(back) = message {
             self.0.lock().unwrap().extend(back);
         }
     }
@@ -48,22 +48,22 @@ impl Handler<raft_storage::WriteResult> for Node {
     fn handle(&mut self, _: raft_storage::WriteResult, _: &mut Self::Context) {}
 }
 
-type Told1 = Result<Committed, ProposeError>;
+type Outcome = Result<Committed, ProposeError>;
 
 /// Receives an answer through a mailbox, as callers do.
 #[derive(Message)]
-#[rtype(result = "Told1")]
+#[rtype(result = "Outcome")]
 struct Ask;
 
 /// An actor that answers [`Ask`] once, with the given reply.
-struct Caller(Option<DeferredReply<Told1>>);
+struct Caller(Option<DeferredReply<Outcome>>);
 
 impl Actor for Caller {
     type Context = Context<Self>;
 }
 
 impl Handler<Ask> for Caller {
-    type Result = DeferredReply<Told1>;
+    type Result = DeferredReply<Outcome>;
 
     fn handle(&mut self, _: Ask, _: &mut Self::Context) -> Self::Result {
         self.0.take().unwrap()
@@ -94,7 +94,7 @@ fn delivery_for(
     );
     let node = node.clone().start();
     let storage = LogStorage::start_on_current_thread(opened.store, node.clone().recipient()).addr;
-    let making = DeliveryParts {
+    let parts = DeliveryParts {
         id: NodeId(1),
         metrics: Registry::new(NodeId(1)),
         replica,
@@ -111,7 +111,7 @@ fn delivery_for(
         last: LogIndex::ZERO,
         cursors: BTreeMap::new(),
     };
-    Delivery::new(making, Thread::Nodes).start()
+    Delivery::new(parts, Thread::Nodes).start()
 }
 
 fn delivery() -> Addr<Delivery> {
@@ -128,19 +128,19 @@ fn waiter(budget: &Arc<Budget>, timeout: Duration) -> (Proposal, Request<Caller,
     let permit = budget.take(1).unwrap();
     let waiter = Waiter::new(ReplyTo::Propose(answer), now, now + timeout, permit);
     let command = Bytes::from_static(b"x");
-    let mut proposal = Proposal::new(Asked::Plain { command }, waiter);
+    let mut proposal = Proposal::new(LedgerRequest::Plain { command }, waiter);
     proposal.copies = 1;
     (proposal, Caller(Some(reply)).start().send(Ask))
 }
 
-fn unknown(cause: UnknownCause) -> Told1 {
+fn unknown(cause: UnknownCause) -> Outcome {
     Err(ProposeError::Unknown { cause, id: None })
 }
 
 fn commit(term: u64, from: u64, through: u64) -> Commit {
     let mut data = Vec::new();
     let command = Bytes::from_static(b"x");
-    Asked::Plain { command }.encode_into(0, &mut data);
+    LedgerRequest::Plain { command }.encode_into(0, &mut data);
     let data = Bytes::from(data);
     let entry = |i| {
         let (term, index) = (Term(term), LogIndex(i));
@@ -152,6 +152,17 @@ fn commit(term: u64, from: u64, through: u64) -> Commit {
     }
 }
 
+fn apply(commits: impl Into<Vec<Commit>>) -> ToDelivery<PeerSender> {
+    ToDelivery::Apply(Apply::Commits(commits.into()))
+}
+
+/// Waits until `condition` holds, or for five seconds.
+async fn wait_until(condition: impl Fn() -> bool) {
+    for _ in (0..500).take_while(|_| !condition()) {
+        tokio::time::sleep(Duration::from_millis(10)).await;
+    }
+}
+
 fn await_in(term: u64, first: u64, proposals: Vec<Proposal>) {
     LAG.with(Arc::clone).proposals.add(Await {
         first: LogIndex(first),
@@ -160,7 +171,7 @@ fn await_in(term: u64, first: u64, proposals: Vec<Proposal>) {
     });
 }
 
-fn index(outcome: Told1) -> u64 {
+fn index(outcome: Outcome) -> u64 {
     outcome.unwrap().index.0
 }
 
@@ -169,15 +180,11 @@ const LONG: Duration = Duration::from_secs(60);
 #[actix::test]
 async fn each_proposal_gets_its_own_index() {
     let (delivery, budget) = (delivery(), Budget::new(9, 99));
-    let (first, second, third) = (
-        waiter(&budget, LONG),
-        waiter(&budget, LONG),
-        waiter(&budget, LONG),
-    );
+    let [first, second, third] = [LONG; 3].map(|timeout| waiter(&budget, timeout));
     await_in(1, 2, vec![first.0, second.0]);
     await_in(1, 4, vec![third.0]);
     delivery
-        .send(Apply::Commits(vec![commit(1, 1, 2), commit(1, 3, 4)]))
+        .send(apply([commit(1, 1, 2), commit(1, 3, 4)]))
         .await
         .unwrap();
     assert_eq!(index(first.1.await.unwrap()), 2);
@@ -190,29 +197,16 @@ async fn each_proposal_gets_its_own_index() {
 async fn an_entry_of_another_term_supersedes_a_proposal_and_all_later_ones() {
     let node = Node::default();
     let (delivery, budget) = (delivery_of(&node), Budget::new(9, 99));
-    let (first, second, third) = (
-        waiter(&budget, LONG),
-        waiter(&budget, LONG),
-        waiter(&budget, LONG),
-    );
+    let [first, second, third] = [LONG; 3].map(|timeout| waiter(&budget, timeout));
     await_in(1, 2, vec![first.0, second.0]);
     await_in(3, 3, vec![third.0]);
     delivery
-        .send(Apply::Commits(vec![
-            commit(1, 1, 1),
-            commit(2, 2, 2),
-            commit(3, 3, 3),
-        ]))
+        .send(apply([commit(1, 1, 1), commit(2, 2, 2), commit(3, 3, 3)]))
         .await
         .unwrap();
     assert_eq!(index(third.1.await.unwrap()), 3);
     // The node decides whether to send the other two again.
-    for _ in 0..100 {
-        if node.0.lock().unwrap().len() == 2 {
-            break;
-        }
-        tokio::time::sleep(Duration::from_millis(10)).await;
-    }
+    wait_until(|| node.0.lock().unwrap().len() == 2).await;
     let back = std::mem::take(&mut *node.0.lock().unwrap());
     let superseded = |back: &Returned| matches!(back, Returned::Superseded(_));
     assert!(back.len() == 2 && back.iter().all(superseded));
@@ -231,7 +225,7 @@ async fn an_expired_proposal_does_not_move_the_others() {
     let later = Instant::now() + LONG / 2;
     let expired = LAG.with(|lag| lag.proposals.lock().expired(later));
     assert_eq!(expired.len(), 1);
-    delivery.do_send(Apply::Commits(vec![commit(1, 1, 2)]));
+    delivery.do_send(apply([commit(1, 1, 2)]));
     assert_eq!(index(second.1.await.unwrap()), 2);
 }
 
@@ -253,18 +247,18 @@ async fn a_refused_copy_has_no_outcome_while_another_may_be_applied() {
         (2, Settlement::BeyondWindow { low: 1 }, false),
         (2, Settlement::Cancelled { at: LogId::ZERO }, true),
     ] {
-        let (mut proposal, told) = waiter(&budget, LONG);
+        let (mut proposal, answer) = waiter(&budget, LONG);
         proposal.copies = copies;
         let at = LogId::ZERO;
         proposal.answer(Ok(Settled { at, settlement }), Instant::now());
-        let told = told.await.unwrap().unwrap_err();
-        assert_eq!(told.is_certainly_not_applied(), is_known, "{told}");
+        let answer = answer.await.unwrap().unwrap_err();
+        assert_eq!(answer.is_certainly_not_applied(), is_known, "{answer}");
     }
 }
 
-/// A state machine that takes a millisecond for each command, or panics if `breaks` is set.
+/// A state machine that takes a millisecond for each command, or panics if `panics` is set.
 struct Slow {
-    breaks: bool,
+    panics: bool,
 }
 
 impl StateMachine for Slow {
@@ -272,7 +266,7 @@ impl StateMachine for Slow {
     type Response = ();
 
     fn apply(&mut self, _: EntryContext, _: u8) -> Result<(), ApplyError> {
-        assert!(!self.breaks, "as it is meant to");
+        assert!(!self.panics, "intended panic");
         std::thread::sleep(Duration::from_millis(1));
         Ok(())
     }
@@ -302,19 +296,23 @@ fn turns() -> Rc<Cell<usize>> {
 #[actix::test]
 async fn a_slow_state_machine_yields_to_other_tasks() {
     let opened = MemoryDisk::new().open(Some(NodeId(1))).unwrap();
-    let replica = Replica::new(Some(Box::new(Slow { breaks: false })));
+    let replica = Replica::new(Some(Box::new(Slow { panics: false })));
     let delivery = delivery_for(&Node::default(), opened, replica);
     let (budget, turns) = (Budget::new(1, 99), turns());
-    let (last, told) = waiter(&budget, LONG);
+    let (last, answer) = waiter(&budget, LONG);
     await_in(1, 100, vec![last]);
-    delivery.do_send(Apply::Commits(vec![commit(1, 1, 100)]));
-    assert_eq!(index(told.await.unwrap()), 100);
+    delivery.do_send(apply([commit(1, 1, 100)]));
+    assert_eq!(index(answer.await.unwrap()), 100);
     // A turn ends after eight commands at most.
     assert!(turns.get() >= 12, "{}", turns.get());
 }
 
 /// `count` reads that take a millisecond each, and increment `done` when they receive a state.
-fn slow_reads(count: usize, budget: &Arc<Budget>, done: &Arc<Mutex<usize>>) -> ReadsReady {
+fn slow_reads(
+    count: usize,
+    budget: &Arc<Budget>,
+    done: &Arc<Mutex<usize>>,
+) -> ToDelivery<PeerSender> {
     let job = || {
         let (now, done) = (Instant::now(), Arc::clone(done));
         ReadJob {
@@ -331,7 +329,8 @@ fn slow_reads(count: usize, budget: &Arc<Budget>, done: &Arc<Mutex<usize>>) -> R
             _permit: budget.take(0).unwrap(),
         }
     };
-    ReadsReady::new(LogIndex::ZERO, None, (0..count).map(|_| job()).collect())
+    let jobs = (0..count).map(|_| job()).collect();
+    ToDelivery::Reads(ReadsReady::new(LogIndex::ZERO, None, jobs))
 }
 
 #[actix::test]
@@ -341,34 +340,24 @@ async fn slow_reads_yield_to_other_tasks() {
     let done = Arc::new(Mutex::new(0));
     delivery.do_send(slow_reads(READS / 2, &budget, &done));
     delivery.do_send(slow_reads(READS / 2, &budget, &done));
-    delivery.send(Apply::Commits(vec![])).await.unwrap();
+    delivery.send(apply([])).await.unwrap();
     let before = *done.lock().unwrap();
     assert!((1..READS / 2).contains(&before), "{before}");
-    for _ in 0..500 {
-        if *done.lock().unwrap() == READS {
-            return;
-        }
-        tokio::time::sleep(Duration::from_millis(10)).await;
-    }
-    panic!("some were forgotten");
+    wait_until(|| *done.lock().unwrap() == READS).await;
+    assert_eq!(*done.lock().unwrap(), READS);
 }
 
 #[actix::test]
 async fn a_failed_state_cannot_be_read() {
     const READS: usize = 100;
     let opened = MemoryDisk::new().open(Some(NodeId(1))).unwrap();
-    let replica = Replica::new(Some(Box::new(Slow { breaks: true })));
+    let replica = Replica::new(Some(Box::new(Slow { panics: true })));
     let delivery = delivery_for(&Node::default(), opened, replica);
     let budget = Budget::new(READS, usize::MAX);
     let done = Arc::new(Mutex::new(0));
     delivery.do_send(slow_reads(READS, &budget, &done));
-    delivery.do_send(Apply::Commits(vec![commit(1, 1, 1)]));
-    for _ in 0..500 {
-        if budget.count() == 0 {
-            break;
-        }
-        tokio::time::sleep(Duration::from_millis(10)).await;
-    }
+    delivery.do_send(apply([commit(1, 1, 1)]));
+    wait_until(|| budget.count() == 0).await;
     let done = *done.lock().unwrap();
     assert!(budget.count() == 0 && done < READS, "{done}");
 }

@@ -19,11 +19,10 @@ use raft_core::{
 use raft_net::{Abilities, Claim, DiskState, Frame, KnownMember, PeerCertificate, TlsStats};
 use raft_storage::{MetadataUpdate, ReadEntries, StorageError};
 
-use crate::delivery::{Apply, CaptureState, LeadershipChanged, PeerDigest, ReadsReady};
+pub(crate) use crate::delivery::ToDelivery;
 use crate::ledger::ApplyProgress;
 use crate::membership::joining::{Invitation, JoinRequest};
 use crate::proposals::OwnSessionReply;
-use crate::snapshots::LogBegins;
 use crate::snapshots::file::Captured;
 use crate::view::{Link, NotSent, Urgency};
 
@@ -69,9 +68,11 @@ pub(crate) trait Ports: Sized + 'static {
     fn await_write(&mut self, awaited: bool);
 
     /// Hands something to the thread that applies commands.
-    fn deliver(&mut self, message: ToDelivery);
+    fn deliver(&mut self, message: ToDelivery<Self::Link>);
     /// Passes the connections to all peers, and the voters, to the thread that applies commands.
-    fn deliver_peers(&mut self, links: BTreeMap<NodeId, Self::Link>, voters: BTreeSet<NodeId>);
+    fn deliver_peers(&mut self, links: BTreeMap<NodeId, Self::Link>, voters: BTreeSet<NodeId>) {
+        self.deliver(ToDelivery::Peers { links, voters });
+    }
     /// How far commands are applied.
     fn applied(&self) -> ApplyProgress;
 
@@ -94,16 +95,6 @@ pub(crate) struct Written {
     /// For each synced batch, its last write and the time at which it became durable.
     pub(crate) durable: Vec<(WriteId, Instant)>,
     pub(crate) failed: Option<StorageError>,
-}
-
-/// A message to the thread that applies commands.
-pub(crate) enum ToDelivery {
-    Apply(Apply),
-    LeadershipChanged(LeadershipChanged),
-    LogBegins(LogBegins),
-    Digest(PeerDigest),
-    Capture(CaptureState),
-    Reads(ReadsReady),
 }
 
 /// An event that a group can request.

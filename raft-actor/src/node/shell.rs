@@ -23,7 +23,6 @@ use tokio::sync::watch;
 use tokio::time::{timeout, timeout_at};
 
 use crate::RaftActor;
-use crate::delivery::PeersChanged;
 use crate::group::event::Event;
 use crate::group::ports::{Ports, Task, ToDelivery, Wake, Written};
 use crate::ledger::ApplyProgress;
@@ -146,23 +145,8 @@ impl Ports for Shell {
         self.next.disk |= self.report.awaits(awaited);
     }
 
-    fn deliver(&mut self, message: ToDelivery) {
-        let delivery = &self.parts.delivery;
-        match message {
-            ToDelivery::Apply(message) => delivery.do_send(message),
-            ToDelivery::LeadershipChanged(message) => delivery.do_send(message),
-            ToDelivery::LogBegins(message) => delivery.do_send(message),
-            ToDelivery::Digest(message) => delivery.do_send(message),
-            ToDelivery::Capture(message) => delivery.do_send(message),
-            ToDelivery::Reads(message) => delivery.do_send(message),
-        }
-    }
-
-    fn deliver_peers(&mut self, links: BTreeMap<NodeId, PeerSender>, voters: BTreeSet<NodeId>) {
-        let senders = links;
-        self.parts
-            .delivery
-            .do_send(PeersChanged { senders, voters });
+    fn deliver(&mut self, message: ToDelivery<PeerSender>) {
+        self.parts.delivery.do_send(message);
     }
 
     fn applied(&self) -> ApplyProgress {

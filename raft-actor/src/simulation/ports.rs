@@ -2,18 +2,18 @@
 
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
-use std::ops::Range;
 use std::rc::Rc;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
-use raft_core::{ClusterId, Entry, LogId, LogIndex, NodeId, Persist, Term};
+use raft_core::{ClusterId, LogIndex, NodeId, Persist, Term};
 use raft_net::{Abilities, Claim, DiskState, Frame, KnownMember, LocalNode, PeerStats, TlsStats};
 use raft_storage::ReadEntries;
 
 use super::subscribers::Subscribers;
 use super::{Bug, Output, SPENT};
 use crate::NodeFailure;
+use crate::delivery::subscription::Log;
 use crate::delivery::{ApplierPorts, FromDelivery};
 use crate::group::event::Event;
 use crate::group::ports::{AfterRecord, Ports, Task, ToDelivery, Wake, Written};
@@ -69,16 +69,10 @@ impl Link for SimLink {
     }
 }
 
-/// A message to the applier.
-pub(super) enum Delivered {
-    Message(ToDelivery),
-    Peers(BTreeMap<NodeId, SimLink>, BTreeSet<NodeId>),
-}
-
 /// The ports of the group.
 pub(crate) struct World {
     pub(super) above: Rc<AboveGroup>,
-    pub(super) delivery: VecDeque<Delivered>,
+    pub(super) delivery: VecDeque<ToDelivery<SimLink>>,
     pub(super) writes: Vec<Persist>,
     pub(super) written: Written,
     /// Whether the group waits for the next write.
@@ -194,17 +188,13 @@ impl Ports for World {
         }
     }
 
-    fn deliver(&mut self, mut message: ToDelivery) {
+    fn deliver(&mut self, mut message: ToDelivery<SimLink>) {
         match (self.bug, &mut message) {
             (Some(Bug::EarlyRead), ToDelivery::Reads(reads)) => reads.index = LogIndex::ZERO,
             (Some(Bug::LateRead), ToDelivery::Reads(reads)) => reads.until = None,
             _ => {}
         }
-        self.delivery.push_back(Delivered::Message(message));
-    }
-
-    fn deliver_peers(&mut self, links: BTreeMap<NodeId, SimLink>, voters: BTreeSet<NodeId>) {
-        self.delivery.push_back(Delivered::Peers(links, voters));
+        self.delivery.push_back(message);
     }
 
     fn applied(&self) -> ApplyProgress {
@@ -329,15 +319,15 @@ impl ApplierPorts for OfApplier {
         Ok(())
     }
 
-    fn tell(&mut self, told: FromDelivery) {
-        if self.above.loses_answers.get() && matches!(told, FromDelivery::Returned(_)) {
+    fn send_to_node(&mut self, message: FromDelivery) {
+        if self.above.loses_answers.get() && matches!(message, FromDelivery::Returned(_)) {
             return;
         }
-        match told {
+        match message {
             // A real applier takes proposals only after the commands, so the node can end them while it is blocked.
             // Here they are taken at once, and must not be out of the node's reach for that time.
-            FromDelivery::Returned(_) => self.above.push(Event::Delivery(told)),
-            _ => self.effects.push(Effect::Event(Event::Delivery(told))),
+            FromDelivery::Returned(_) => self.above.push(Event::Delivery(message)),
+            _ => self.effects.push(Effect::Event(Event::Delivery(message))),
         }
     }
 
@@ -349,27 +339,19 @@ impl ApplierPorts for OfApplier {
         self.read = Some(read);
     }
 
-    fn go_on_later(&mut self) {
+    fn resume_later(&mut self) {
         self.goes_on = true;
     }
 
-    fn try_later(&mut self) {
+    fn retry_later(&mut self) {
         self.tries_later = true;
     }
 
-    fn applied(&mut self, run: &Arc<[Entry]>, part: Range<usize>) {
-        self.subscribers.log.recent.borrow_mut().extend(run, part);
+    fn log(&self) -> &Log {
+        &self.subscribers.log
     }
 
-    fn replaced(&mut self) {
-        self.subscribers.log.recent.borrow_mut().clear();
-    }
-
-    fn log_begins(&mut self, first: LogIndex, snapshot: LogId) -> LogIndex {
-        self.subscribers.log.begin_at(first, snapshot)
-    }
-
-    fn show(&mut self, progress: ApplyProgress) {
+    fn publish(&mut self, progress: ApplyProgress) {
         self.subscribers.progress.send_replace(progress);
         self.effects.push(Effect::Progress(progress));
     }

@@ -16,7 +16,6 @@ use crate::delivery::recent::Recent;
 use crate::delivery::subscription::{Log, Subscription};
 use crate::group::start::GroupStart;
 use crate::ledger::ApplyProgress;
-use crate::message::ending::Ending;
 use crate::{Compacted, Delivered, DeliveredBatch};
 
 /// The applied entries that stay in memory, in bytes. This is so little that subscribers often read the log.
@@ -118,25 +117,12 @@ impl Node {
         subscribers.thread.start(|| {
             let to = Subscriber(sender.clone()).start();
             let (log, progress) = (&subscribers.log, subscribers.progress.subscribe());
-            log.subscriptions.update(|count| count + 1);
-            let subscription = Subscription {
-                compacted: Some(to.clone().recipient()),
-                to: match is_batched {
-                    true => to.recipient::<DeliveredBatch>().into(),
-                    false => to.recipient::<Delivered>().into(),
-                },
-                next: from,
-                replays_through: log.replica.borrow().applied().index.max(log.at_start),
-                cursor: None,
-                progress,
-                log: Rc::clone(log),
-                ending: Ending::default(),
-                handed: None,
-                permit: None,
-                has_handled: false,
-                first_request: None,
-                stands_at: Rc::new(Cell::new(from.prev())),
+            let compacted = Some(to.clone().recipient());
+            let to = match is_batched {
+                true => to.recipient::<DeliveredBatch>().into(),
+                false => to.recipient::<Delivered>().into(),
             };
+            let subscription = Subscription::new(log, progress, from, to, compacted);
             actix_rt::spawn(async move {
                 if let Err(failure) = subscription.run().await {
                     let _ = sender.send(Received::Failed(failure));

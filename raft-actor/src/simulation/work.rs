@@ -6,10 +6,9 @@ use raft_core::{InstallSnapshot, LogIndex, NodeId};
 use raft_net::Frame;
 use raft_storage::{DurableWrites, StorageError, WriteResult};
 
-use super::ports::Delivered;
 use crate::NodeFailure;
 use crate::group::event::Event;
-use crate::group::ports::{Task, ToDelivery};
+use crate::group::ports::Task;
 use crate::membership::joining::VisitRequest;
 use crate::simulation::{Node, Output, Reach, Transfer, Work};
 use crate::snapshots::file::Outgoing;
@@ -63,7 +62,7 @@ impl Node {
         }
         self.applier.sweep();
         if std::mem::take(&mut self.applier_ports_mut().tries_later) {
-            self.applier.go_on();
+            self.applier.apply_committed();
         }
         self.applier_ports_mut().end_turn();
     }
@@ -72,17 +71,7 @@ impl Node {
         let Some(message) = self.group.ports.delivery.pop_front() else {
             return;
         };
-        match message {
-            Delivered::Message(message) => match message {
-                ToDelivery::Apply(message) => self.applier.commit(message),
-                ToDelivery::LeadershipChanged(message) => self.applier.leads(message),
-                ToDelivery::LogBegins(message) => self.applier.log_begins(message),
-                ToDelivery::Digest(message) => self.applier.heard_digest(message),
-                ToDelivery::Capture(_) => self.applier.capture(),
-                ToDelivery::Reads(message) => self.applier.read(message),
-            },
-            Delivered::Peers(links, voters) => self.applier.set_peers(links, voters),
-        }
+        self.applier.handle(message);
         self.applier_ports_mut().end_turn();
     }
 

@@ -6,7 +6,7 @@ use std::time::Instant;
 use raft_core::{Entry, LogId, LogIndex, SnapshotMeta};
 use raft_storage::{ReadEntries, StorageError};
 
-use crate::delivery::applier::{Applier, ApplierPorts, LOOK_AT_CLOCK, READ_BYTES};
+use crate::delivery::applier::{Applier, ApplierPorts, CLOCK_CHECK_STRIDE, MAX_READ_BYTES};
 use crate::delivery::message::FromDelivery;
 use crate::ledger::{Lookup, Settlement};
 use crate::machine::stack;
@@ -15,12 +15,12 @@ use crate::{NodeFailure, UnknownCause};
 
 impl<P: ApplierPorts> Applier<P> {
     /// Applies entries for the time of one turn, and continues later if any are left.
-    pub(crate) fn go_on(&mut self) {
+    pub(crate) fn apply_committed(&mut self) {
         let began = self.ports.now();
         let mut settled = Vec::new();
         while !self.ended && !self.waits_for_program() && self.applied() < self.target {
-            if self.is_over(began) {
-                self.go_on_later();
+            if self.is_turn_over(began) {
+                self.resume_later();
                 break;
             }
             let next = self.applied().next();
@@ -49,18 +49,18 @@ impl<P: ApplierPorts> Applier<P> {
             }
         }
         let progress = self.replica.borrow().progress();
-        let news = self.shown != progress;
+        let has_advanced = self.published != progress;
         // A caller on another thread must see the progress that its answer reflects. On the same thread, other code
         // runs only after this, so callers are answered first.
-        if !self.is_with_callers {
-            self.show(news, progress);
+        if !self.shares_caller_thread {
+            self.publish_if_changed(progress);
         }
         self.answer_reads();
         self.answer(settled);
-        if self.is_with_callers {
-            self.show(news, progress);
+        if self.shares_caller_thread {
+            self.publish_if_changed(progress);
         }
-        if news {
+        if has_advanced {
             let now = self.ports.now();
             self.metrics.applied(now.saturating_duration_since(began));
             self.compare_digests(now);
@@ -85,8 +85,8 @@ impl<P: ApplierPorts> Applier<P> {
         for entry in &run[start..] {
             // Reading the clock takes as long as a small command, and a large command can take longer than a turn.
             let done = end - start;
-            let looks = done.is_power_of_two() || done.is_multiple_of(LOOK_AT_CLOCK);
-            if looks && done > 0 && self.is_over(began) || replica.stops_before(entry) {
+            let checks_clock = done.is_power_of_two() || done.is_multiple_of(CLOCK_CHECK_STRIDE);
+            if checks_clock && done > 0 && self.is_turn_over(began) || replica.stops_before(entry) {
                 break;
             }
             end += 1;
@@ -98,7 +98,7 @@ impl<P: ApplierPorts> Applier<P> {
         }
         replica.keep()?;
         drop(replica);
-        self.ports.applied(run, start..end);
+        self.ports.log().recent.borrow_mut().extend(run, start..end);
         Ok(())
     }
 
@@ -110,7 +110,7 @@ impl<P: ApplierPorts> Applier<P> {
         self.ports.read(ReadEntries {
             from,
             through,
-            bytes_max: READ_BYTES,
+            bytes_max: MAX_READ_BYTES,
         });
     }
 
@@ -122,11 +122,11 @@ impl<P: ApplierPorts> Applier<P> {
                 let run: Arc<[Entry]> = entries.into();
                 self.lag.handed_over(&run);
                 self.ready.push_front(run);
-                self.go_on();
+                self.apply_committed();
             }
             // A snapshot has replaced this part of the log, and arrives here soon.
             Err(StorageError::Compacted { .. } | StorageError::Missing { .. }) => {
-                self.ports.try_later();
+                self.ports.retry_later();
             }
             Err(StorageError::Closed) => {}
             Err(error) => self.fail(error.into()),
@@ -134,7 +134,7 @@ impl<P: ApplierPorts> Applier<P> {
     }
 
     /// Replaces the state with that of a snapshot, unless the state already includes its entries.
-    pub(crate) fn restore(&mut self, meta: &SnapshotMeta) {
+    pub(super) fn restore(&mut self, meta: &SnapshotMeta) {
         let last = meta.last;
         if self.ended || self.applied() >= last.index {
             return;
@@ -156,11 +156,11 @@ impl<P: ApplierPorts> Applier<P> {
         tracing::info!(%last, "restored a snapshot in {took:?}");
         self.target = self.target.max(last.index);
         // Nothing is left of the previous log, and the new ledger does not know which of its commands were suppressed.
-        self.ports.replaced();
-        self.begins(last.index.next(), last);
+        self.ports.log().recent.borrow_mut().clear();
+        self.set_log_start(last.index.next(), last);
         let cluster = self.replica.borrow().cluster;
         if let Some(cluster) = cluster {
-            self.ports.tell(FromDelivery::Cluster(cluster));
+            self.ports.send_to_node(FromDelivery::Cluster(cluster));
         }
         let mut answers = self.answers();
         let covered = self.lag.proposals.lock().take_through(last.index);
@@ -179,12 +179,12 @@ impl<P: ApplierPorts> Applier<P> {
                 _ => answers.may_be_applied(proposal, UnknownCause::Compacted),
             }
         }
-        self.tell(answers);
+        self.send_answers(answers);
     }
 
     /// The log now begins at `first`. Subscribers can receive earlier entries only from memory.
-    pub(crate) fn begins(&mut self, first: LogIndex, snapshot: LogId) {
-        let known_from = self.ports.log_begins(first, snapshot);
+    pub(super) fn set_log_start(&mut self, first: LogIndex, snapshot: LogId) {
+        let known_from = self.ports.log().begin_at(first, snapshot);
         self.replica.borrow_mut().log_begins_at(known_from);
     }
 }

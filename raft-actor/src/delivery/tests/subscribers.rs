@@ -21,10 +21,7 @@ impl Handler<crate::Delivered> for Collector {
 #[actix::test]
 async fn subscribers_receive_everything_once_in_order_from_any_position() {
     let delivery = delivery();
-    delivery
-        .send(Apply::Commits(vec![commit(1, 1, 500)]))
-        .await
-        .unwrap();
+    delivery.send(apply([commit(1, 1, 500)])).await.unwrap();
     let mut seen = Vec::new();
     for from in [1, 250, 500, 501, 700] {
         let collected = Arc::new(Mutex::new(Vec::new()));
@@ -36,17 +33,9 @@ async fn subscribers_receive_everything_once_in_order_from_any_position() {
         assert_eq!(subscribed.next, LogIndex(from));
         seen.push((from, collected));
     }
-    delivery
-        .send(Apply::Commits(vec![commit(1, 501, 1000)]))
-        .await
-        .unwrap();
+    delivery.send(apply([commit(1, 501, 1000)])).await.unwrap();
     for (from, collected) in seen {
-        for _ in 0..500 {
-            if collected.lock().unwrap().last() == Some(&1000) {
-                break;
-            }
-            tokio::time::sleep(Duration::from_millis(10)).await;
-        }
+        wait_until(|| collected.lock().unwrap().last() == Some(&1000)).await;
         assert_eq!(
             *collected.lock().unwrap(),
             (from..=1000).collect::<Vec<_>>()
@@ -84,7 +73,7 @@ async fn a_subscriber_on_a_busy_thread_keeps_up() {
     delivery.send(subscribe).await.unwrap().unwrap();
     let mut data = Vec::new();
     let command = Bytes::from(vec![0; RECENT_BYTES_MAX / 16]);
-    Asked::Plain { command }.encode_into(0, &mut data);
+    LedgerRequest::Plain { command }.encode_into(0, &mut data);
     let data = Bytes::from(data);
     // Each answer makes the next commit ready at once, so the runtime runs no other task for dozens of turns.
     let rounds = async move {
@@ -94,17 +83,12 @@ async fn a_subscriber_on_a_busy_thread_keeps_up() {
                 through: LogIndex(i),
                 entries: Arc::new([entry]),
             };
-            let applied = delivery.send(Apply::Commits(vec![commit]));
+            let applied = delivery.send(apply([commit]));
             applied.await.unwrap();
         }
     };
     actix_rt::spawn(rounds).await.unwrap();
-    for _ in 0..500 {
-        if collected.lock().unwrap().len() as u64 == ROUNDS {
-            break;
-        }
-        tokio::time::sleep(Duration::from_millis(10)).await;
-    }
+    wait_until(|| collected.lock().unwrap().len() as u64 == ROUNDS).await;
     assert_eq!(*collected.lock().unwrap(), (1..=ROUNDS).collect::<Vec<_>>());
 }
 
@@ -114,8 +98,8 @@ fn copies(from: u64, through: u64) -> Commit {
     let entry = |i| {
         let mut data = Vec::new();
         let request = match i {
-            1 => Asked::Open { timeout_ms: 60_000 },
-            _ => Asked::InSession {
+            1 => LedgerRequest::Open { timeout_ms: 60_000 },
+            _ => LedgerRequest::InSession {
                 id: crate::ProposalId {
                     session,
                     sequence: 1,
@@ -151,12 +135,7 @@ async fn collected(delivery: &Addr<Delivery>, from: u64, through: u64) -> Vec<u6
         Subscribe::from_index(LogIndex(from), to.clone().recipient::<crate::Delivered>());
     let subscribe = subscribe.or_compacted(to.recipient());
     delivery.send(subscribe).await.unwrap().unwrap();
-    for _ in 0..500 {
-        if collected.lock().unwrap().last() == Some(&through) {
-            break;
-        }
-        tokio::time::sleep(Duration::from_millis(10)).await;
-    }
+    wait_until(|| collected.lock().unwrap().last() == Some(&through)).await;
     collected.lock().unwrap().clone()
 }
 
@@ -164,7 +143,7 @@ async fn collected(delivery: &Addr<Delivery>, from: u64, through: u64) -> Vec<u6
 async fn suppressed_commands_are_not_delivered_from_memory_after_a_compaction() {
     let delivery = delivery();
     delivery
-        .send(Apply::Commits(vec![copies(1, 9), commit(1, 10, 10)]))
+        .send(apply([copies(1, 9), commit(1, 10, 10)]))
         .await
         .unwrap();
     assert_eq!(collected(&delivery, 1, 10).await, [2, 10]);
@@ -172,7 +151,7 @@ async fn suppressed_commands_are_not_delivered_from_memory_after_a_compaction() 
         first: LogIndex(8),
         snapshot: LogId::new(Term(1), LogIndex(9)),
     };
-    delivery.send(begins).await.unwrap();
+    delivery.send(ToDelivery::LogBegins(begins)).await.unwrap();
     assert_eq!(collected(&delivery, 2, 10).await, [8_000, 10]);
 }
 
@@ -196,14 +175,9 @@ async fn entries_that_a_snapshot_has_replaced_are_not_delivered() {
     captured.write(snapshots.as_ref(), &meta).unwrap();
 
     let delivery = delivery_with(&Node::default(), opened);
-    delivery
-        .send(Apply::Commits(vec![copies(1, 9)]))
-        .await
-        .unwrap();
-    delivery.send(Apply::Restore(meta)).await.unwrap();
-    delivery
-        .send(Apply::Commits(vec![commit(1, 21, 21)]))
-        .await
-        .unwrap();
+    delivery.send(apply([copies(1, 9)])).await.unwrap();
+    let restore = ToDelivery::Apply(Apply::Restore(meta));
+    delivery.send(restore).await.unwrap();
+    delivery.send(apply([commit(1, 21, 21)])).await.unwrap();
     assert_eq!(collected(&delivery, 3, 21).await, [21_000, 21]);
 }
