@@ -164,38 +164,38 @@ fn with_snapshot(
     drop(load.take());
     let started = Instant::now();
     replicas.start_node(AWAY)?;
-    let mut sent = Sent::default();
+    // Connections that were closed keep their last count.
+    let mut sent = BTreeMap::new();
     let mut breaks = 0;
-    loop {
-        let now = connections(port)?;
-        sent.saw(&now);
+    let sent = loop {
+        sent.extend(connections(port)?);
+        let sent: u64 = sent.values().sum();
         let part = (mib << 20) * (breaks + 1) / (BREAKS + 1);
-        if breaks < BREAKS && sent.bytes() >= part {
+        if breaks < BREAKS && sent >= part {
             breaks += 1;
             break_off(port)?;
-            let mib = sent.bytes() >> 20;
-            report.say(&format!("interrupted after {mib} MiB"));
+            report.say(&format!("interrupted after {} MiB", sent >> 20));
         }
         let status = replicas.link(AWAY).status().ok();
         if status.is_some_and(|status| status.is_running && status.applied >= before.commit) {
-            break;
+            break sent;
         }
         ensure!(
             started.elapsed() < PATIENCE,
             "node {AWAY} has not caught up within {PATIENCE:?}, with {} MiB sent\n{}",
-            sent.bytes() >> 20,
+            sent >> 20,
             replicas.place(AWAY).tail()
         );
         thread::sleep(GLANCE);
-    }
+    };
     let p99 = said(report, "with the snapshot", load.take(), started);
-    let (after, bytes) = (replicas.place(leader).status()?, sent.bytes());
-    report.say(&format!("{} MiB were sent", bytes >> 20));
+    let after = replicas.place(leader).status()?;
+    report.say(&format!("{} MiB were sent", sent >> 20));
     Ok(Taken {
         p99,
         elections: after.term - before.term,
         breaks,
-        sent: bytes,
+        sent,
         sender_kib: memory::look(sender_pid)?.peak,
         receiver_kib: memory::look(replicas.place(AWAY).pid()?)?.peak,
         witness_kib: memory::look(witness_pid)?.peak,
@@ -213,33 +213,6 @@ fn said(report: &Report, when: &str, seen: Seen, started: Instant) -> Duration {
         seen.latency(1000),
     ));
     seen.latency(990)
-}
-
-/// What was sent on each connection that was seen, by its own address and how often that was begun anew.
-#[derive(Default)]
-struct Sent {
-    over: u64,
-    open: BTreeMap<String, u64>,
-}
-
-impl Sent {
-    fn saw(&mut self, now: &BTreeMap<String, u64>) {
-        let gone: Vec<_> = self
-            .open
-            .keys()
-            .filter(|key| !now.contains_key(*key))
-            .cloned()
-            .collect();
-        for key in gone {
-            self.over += self.open.remove(&key).unwrap_or(0);
-        }
-        self.open
-            .extend(now.iter().map(|(key, sent)| (key.clone(), *sent)));
-    }
-
-    fn bytes(&self) -> u64 {
-        self.over + self.open.values().sum::<u64>()
-    }
 }
 
 /// The connections of this host that were dialled to `port`, by their own addresses, with the bytes sent on each.

@@ -27,13 +27,11 @@ const PACE: Pace = Pace::new(6, Duration::from_millis(2));
 
 pub(crate) fn run(rounds: Option<u64>, form: Form) -> Result<bool> {
     report::run("wire failover", form, |report| {
-        report.rounds = rounds;
-        measure(report)
+        measure(report, rounds.unwrap_or(report.form(50, 8)))
     })
 }
 
-fn measure(report: &mut Report) -> Result<()> {
-    let rounds = report.rounds(50, 8);
+fn measure(report: &mut Report, rounds: u64) -> Result<()> {
     let early = killed(report, "early", &[], rounds)?;
     let waiting = killed(report, "waiting", &["--no-early-campaign"], rounds)?;
     let (long, short) = MEDIAN_MS_MAX;
@@ -50,82 +48,68 @@ fn measure(report: &mut Report) -> Result<()> {
         "ms",
         least,
     );
-    let rounds = report.form(15, 3);
-    match silent(report, rounds)? {
-        None => {}
-        Some(seen) => {
-            for (name, times) in seen {
-                let figures = &mut report.figures;
-                let median = format!("silent_{name}_median_ms");
-                figures.at_most(&median, times.median(), "ms", 2 * TIMEOUT_MS);
-                let worst = format!("silent_{name}_worst_ms");
-                figures.at_most(&worst, times.worst(), "ms", 4 * TIMEOUT_MS);
-            }
-        }
+    match Hosts::new(3) {
+        Ok(hosts) => silent(report, &hosts)?,
+        Err(why) => report.skip(&format!("the host that is cut off: {why:#}")),
     }
     Ok(())
 }
 
-/// Kills the leader of a cluster under load, again and again.
+/// Repeatedly kills the leader of a cluster under load.
 fn killed(report: &Report, name: &str, args: &[&str], rounds: u64) -> Result<Times> {
-    let folder = report.dir().join(name);
-    let replicas = Replicas::three(&folder, args, Network::Loopback)?;
+    let replicas = Replicas::three(&report.dir().join(name), args, Network::Loopback)?;
     replicas.start_all()?;
-    let nodes: Vec<_> = replicas.ids().collect();
-    let load = Load::start(&replicas, &nodes, &PACE);
-    let mut times = Times::default();
-    for round in 1..=rounds {
-        thread::sleep(CALM);
-        let leader = settled(&replicas)?;
-        drop(load.take());
-        let at = Instant::now();
-        replicas.place(leader).kill()?;
-        let again = load.first_since(at, &replicas, &others(&replicas, leader));
-        let again = again.with_context(|| format!("round {round}, leader {leader}"))?;
-        times.add(again - at);
-        replicas.start_node(leader)?;
-    }
+    let load = Load::start(&replicas, &[1, 2, 3], &PACE);
+    let kill = |leader| replicas.place(leader).kill();
+    let restart = |leader| replicas.start_node(leader);
+    let times = time_failovers(&replicas, &load, rounds, kill, restart)?;
     report.say(&format!("killed, {name}: {times}"));
     Ok(times)
 }
 
-/// Silences the host of the leader of a cluster under load, again and again; none where that cannot be done.
-fn silent(report: &mut Report, rounds: u64) -> Result<Option<Vec<(&'static str, Times)>>> {
-    let hosts = match Hosts::new(3) {
-        Ok(hosts) => hosts,
-        Err(why) => {
-            report.skip(&format!("the host that is cut off: {why:#}"));
-            return Ok(None);
-        }
-    };
-    let folder = report.dir().join("silent");
-    let replicas = Replicas::three(&folder, &[], Network::Hosts(&hosts))?;
+/// Repeatedly cuts off the host of the leader of a cluster under load.
+fn silent(report: &mut Report, hosts: &Hosts) -> Result<()> {
+    let replicas = Replicas::three(&report.dir().join("silent"), &[], Network::Hosts(hosts))?;
     replicas.start_all()?;
-    let nodes: Vec<_> = replicas.ids().collect();
-    let load = Load::start(&replicas, &nodes, &PACE);
-    let mut seen = Vec::new();
+    let load = Load::start(&replicas, &[1, 2, 3], &PACE);
     for (name, silence) in [("two_way", Silence::Both), ("one_way", Silence::Out)] {
-        let mut times = Times::default();
-        for round in 1..=rounds {
-            thread::sleep(CALM);
-            let leader = settled(&replicas)?;
-            drop(load.take());
-            let at = Instant::now();
-            hosts.silence(leader as u8, silence)?;
-            let since = Instant::now();
-            let again = load.first_since(since, &replicas, &others(&replicas, leader));
-            let again = again.with_context(|| format!("{name}, round {round}, leader {leader}"))?;
-            times.add(again - at);
-            hosts.restore(leader as u8)?;
-        }
+        let cut = |leader| hosts.silence(leader as u8, silence);
+        let restore = |leader| hosts.restore(leader as u8);
+        let rounds = report.form(15, 3);
+        let times = time_failovers(&replicas, &load, rounds, cut, restore).context(name)?;
         report.say(&format!("silent, {name}: {times}"));
-        seen.push((name, times));
+        let figures = &mut report.figures;
+        let median = format!("silent_{name}_median_ms");
+        figures.at_most(&median, times.median(), "ms", 2 * TIMEOUT_MS);
+        let worst = format!("silent_{name}_worst_ms");
+        figures.at_most(&worst, times.worst(), "ms", 4 * TIMEOUT_MS);
     }
-    Ok(Some(seen))
+    Ok(())
 }
 
-fn others(replicas: &Replicas, but: u64) -> Vec<u64> {
-    replicas.ids().filter(|id| *id != but).collect()
+/// In each round, makes the leader `fail`, measures the time until a later proposal commits, and calls `repair`.
+fn time_failovers(
+    replicas: &Replicas,
+    load: &Load,
+    rounds: u64,
+    fail: impl Fn(u64) -> Result<()>,
+    repair: impl Fn(u64) -> Result<()>,
+) -> Result<Times> {
+    let mut sorted = Vec::new();
+    for round in 1..=rounds {
+        thread::sleep(CALM);
+        let leader = settled(replicas)?;
+        let others: Vec<_> = replicas.ids().filter(|id| *id != leader).collect();
+        drop(load.take());
+        let started = Instant::now();
+        fail(leader)?;
+        let committed = load.first_since(Instant::now(), replicas, &others);
+        let committed = committed.with_context(|| format!("round {round}, leader {leader}"))?;
+        sorted.push(committed - started);
+        repair(leader)?;
+    }
+    sorted.sort_unstable();
+    Ok(Times { sorted })
 }
 
 /// Waits until all three follow one leader, and are not far behind it.
@@ -147,17 +131,12 @@ fn settled(replicas: &Replicas) -> Result<u64> {
 }
 
 /// How long it took, each time.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 struct Times {
     sorted: Vec<Duration>,
 }
 
 impl Times {
-    fn add(&mut self, time: Duration) {
-        let place = self.sorted.partition_point(|other| *other <= time);
-        self.sorted.insert(place, time);
-    }
-
     fn rounds(&self) -> u64 {
         self.sorted.len() as u64
     }

@@ -11,7 +11,8 @@
 //! - [`crash`] one data folder at a time, on disks that lose, tear or corrupt data, fail and fill up
 //! - [`docs`] the commands in the documents
 //!
-//! All of them share [`report`], [`programs`] and [`random`]; the crate `processes` starts and ends processes.
+//! All of them share [`report`], [`programs`], [`random`] and [`workers`]; the crate `processes` starts and ends
+//! processes.
 //!
 //! Invariants:
 //!
@@ -34,6 +35,7 @@ pub mod random;
 pub mod replicas;
 pub mod report;
 pub mod upgrade;
+pub mod workers;
 
 /// The Rust code of the documents is compiled, and run unless they say otherwise.
 #[cfg(doctest)]

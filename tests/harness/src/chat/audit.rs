@@ -6,266 +6,163 @@
 //!   message whose process was killed before it answered.
 //! - No message appears twice, and none appears that was never sent.
 
-use std::collections::HashMap;
+use std::collections::{BTreeMap, HashMap};
 use std::fmt;
 
 use crate::chat::node::Life;
 use crate::chat::output::{Delivery, Outcome};
 use crate::report::Report;
 
-/// Collects lives, then judges them.
+/// The kinds of violation. Each has a figure, even if it does not occur.
+const KINDS: [&str; 7] = [
+    "lost_acks",
+    "duplicates",
+    "differences",
+    "errs_in_log",
+    "never_sent",
+    "unanswered",
+    "faults",
+];
+
+/// Collects the output of all processes of a cluster, and then checks it.
 #[derive(Debug, Default)]
-pub struct Audit {
-    /// The longest history of any life so far.
+pub(crate) struct Audit {
+    /// The longest sequence of deliveries of any process so far.
     history: Vec<Delivery>,
-    sent: Vec<Sent>,
+    /// The processes that have exited, each with whether it may have left messages unanswered.
+    lives: Vec<(Life, bool)>,
     findings: Findings,
 }
 
-#[derive(Debug)]
-struct Sent {
-    by: String,
-    text: String,
-    outcome: Option<Outcome>,
-    killed: bool,
-}
-
-/// How many breaches of one kind there are, the first of them in words.
+/// The result of an audit.
 #[derive(Debug, Default)]
-pub struct Breach {
-    /// How many.
-    pub count: u64,
-    examples: Vec<String>,
-}
-
-impl Breach {
-    fn add(&mut self, example: impl FnOnce() -> String) {
-        self.count += 1;
-        if self.examples.len() < 5 {
-            self.examples.push(example());
-        }
-    }
-}
-
-/// The verdict.
-#[derive(Debug, Default)]
-pub struct Findings {
-    /// Acknowledged, and not in the history, or not where the acknowledgement said.
-    pub lost_acks: Breach,
-    /// In the history more than once.
-    pub duplicates: Breach,
-    /// Lives whose history is not a beginning of the same one.
-    pub differences: Breach,
-    /// Said to be certainly not in the log, and there it is.
-    pub errs_in_log: Breach,
-    /// Delivered, and sent by nobody.
-    pub never_sent: Breach,
-    /// Not answered, though the process was not killed.
-    pub unanswered: Breach,
-    /// Lines that may not be.
-    pub faults: Breach,
-    /// How many messages were sent, acknowledged, refused, of unknown outcome, and without an answer by a kill.
-    pub sent: u64,
-    /// Of these, acknowledged.
-    pub acks: u64,
-    /// Of these, refused.
-    pub errs: u64,
-    /// Of these, unknown.
-    pub unknowns: u64,
-    /// Of these, killed with their process.
-    pub cut: u64,
-    /// How long the history is.
-    pub delivered: u64,
+pub(crate) struct Findings {
+    /// A description of each violation, by [kind](KINDS).
+    violations: BTreeMap<&'static str, Vec<String>>,
+    pub(crate) sent: u64,
+    pub(crate) acks: u64,
+    errs: u64,
+    unknowns: u64,
+    /// The number of messages whose process was killed before it answered.
+    interrupted: u64,
+    delivered: usize,
 }
 
 impl Audit {
-    /// Takes in a life that has ended; `killed` if by a kill -9.
-    pub fn take(&mut self, life: Life, killed: bool) {
-        for fault in life.faults {
-            self.findings.faults.add(|| fault);
-        }
-        self.compare(&life.name, life.deliveries);
-        let by = life.name;
-        let sent = life.sent.into_iter();
-        self.sent.extend(sent.map(|(text, outcome)| Sent {
-            by: by.clone(),
-            text,
-            outcome,
-            killed,
-        }));
-    }
-
-    /// The longest history so far.
-    #[must_use]
-    pub fn history(&self) -> &[Delivery] {
-        &self.history
-    }
-
-    fn compare(&mut self, name: &str, deliveries: Vec<Delivery>) {
-        if let Some(at) = (0..deliveries.len().min(self.history.len()))
-            .find(|i| deliveries[*i] != self.history[*i])
-        {
-            let (here, there) = (&deliveries[at], &self.history[at]);
-            self.findings
-                .differences
-                .add(|| format!("{name} delivered {here:?} where others delivered {there:?}"));
+    /// Adds a process that has exited. If it was `killed`, it may have left messages unanswered.
+    pub(crate) fn add(&mut self, mut life: Life, killed: bool) {
+        let deliveries = std::mem::take(&mut life.deliveries);
+        let mut pairs = deliveries.iter().zip(&self.history);
+        if let Some((here, there)) = pairs.find(|(here, there)| here != there) {
+            let name = &life.name;
+            let what = format!("{name} delivered {here:?} where others delivered {there:?}");
+            self.findings.add("differences", what);
         } else if deliveries.len() > self.history.len() {
             self.history = deliveries;
         }
+        self.lives.push((life, killed));
     }
 
-    /// Says that the node's whole history, at its end, must be as long as the others'.
-    pub fn demand_whole(&mut self, name: &str, delivered: usize) {
-        let whole = self.history.len();
-        if delivered != whole {
-            self.findings
-                .differences
-                .add(|| format!("{name} delivered {delivered} of {whole} messages"));
+    /// The length of the longest history so far.
+    pub(crate) fn delivered(&self) -> usize {
+        self.history.len()
+    }
+
+    /// Records a violation unless node `name`, which `delivered` this many messages, has the complete history.
+    pub(crate) fn expect_complete(&mut self, name: &str, delivered: usize) {
+        let all = self.history.len();
+        if delivered != all {
+            let what = format!("{name} delivered {delivered} of {all} messages");
+            self.findings.add("differences", what);
         }
     }
 
-    /// Judges all that was taken in.
-    #[must_use]
-    pub fn judge(mut self) -> Findings {
-        let mut found = std::mem::take(&mut self.findings);
-        found.delivered = self.history.len() as u64;
+    /// Compares the outcome of every message with the history.
+    pub(crate) fn finish(self) -> Findings {
+        let mut found = self.findings;
+        found.delivered = self.history.len();
         for pair in self.history.windows(2) {
             if pair[0].index >= pair[1].index {
-                found
-                    .differences
-                    .add(|| format!("{:?} is delivered before {:?}", pair[0], pair[1]));
+                let what = format!("{:?} is delivered before {:?}", pair[0], pair[1]);
+                found.add("differences", what);
             }
         }
-        let mut places: HashMap<(&str, &str), Vec<u64>> = HashMap::new();
-        for delivery in &self.history {
-            places
-                .entry((&delivery.from, &delivery.text))
-                .or_default()
-                .push(delivery.index);
+        let mut indexes: HashMap<(&str, &str), Vec<u64>> = HashMap::new();
+        for Delivery { index, from, text } in &self.history {
+            indexes.entry((from, text)).or_default().push(*index);
         }
-        for sent in &self.sent {
-            let Sent {
-                by,
-                text,
-                outcome,
-                killed,
-            } = sent;
-            found.sent += 1;
-            let at = places
-                .remove(&(by.as_str(), text.as_str()))
-                .unwrap_or_default();
-            if at.len() > 1 {
-                found
-                    .duplicates
-                    .add(|| format!("{text:?} from {by} appears at {at:?}"));
+        for (life, killed) in &self.lives {
+            for fault in &life.faults {
+                found.add("faults", fault.clone());
             }
-            match outcome {
-                Some(Outcome::Ack(index)) => {
-                    found.acks += 1;
-                    if !at.contains(index) {
-                        found.lost_acks.add(|| {
-                            format!(
-                                "{text:?} from {by} was acknowledged at {index} but appears at {at:?}"
-                            )
-                        });
-                    }
-                }
-                Some(Outcome::Err(reason)) => {
-                    found.errs += 1;
-                    if !at.is_empty() {
-                        let answer = format!("err ({reason})");
-                        found.errs_in_log.add(|| {
-                            format!("{text:?} from {by} was answered with {answer} but appears at {at:?}")
-                        });
-                    }
-                }
-                Some(Outcome::Unknown(_)) => found.unknowns += 1,
-                None if *killed => found.cut += 1,
-                None => found
-                    .unanswered
-                    .add(|| format!("{text:?} from {by} was never answered")),
+            for (text, outcome) in &life.sent {
+                let at = indexes.remove(&(&life.name, text)).unwrap_or_default();
+                let message = format!("{text:?} from {}", life.name);
+                found.check(&message, outcome.as_ref(), &at, *killed);
             }
         }
-        for ((from, text), at) in places {
-            found
-                .never_sent
-                .add(|| format!("{text:?} from {from} appears at {at:?} but was never sent"));
+        for ((from, text), at) in indexes {
+            let what = format!("{text:?} from {from} appears at {at:?} but was never sent");
+            found.add("never_sent", what);
         }
         found
     }
 }
 
 impl Findings {
-    /// Prints and counts them.
+    fn add(&mut self, kind: &'static str, description: String) {
+        self.violations.entry(kind).or_default().push(description);
+    }
+
+    /// Counts one message, and checks its outcome against the indexes `at` which it was delivered.
+    fn check(&mut self, message: &str, outcome: Option<&Outcome>, at: &[u64], killed: bool) {
+        self.sent += 1;
+        if at.len() > 1 {
+            self.add("duplicates", format!("{message} appears at {at:?}"));
+        }
+        match outcome {
+            Some(Outcome::Ack(index)) => {
+                self.acks += 1;
+                if !at.contains(index) {
+                    let what = format!("{message} was acknowledged at {index} but is at {at:?}");
+                    self.add("lost_acks", what);
+                }
+            }
+            Some(Outcome::Err(reason)) => {
+                self.errs += 1;
+                if !at.is_empty() {
+                    let what = format!("{message} was refused ({reason}) but is at {at:?}");
+                    self.add("errs_in_log", what);
+                }
+            }
+            Some(Outcome::Unknown(_)) => self.unknowns += 1,
+            None if killed => self.interrupted += 1,
+            None => self.add("unanswered", format!("{message} was never answered")),
+        }
+    }
+
+    /// Prints the findings, and adds the violations to the faults of the report.
     pub(crate) fn report(&self, report: &mut Report) {
         report.say(&self.to_string());
-        for (name, breach) in self.breaches() {
-            report.count(name, breach.count);
+        for kind in KINDS {
+            report.count(kind, 0);
         }
-    }
-
-    /// Adds another part's findings to these.
-    pub fn merge(&mut self, other: Self) {
-        let pairs = [
-            (&mut self.lost_acks, other.lost_acks),
-            (&mut self.duplicates, other.duplicates),
-            (&mut self.differences, other.differences),
-            (&mut self.errs_in_log, other.errs_in_log),
-            (&mut self.never_sent, other.never_sent),
-            (&mut self.unanswered, other.unanswered),
-            (&mut self.faults, other.faults),
-        ];
-        for (into, from) in pairs {
-            into.count += from.count;
-            into.examples.extend(from.examples);
+        for (kind, violations) in &self.violations {
+            report.count(kind, violations.len() as u64);
         }
-        self.sent += other.sent;
-        self.acks += other.acks;
-        self.errs += other.errs;
-        self.unknowns += other.unknowns;
-        self.cut += other.cut;
-        self.delivered += other.delivered;
-    }
-
-    /// Whether anything is wrong.
-    #[must_use]
-    pub fn is_clean(&self) -> bool {
-        self.breaches().iter().all(|(_, breach)| breach.count == 0)
-    }
-
-    fn breaches(&self) -> [(&'static str, &Breach); 7] {
-        [
-            ("lost_acks", &self.lost_acks),
-            ("duplicates", &self.duplicates),
-            ("differences", &self.differences),
-            ("errs_in_log", &self.errs_in_log),
-            ("never_sent", &self.never_sent),
-            ("unanswered", &self.unanswered),
-            ("faults", &self.faults),
-        ]
     }
 }
 
 impl fmt::Display for Findings {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self {
-            sent,
-            acks,
-            errs,
-            unknowns,
-            cut,
-            delivered,
-            ..
-        } = self;
         write!(
             f,
-            "{sent} sent: {acks} acknowledged, {errs} refused, {unknowns} unknown, {cut} unanswered because of a kill; {delivered} delivered"
+            "{} sent: {} acknowledged, {} refused, {} unknown, {} unanswered because of a kill; {} delivered",
+            self.sent, self.acks, self.errs, self.unknowns, self.interrupted, self.delivered
         )?;
-        for (name, breach) in self.breaches() {
-            if breach.count > 0 {
-                write!(f, "\n  {name}: {}", breach.count)?;
-            }
-            for example in &breach.examples {
+        for (kind, violations) in &self.violations {
+            write!(f, "\n  {kind}: {}", violations.len())?;
+            for example in violations.iter().take(5) {
                 write!(f, "\n    {example}")?;
             }
         }
@@ -297,16 +194,16 @@ mod tests {
         }
     }
 
-    fn judge(lives: Vec<Life>) -> Findings {
+    fn audit(lives: Vec<Life>) -> Findings {
         let mut audit = Audit::default();
         for life in lives {
-            audit.take(life, false);
+            audit.add(life, false);
         }
-        audit.judge()
+        audit.finish()
     }
 
     #[test]
-    fn a_clean_run_is_clean() {
+    fn a_correct_run_has_no_violations() {
         let history = [delivery(2, "a"), delivery(3, "c")];
         let unknown = || Some(Outcome::Unknown(String::new()));
         let sent = [
@@ -315,54 +212,30 @@ mod tests {
             ("c", unknown()),
             ("d", unknown()),
         ];
-        let found = judge(vec![life(&sent, &history), life(&[], &history[..1])]);
-        assert!(found.is_clean(), "{found}");
-        assert_eq!(
-            (
-                found.sent,
-                found.acks,
-                found.errs,
-                found.unknowns,
-                found.delivered
-            ),
-            (4, 1, 1, 2, 2)
-        );
+        let found = audit(vec![life(&sent, &history), life(&[], &history[..1])]);
+        assert!(found.violations.is_empty(), "{found}");
+        let outcomes = (found.acks, found.errs, found.unknowns);
+        assert_eq!((found.sent, outcomes, found.delivered), (4, (1, 1, 2), 2));
     }
 
     #[test]
-    fn each_breach_is_seen() {
+    fn each_kind_of_violation_is_detected() {
+        let detects = |kind, lives| assert_eq!(audit(lives).violations[kind].len(), 1, "{kind}");
         let ack = |index| Some(Outcome::Ack(index));
-        let lost = judge(vec![life(&[("a", ack(2))], &[])]);
-        assert_eq!(lost.lost_acks.count, 1);
-        let misplaced = judge(vec![life(&[("a", ack(3))], &[delivery(2, "a")])]);
-        assert_eq!(misplaced.lost_acks.count, 1);
-        let twice = judge(vec![life(
-            &[("a", ack(2))],
-            &[delivery(2, "a"), delivery(3, "a")],
-        )]);
-        assert_eq!(twice.duplicates.count, 1);
+        let once = [delivery(2, "a")];
+        detects("lost_acks", vec![life(&[("a", ack(2))], &[])]);
+        detects("lost_acks", vec![life(&[("a", ack(3))], &once)]);
+        let twice = [delivery(2, "a"), delivery(3, "a")];
+        detects("duplicates", vec![life(&[("a", ack(2))], &twice)]);
         let refused = Some(Outcome::Err("busy".into()));
-        assert_eq!(
-            judge(vec![life(&[("a", refused)], &[delivery(2, "a")])])
-                .errs_in_log
-                .count,
-            1
-        );
-        assert_eq!(
-            judge(vec![life(&[], &[delivery(2, "a")])]).never_sent.count,
-            1
-        );
-        assert_eq!(judge(vec![life(&[("a", None)], &[])]).unanswered.count, 1);
+        detects("errs_in_log", vec![life(&[("a", refused)], &once)]);
+        detects("never_sent", vec![life(&[], &once)]);
+        detects("unanswered", vec![life(&[("a", None)], &[])]);
         let sent = [("a", ack(2)), ("b", ack(3))];
-        let other_order = judge(vec![
-            life(&sent, &[delivery(2, "a"), delivery(3, "b")]),
-            life(&[], &[delivery(2, "b"), delivery(3, "a")]),
-        ]);
-        assert_eq!(other_order.differences.count, 1);
-        let other_index = judge(vec![
-            life(&sent, &[delivery(2, "a"), delivery(3, "b")]),
-            life(&[], &[delivery(2, "a"), delivery(4, "b")]),
-        ]);
-        assert_eq!(other_index.differences.count, 1);
+        let first = || life(&sent, &[delivery(2, "a"), delivery(3, "b")]);
+        let other_order = life(&[], &[delivery(2, "b"), delivery(3, "a")]);
+        detects("differences", vec![first(), other_order]);
+        let other_index = life(&[], &[delivery(2, "a"), delivery(4, "b")]);
+        detects("differences", vec![first(), other_index]);
     }
 }

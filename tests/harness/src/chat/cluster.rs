@@ -178,51 +178,33 @@ impl Cluster {
     /// Waits until every running node has delivered as much as the one that delivered most, and nothing more has
     /// come for a moment.
     pub fn converge(&self, timeout: Duration) -> Result<()> {
-        let deadline = Instant::now() + timeout;
         let counts = || -> Vec<usize> {
-            self.nodes
-                .values()
-                .map(|node| node.output.lock().deliveries.len())
-                .collect()
+            let delivered = |node: &Arc<Node>| node.output.lock().deliveries.len();
+            self.nodes.values().map(delivered).collect()
         };
-        let mut same_since = Instant::now();
-        let mut before = counts();
-        loop {
-            thread::sleep(Duration::from_millis(20));
+        let (mut last, mut same_since) = (counts(), Instant::now());
+        let converged = wait_for(timeout, || {
             let now = counts();
-            if now != before {
-                same_since = Instant::now();
-                before = now;
-            } else if before.iter().all(|n| Some(n) == before.first())
-                && same_since.elapsed() > Duration::from_millis(300)
-            {
-                return Ok(());
+            if now != last {
+                (last, same_since) = (now, Instant::now());
             }
-            ensure!(
-                Instant::now() < deadline,
-                "the nodes' delivery counts still differ after {timeout:?}: {before:?}"
-            );
-        }
+            let are_equal = last.iter().all(|count| *count == last[0]);
+            (are_equal && same_since.elapsed() > Duration::from_millis(300)).then_some(())
+        });
+        converged.with_context(|| {
+            format!("the delivery counts still differ after {timeout:?}: {last:?}")
+        })
     }
 
     /// Writes each node's status into the folder, for somebody to look at.
     pub fn write_statuses(&self) {
-        for node in self.nodes.values() {
+        for (id, node) in &self.nodes {
             let status = match node.status(Duration::from_secs(2)) {
-                Ok(_) => {
-                    let printed = node.output.lock();
-                    printed
-                        .statuses
-                        .back()
-                        .map_or_else(String::new, |(_, line)| line.clone() + "\n")
-                }
+                Ok(status) => format!("{status:?}\n"),
                 Err(error) => format!("{error:#}\n"),
             };
-            // Evidence is best effort: the failure itself is what counts.
-            let _ = fs::write(
-                self.folder.join(format!("node{}.status", node.spec.id)),
-                status,
-            );
+            // An error here must not hide the failure that is being reported.
+            let _ = fs::write(self.folder.join(format!("node{id}.status")), status);
         }
     }
 }

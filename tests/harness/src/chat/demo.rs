@@ -90,11 +90,7 @@ fn tell(cluster: &mut Cluster, port: u16) -> Result<bool> {
         name(next),
         started.elapsed().as_millis()
     );
-    let alive: Vec<u64> = cluster
-        .ids()
-        .into_iter()
-        .filter(|id| *id != leader)
-        .collect();
+    let alive: Vec<u64> = (1..=3).filter(|id| *id != leader).collect();
     for (text, id) in DURING.iter().zip(alive.iter().cycle()) {
         say(cluster, *id, text, &mut said)?;
     }
@@ -122,20 +118,8 @@ fn tell(cluster: &mut Cluster, port: u16) -> Result<bool> {
             history.len(),
             digest(&history)
         );
-        for (at, wanted) in said.iter().enumerate() {
-            if history.get(at) != Some(wanted) {
-                println!(
-                    "demo: node {id}: delivered {:?}, expected {wanted:?}",
-                    history.get(at)
-                );
-                ok = false;
-            }
-        }
-        if history.len() > said.len() {
-            println!(
-                "demo: node {id}: delivered more than was sent: {:?}",
-                &history[said.len()..]
-            );
+        if history != said {
+            println!("demo: node {id}: delivered {history:?}, expected {said:?}");
             ok = false;
         }
     }
@@ -177,11 +161,7 @@ fn wait_for_all(cluster: &Cluster, count: usize) -> Result<()> {
 }
 
 fn name(id: u64) -> &'static str {
-    usize::try_from(id)
-        .ok()
-        .and_then(|id| NAMES.get(id.wrapping_sub(1)))
-        .copied()
-        .unwrap_or("nobody")
+    NAMES[id as usize - 1]
 }
 
 /// FNV-1a over all lines: for eyes; what decides is the comparison.

@@ -28,13 +28,11 @@ use crate::report::{self, Form, Report};
 
 pub(crate) fn run(stores: &[StoreKind], rounds: Option<u64>, form: Form) -> Result<bool> {
     report::run("kill", form, |report| {
-        report.rounds = rounds;
-        kill(report, stores)
+        kill(report, stores, rounds.unwrap_or(report.form(50, 5)))
     })
 }
 
-fn kill(report: &mut Report, stores: &[StoreKind]) -> Result<()> {
-    let rounds = report.rounds(50, 5);
+fn kill(report: &mut Report, stores: &[StoreKind], rounds: u64) -> Result<()> {
     let mut cluster = Cluster::new(&programs::demo_chat()?, &report.dir(), &free_ports(3)?)?;
     // The seed decides which store the majority has.
     let stores = stores.iter().cycle().skip(report.seed as usize % 2);
@@ -109,7 +107,7 @@ impl<'a> Run<'a> {
                 self.load.sent(),
             );
         }
-        Ok(self.load.end()?.judge())
+        Ok(self.load.end()?.finish())
     }
 
     /// Kills somebody and starts them again; says whom.

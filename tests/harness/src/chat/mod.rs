@@ -3,15 +3,14 @@
 //! - [`output`] parses a node's output as it arrives
 //! - [`node`] one process: a single run of a node, from start to exit
 //! - [`cluster`] several nodes, each with its own port and folder
-//! - [`load`] sends messages from many nodes at once; [`under_load`] keeps a cluster loaded while it is disrupted
+//! - [`under_load`] sends messages from all nodes while the cluster is disrupted
 //! - [`audit`] compares the messages sent and their outcomes with what was delivered
 //! - [`order`], [`kill`], [`demo`] the subcommands
 
-pub mod audit;
+pub(crate) mod audit;
 pub mod cluster;
 pub(crate) mod demo;
 pub(crate) mod kill;
-pub mod load;
 pub mod node;
 pub(crate) mod order;
 pub mod output;

@@ -55,6 +55,15 @@ struct Input {
     sent: Vec<String>,
 }
 
+impl Input {
+    fn write(&self, line: &str) {
+        if let Some(lines) = &self.lines {
+            // This fails only after the process has exited. The caller then gets no answer.
+            let _ = lines.send(format!("{line}\n"));
+        }
+    }
+}
+
 /// What is known of a process that has ended.
 #[derive(Debug)]
 pub struct Life {
@@ -133,21 +142,16 @@ impl Node {
     /// Sends a message, which is one line, and returns its number.
     pub fn send(&self, text: &str) -> u64 {
         let mut input = lock(&self.input);
-        // A line that begins with a slash is a command; two make a message that begins with one.
+        // A leading slash starts a command, so a message escapes it with a second slash.
         let escape = if text.starts_with('/') { "/" } else { "" };
-        if let Some(lines) = &input.lines {
-            // The writer is gone when the process is: no answer then, which is what the caller will find.
-            let _ = lines.send(format!("{escape}{text}\n"));
-        }
+        input.write(&format!("{escape}{text}"));
         input.sent.push(text.to_owned());
         input.sent.len() as u64
     }
 
     /// Writes a line that is a command, or anything else that gets no number.
     pub fn command(&self, line: &str) {
-        if let Some(lines) = &lock(&self.input).lines {
-            let _ = lines.send(format!("{line}\n"));
-        }
+        lock(&self.input).write(line);
     }
 
     /// Ends its standard input, when all that was sent is written.
@@ -155,11 +159,9 @@ impl Node {
         lock(&self.input).lines = None;
     }
 
-    /// How many messages it was sent, and how many of them it has answered.
-    #[must_use]
-    pub fn progress(&self) -> (usize, usize) {
-        let sent = lock(&self.input).sent.len();
-        (sent, self.output.lock().outcomes.len())
+    /// The number of messages that were sent to this process.
+    pub(crate) fn sent(&self) -> usize {
+        lock(&self.input).sent.len()
     }
 
     /// Waits until `look` finds what it looks for in what the node prints; `what` says what that is.
@@ -170,18 +172,16 @@ impl Node {
         look: impl FnMut(&Printed) -> Option<T>,
     ) -> Result<T> {
         let started = Instant::now();
-        self.output.wait(timeout, look).ok_or_else(|| {
-            anyhow!(
-                "{}: timed out after {:.1} s waiting for {what}{}\n{}",
-                self.process.name(),
-                started.elapsed().as_secs_f64(),
-                if self.output.lock().ended == 2 {
-                    "; the process has exited"
-                } else {
-                    ""
-                },
-                self.tail(15),
-            )
+        self.output.wait(timeout, look).with_context(|| {
+            let (name, seconds) = (self.process.name(), started.elapsed().as_secs_f64());
+            let is_closed = self.output.lock().is_closed();
+            let exited = if is_closed {
+                "; the process has exited"
+            } else {
+                ""
+            };
+            let tail = self.tail(15);
+            format!("{name}: timed out after {seconds:.1} s waiting for {what}{exited}\n{tail}")
         })
     }
 
@@ -190,21 +190,17 @@ impl Node {
         let before = self.output.lock().statuses_count;
         self.command("/status");
         self.wait(timeout, "the answer to /status", |printed| {
-            if printed.statuses_count > before {
-                printed.statuses.back().map(|(s, _)| s.clone())
-            } else {
-                None
-            }
+            let (status, _) = printed.statuses.back()?;
+            (printed.statuses_count > before).then(|| status.clone())
         })
     }
 
     /// Asks for the members and waits for the answer; what was answered instead is the error.
     pub fn members(&self, timeout: Duration) -> Result<Members> {
-        let before = self.output.lock().members_count;
+        self.output.lock().members = None;
         self.command("/members");
         self.wait(timeout, "the answer to /members", |printed| {
-            let answered = printed.members_count > before;
-            answered.then(|| printed.members.back().cloned()).flatten()
+            printed.members.clone()
         })
     }
 
@@ -242,14 +238,11 @@ impl Node {
     /// Waits for a line of its log that contains every one of `words`, whatever their case, and returns it.
     pub fn logged(&self, words: &[&str], timeout: Duration) -> Result<String> {
         let words: Vec<String> = words.iter().map(|w| w.to_lowercase()).collect();
-        self.wait(
-            timeout,
-            &format!("a log line containing {words:?}"),
-            |printed| {
-                let holds = |line: &&String| words.iter().all(|w| line.to_lowercase().contains(w));
-                printed.log.iter().find(holds).cloned()
-            },
-        )
+        let matches = |line: &&String| words.iter().all(|w| line.to_lowercase().contains(w));
+        let what = format!("a log line containing {words:?}");
+        self.wait(timeout, &what, |printed| {
+            printed.log.iter().find(matches).cloned()
+        })
     }
 
     /// Sends it a signal. A process that has ended already is nobody's trouble.
@@ -289,19 +282,11 @@ impl Node {
         for number in printed.answered_twice {
             faults.push(format!("{name} answered message {number} twice"));
         }
-        let mut number = 0;
-        let sent: Vec<_> = sent
-            .into_iter()
-            .map(|text| {
-                number += 1;
-                (text, printed.outcomes.remove(&number))
-            })
-            .collect();
+        let count = sent.len();
+        let with_outcome = |(number, text)| (text, printed.outcomes.remove(&number));
+        let sent = (1..).zip(sent).map(with_outcome).collect();
         for number in printed.outcomes.into_keys() {
-            faults.push(format!(
-                "{name} answered message {number}, but only {} were sent",
-                sent.len()
-            ));
+            faults.push(format!("{name} answered message {number} of {count}"));
         }
         Life {
             name: name.clone(),

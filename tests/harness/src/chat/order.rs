@@ -11,8 +11,7 @@ use processes::{free_ports, wait_for};
 
 use crate::chat::audit::Findings;
 use crate::chat::cluster::Cluster;
-use crate::chat::load::Pace;
-use crate::chat::under_load::{UnderLoad, replay};
+use crate::chat::under_load::{Pace, UnderLoad, replay};
 use crate::programs;
 use crate::random::Random;
 use crate::report::{self, Form, Report};
@@ -20,9 +19,7 @@ use crate::report::{self, Form, Report};
 /// So small a part of the messages is on its way at a time that a kill in the middle leaves most to be acknowledged.
 fn pace(messages: u64) -> Pace {
     Pace {
-        window: usize::try_from(messages / 30)
-            .unwrap_or(usize::MAX)
-            .clamp(10, 300),
+        window: (messages / 30).clamp(10, 300) as usize,
         per_second: 0,
     }
 }
@@ -43,7 +40,7 @@ pub(crate) fn run(messages: u64, form: Form) -> Result<bool> {
 
 fn order(report: &mut Report, messages: u64) -> Result<()> {
     let demo_chat = programs::demo_chat()?;
-    let mut total = Findings::default();
+    let (mut sent, mut acks) = (0, 0);
     for (name, victims, title) in [
         ("calm", Victims::None, "no node is killed"),
         ("leader", Victims::Leader, "the leader is killed midway"),
@@ -64,13 +61,13 @@ fn order(report: &mut Report, messages: u64) -> Result<()> {
             let acks = found.acks;
             report.fault(&format!("{title}: {acks} acks, expected {wanted}"));
         }
-        total.merge(found);
+        found.report(report);
+        sent += found.sent;
+        acks += found.acks;
     }
-    total.report(report);
     let figures = &mut report.figures;
-    figures.at_least("messages", total.sent, "count", 3 * messages);
-    let acks = messages + 2 * (messages * 4 / 5);
-    figures.at_least("acks", total.acks, "count", acks);
+    figures.at_least("messages", sent, "count", 3 * messages);
+    figures.at_least("acks", acks, "count", messages + 2 * (messages * 4 / 5));
     Ok(())
 }
 
@@ -99,7 +96,7 @@ fn part(cluster: &mut Cluster, messages: u64, victims: Victims) -> Result<Findin
     load.all_sent(limit(messages))?;
     let mut audit = load.end()?;
     replay(cluster, &mut audit)?;
-    Ok(audit.judge())
+    Ok(audit.finish())
 }
 
 /// How long `messages` may take: far more than they do.

@@ -139,20 +139,23 @@ pub struct Printed {
     pub statuses: VecDeque<(Status, String)>,
     /// How many answers to `/status` there were.
     pub statuses_count: usize,
-    /// Its answers to `/members`, the last ones of them.
-    pub members: VecDeque<Members>,
-    /// How many answers to `/members` there were.
-    pub members_count: usize,
+    /// The latest answer to `/members`.
+    pub members: Option<Members>,
     /// The last lines of its log.
     pub log: VecDeque<String>,
-    /// How many of its two streams have ended.
-    pub ended: u8,
+    /// How many of standard output and standard error have reached their end.
+    closed_streams: u8,
 }
 
 /// How many lines of the log are kept in memory; the file has them all.
 const LOG_LINES_MAX: usize = 5_000;
 
 impl Printed {
+    /// Whether both streams have reached their end, so that nothing more will be printed.
+    pub(crate) fn is_closed(&self) -> bool {
+        self.closed_streams == 2
+    }
+
     /// The log lines that are kept, as one text.
     #[must_use]
     pub fn log_text(&self) -> String {
@@ -184,11 +187,7 @@ impl Printed {
         } else if line.starts_with('{')
             && let Ok(members) = serde_json::from_str(line)
         {
-            self.members.push_back(members);
-            self.members_count += 1;
-            if self.members.len() > 16 {
-                self.members.pop_front();
-            }
+            self.members = Some(members);
         } else {
             self.log.push_back(line.to_owned());
             if self.log.len() > LOG_LINES_MAX {
@@ -245,7 +244,7 @@ impl Output {
                 self.changed.notify_all();
             }
         }
-        self.lock().ended += 1;
+        self.lock().closed_streams += 1;
         self.changed.notify_all();
     }
 
@@ -268,16 +267,13 @@ impl Output {
                 return Some(found);
             }
             let left = deadline.saturating_duration_since(Instant::now());
-            if left.is_zero() || printed.ended == 2 {
+            if left.is_zero() || printed.is_closed() {
                 return None;
             }
             // Not longer than this at once: see `lines` for when it notifies.
             let turn = left.min(Duration::from_millis(50));
-            let (guard, _) = self
-                .changed
-                .wait_timeout(printed, turn)
-                .unwrap_or_else(PoisonError::into_inner);
-            printed = guard;
+            let woken = self.changed.wait_timeout(printed, turn);
+            printed = woken.unwrap_or_else(PoisonError::into_inner).0;
         }
     }
 }

@@ -4,6 +4,8 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::thread;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, ensure};
@@ -11,10 +13,22 @@ use processes::wait_for;
 
 use crate::chat::audit::Audit;
 use crate::chat::cluster::{Cluster, RECOVERY};
-use crate::chat::load::{Loader, Pace, Work};
 use crate::chat::node::Node;
 use crate::chat::output::Outcome;
 use crate::random::Random;
+use crate::workers::Workers;
+
+/// Pads each message to the length of a typical chat line.
+const FILLER: &str = "the quick brown fox jumps over the lazy dog";
+
+/// The limits on how fast one process is sent messages.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Pace {
+    /// The maximum number of messages without an outcome.
+    pub(crate) window: usize,
+    /// The maximum number of messages per second; 0 means no limit.
+    pub(crate) per_second: u32,
+}
 
 /// See the [module](self).
 pub(crate) struct UnderLoad<'a> {
@@ -23,8 +37,11 @@ pub(crate) struct UnderLoad<'a> {
     audit: Audit,
     /// How hard each life of a node is driven; at random if that is not said.
     pace: Option<Pace>,
-    works: BTreeMap<u64, Arc<Work>>,
-    loaders: BTreeMap<u64, Loader>,
+    /// The number of messages to send to each node.
+    count: u64,
+    /// The number of the last message of each node. It survives restarts, so that no text is sent twice.
+    numbers: BTreeMap<u64, Arc<AtomicU64>>,
+    senders: BTreeMap<u64, Workers>,
 }
 
 impl<'a> UnderLoad<'a> {
@@ -41,14 +58,14 @@ impl<'a> UnderLoad<'a> {
         pace: Option<Pace>,
     ) -> Result<Self> {
         let ids = cluster.ids();
-        let work = |id: &u64| (*id, Work::new(*id, count));
         let mut load = Self {
             cluster,
             random,
             audit: Audit::default(),
             pace,
-            works: ids.iter().map(work).collect(),
-            loaders: BTreeMap::new(),
+            count,
+            numbers: BTreeMap::new(),
+            senders: BTreeMap::new(),
         };
         for id in ids {
             load.feed(id)?;
@@ -58,25 +75,51 @@ impl<'a> UnderLoad<'a> {
 
     /// How many messages were sent so far.
     pub(crate) fn sent(&self) -> u64 {
-        self.works.values().map(|work| work.taken()).sum()
+        let sent = |number: &Arc<AtomicU64>| number.load(Ordering::Relaxed).min(self.count);
+        self.numbers.values().map(sent).sum()
     }
 
     /// Sends messages to node `id`.
     fn feed(&mut self, id: u64) -> Result<()> {
-        let work = Arc::clone(self.works.get(&id).context("work")?);
+        let (node, count) = (self.cluster.node(id)?, self.count);
+        let last_number = Arc::clone(self.numbers.entry(id).or_default());
         let pace = self.pace.unwrap_or_else(|| Pace {
             window: 1 + self.random.below(300) as usize,
             per_second: [50, 200, 1000][self.random.below(3) as usize],
         });
-        let loader = Loader::start(self.cluster.node(id)?, work, pace);
-        self.loaders.insert(id, loader);
+        let (started, mut sent) = (Instant::now(), 0_usize);
+        self.senders.entry(id).or_default().repeat(move || {
+            let due = match pace.per_second {
+                0 => usize::MAX,
+                rate => (started.elapsed().as_secs_f64() * f64::from(rate)) as usize,
+            };
+            let window_end = node.output.wait(Duration::from_millis(50), |printed| {
+                Some(printed.outcomes.len() + pace.window).filter(|end| *end > sent)
+            });
+            if node.output.lock().is_closed() {
+                return false;
+            }
+            let batch = due.min(window_end.unwrap_or(0)).saturating_sub(sent);
+            for _ in 0..batch {
+                let number = last_number.fetch_add(1, Ordering::Relaxed) + 1;
+                if number > count {
+                    return false;
+                }
+                node.send(&format!("{id}.{number} {FILLER}"));
+                sent += 1;
+            }
+            if batch == 0 {
+                thread::sleep(Duration::from_millis(2));
+            }
+            true
+        });
         Ok(())
     }
 
     /// Kills nodes with SIGKILL, all at once.
     pub(crate) fn kill(&mut self, ids: &[u64]) -> Result<()> {
         for node in self.cluster.kill(ids)? {
-            self.ended(&node)?;
+            self.ended(&node);
         }
         Ok(())
     }
@@ -84,14 +127,13 @@ impl<'a> UnderLoad<'a> {
     /// Ends node `id` with SIGTERM.
     pub(crate) fn stop(&mut self, id: u64) -> Result<()> {
         let node = self.cluster.stop(id)?;
-        self.ended(&node)
+        self.ended(&node);
+        Ok(())
     }
 
-    fn ended(&mut self, node: &Node) -> Result<()> {
-        let loader = self.loaders.get_mut(&node.spec.id);
-        loader.context("a loader")?.stop();
-        self.audit.take(node.life(), true);
-        Ok(())
+    fn ended(&mut self, node: &Node) {
+        self.senders.remove(&node.spec.id);
+        self.audit.add(node.life(), true);
     }
 
     /// Starts node `id` again.
@@ -104,7 +146,7 @@ impl<'a> UnderLoad<'a> {
     pub(crate) fn recovered(&self) -> Result<()> {
         let deadline = Instant::now() + RECOVERY;
         for node in self.cluster.running() {
-            let (sent, _) = node.progress();
+            let sent = node.sent();
             let left = deadline
                 .saturating_duration_since(Instant::now())
                 .max(Duration::from_millis(100));
@@ -121,7 +163,7 @@ impl<'a> UnderLoad<'a> {
 
     /// Waits until all messages were sent.
     pub(crate) fn all_sent(&self, timeout: Duration) -> Result<()> {
-        let are_done = || self.loaders.values().all(Loader::is_done).then_some(());
+        let are_done = || self.senders.values().all(Workers::are_done).then_some(());
         wait_for(timeout, are_done).with_context(|| {
             let nodes = self.cluster.running();
             let tails: String = nodes.iter().map(|node| node.tail(10)).collect();
@@ -131,9 +173,9 @@ impl<'a> UnderLoad<'a> {
 
     /// Ends the load and then all nodes, of which each must have delivered everything.
     pub(crate) fn end(mut self) -> Result<Audit> {
-        self.loaders.clear();
+        self.senders.clear();
         for node in self.cluster.running() {
-            let (sent, _) = node.progress();
+            let sent = node.sent();
             // A message that is never answered is a finding, not a failure of the run.
             let _ = node.output.wait(RECOVERY, |printed| {
                 (printed.outcomes.len() >= sent).then_some(())
@@ -151,7 +193,7 @@ impl<'a> UnderLoad<'a> {
 
 /// Starts all nodes once more, and compares what each delivers from its own log with what was delivered before.
 pub(crate) fn replay(cluster: &mut Cluster, audit: &mut Audit) -> Result<()> {
-    let whole = audit.history().len();
+    let whole = audit.delivered();
     cluster.start_all()?;
     for node in cluster.running() {
         // A replay that ends early is a finding, too.
@@ -167,10 +209,10 @@ fn end_all(cluster: &mut Cluster, audit: &mut Audit) -> Result<usize> {
     let mut delivered = Vec::new();
     for life in cluster.terminate()? {
         delivered.push((life.name.clone(), life.deliveries.len()));
-        audit.take(life, false);
+        audit.add(life, false);
     }
     for (name, count) in &delivered {
-        audit.demand_whole(name, *count);
+        audit.expect_complete(name, *count);
     }
     Ok(delivered.len())
 }

@@ -6,11 +6,11 @@ use std::os::unix::process::ExitStatusExt as _;
 use std::sync::Arc;
 use std::time::Duration;
 
-use anyhow::{Context as _, Result, bail, ensure};
+use anyhow::{Context as _, Result, ensure};
 use raft_actor::Step;
 
 use super::life::GAP_MAX;
-use super::{new_cluster, two_come, wait_member, wait_members};
+use super::{new_cluster, two_come, wait_member};
 use crate::random::Random;
 use crate::replicas::cluster::Replicas;
 use crate::replicas::marks::{Timeline, under_load};
@@ -63,24 +63,13 @@ pub(crate) fn run(report: &mut Report) -> Result<()> {
         }
         Ok(())
     })?;
-    report.say(&format!(
-        "{killed} steps, {} marks, {} lost, {} duplicated; longest wait for a response: {}",
-        seen.marks,
-        seen.lost,
-        seen.twice,
-        seen.by_phase(),
-    ));
+    report.say(&format!("{killed} steps, {seen}"));
     let figures = &mut report.figures;
     figures.exactly("kill_steps", killed, "count", steps.len() as u64);
     figures.exactly("phantoms", phantoms as u64, "count", 0);
     figures.exactly("kill_lost_or_twice", seen.lost + seen.twice, "count", 0);
-    let (worst, most) = (seen.longest_gap(), GAP_MAX);
-    figures.at_most(
-        "kill_gap_worst_ms",
-        worst.as_millis() as u64,
-        "ms",
-        most.as_millis() as u64,
-    );
+    let (worst, most) = (seen.longest_gap().as_millis(), GAP_MAX.as_millis());
+    figures.at_most("kill_gap_worst_ms", worst, "ms", most);
     Ok(())
 }
 
@@ -100,14 +89,13 @@ impl Cluster<'_> {
         match step {
             Step::JoinAsked | Step::JoinTold | Step::JoinRecorded | Step::Joined => {
                 let place = self.members.join(&["--die-at", &step.name()])?;
-                self.died(&place)?;
-                self.comes_in(place, None)
+                self.comes_in(place.clone(), &place)
             }
             Step::HostAsked | Step::HostReached | Step::HostAppended | Step::HostCommitted => {
                 let leader = self.members.wait_leader()?;
                 self.arm(&leader, step)?;
                 let place = self.members.join(&[])?;
-                self.comes_in(place, Some(leader))
+                self.comes_in(place, &leader)
             }
             Step::Promoting => {
                 let leader = self.members.wait_leader()?;
@@ -115,8 +103,7 @@ impl Cluster<'_> {
                 // Only with two of them may more fail than before.
                 let places = [self.members.join(&[])?, self.members.join(&[])?];
                 self.died(&leader)?;
-                self.members.start(&leader, &[])?;
-                self.members.wait_running(&leader)?;
+                self.members.start_and_wait(&leader)?;
                 for place in &places {
                     let id = self.members.wait_voter(place)?;
                     self.highest = self.highest.max(id);
@@ -131,7 +118,7 @@ impl Cluster<'_> {
                 self.arm(&asked, step)?;
                 let place = self.members.add(&["--join", &asked.address.to_string()])?;
                 self.members.start(&place, &[])?;
-                self.comes_in(place, Some(asked))
+                self.comes_in(place, &asked)
             }
             Step::LeaveAsked | Step::LeaveCommitted | Step::LeaveRecorded => {
                 let leaver = self.voter_who_follows()?;
@@ -160,26 +147,19 @@ impl Cluster<'_> {
     /// Waits until the node in `place` has died at its step.
     fn died(&self, place: &Place) -> Result<()> {
         let status = place.wait_exit()?;
-        let killed = status.signal() == Some(9);
+        let (killed, tail) = (status.signal() == Some(9), place.tail());
         ensure!(
             killed,
-            "{place} was not killed but exited with {status}: {}",
-            place.tail()
+            "{place} was not killed but exited with {status}: {tail}"
         );
         Ok(())
     }
 
     /// Who joins in `place` comes in, though `victim` dies of it, and is started again. What it had been is what it is
     /// when it makes the call once more.
-    fn comes_in(&mut self, place: Arc<Place>, victim: Option<Arc<Place>>) -> Result<()> {
-        match victim {
-            Some(victim) => {
-                self.died(&victim)?;
-                self.members.start(&victim, &[])?;
-                self.members.wait_running(&victim)?;
-            }
-            None => self.members.start(&place, &[])?,
-        }
+    fn comes_in(&mut self, place: Arc<Place>, victim: &Place) -> Result<()> {
+        self.died(victim)?;
+        self.members.start_and_wait(victim)?;
         let id = wait_member(self.members, &place)?;
         self.is_new(id)?;
         self.are(&[&place])?;
@@ -227,13 +207,7 @@ impl Cluster<'_> {
     /// The last that came leaves, so that there are three.
     fn one_goes(&mut self) -> Result<()> {
         let place = self.present.pop().context("no node is left")?;
-        self.members.insist(&place, &Ask::Leave)?;
-        let status = place.wait_exit()?;
-        ensure!(
-            status.success(),
-            "{place} left with {status}: {}",
-            place.tail()
-        );
+        self.members.leave(&place)?;
         self.are(&[])
     }
 
@@ -258,34 +232,18 @@ impl Cluster<'_> {
             Some(status) => {
                 let well = status.success() || status.code() == Some(DEPARTED);
                 ensure!(well, "{place} exited with {status}: {}", place.tail());
-                self.is_out(place)
             }
-            None => {
-                place.kill()?;
-                self.is_out(place)
-            }
+            None => place.kill()?,
         }
-    }
-
-    /// The folder of who has left is of no use.
-    fn is_out(&self, place: &Place) -> Result<()> {
+        // A node that has left must refuse to start from its folder.
         self.members.start(place, &[])?;
-        let status = place.wait_exit()?;
-        ensure!(
-            status.code() == Some(DEPARTED),
-            "a node that had left was restarted and exited with {status}: {}",
-            place.tail()
-        );
-        Ok(())
+        place.expect_exit(DEPARTED, "")
     }
 
     /// Nobody had this id before.
     fn is_new(&mut self, id: u64) -> Result<()> {
-        ensure!(
-            id > self.highest,
-            "id {} was already assigned before id {id}",
-            self.highest
-        );
+        let highest = self.highest;
+        ensure!(id > highest, "id {id} was assigned after id {highest}");
         self.highest = id;
         Ok(())
     }
@@ -296,15 +254,16 @@ impl Cluster<'_> {
         for place in self.present.iter().chain(more.iter().copied()) {
             ids.insert(self.members.wait_running(place)?);
         }
-        let now = self.members.wait("pending changes to finish", || {
-            self.members.membership().ok().filter(|all| all.settled)
+        let members = self.members;
+        let settled = members.wait_settled("pending changes to finish", |_| true)?;
+        *self.phantoms += settled.ids().difference(&ids).count();
+        let voters = (ids.len() - 1) / 2 * 2 + 1;
+        members.wait_settled(&format!("{voters} of {ids:?} to vote"), |all| {
+            let voting = all.members.iter().filter(|member| member.votes).count();
+            // The number of voters is odd, except that an even number may remain after a voter has left.
+            (voting == voters || voting == ids.len()) && all.ids() == ids
         })?;
-        let phantoms = now
-            .members
-            .iter()
-            .filter(|member| !ids.contains(&member.id));
-        *self.phantoms += phantoms.count();
-        wait_members(self.members, &ids).map(drop)
+        Ok(())
     }
 
     /// Who joins dies at `step` and loses its folder; at the same address it comes in as another, and the one that it had
@@ -329,14 +288,8 @@ impl Cluster<'_> {
         let place = self.members.join(&["--die-at", &step.name()])?;
         self.died(&place)?;
         let all = self.members.membership().context("the members")?;
-        let Some(id) = all.members.iter().map(|member| member.id).max() else {
-            bail!("there are no members");
-        };
-        let remove = Ask::Change {
-            remove: vec![id],
-            forced: false,
-        };
-        self.members.insist(&*self.members.follower()?, &remove)?;
+        let id = all.ids().pop_last().context("there are no members")?;
+        self.members.remove(&*self.members.follower()?, id)?;
         self.are(&[])
     }
 }

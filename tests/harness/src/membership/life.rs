@@ -2,7 +2,6 @@
 //! and shrinks to three. Then all nodes restart at once.
 
 use std::collections::BTreeSet;
-use std::fs;
 use std::sync::Arc;
 use std::thread;
 use std::time::{Duration, Instant};
@@ -10,12 +9,11 @@ use std::time::{Duration, Instant};
 use anyhow::{Context as _, Result, ensure};
 use processes::Signal;
 
-use super::{new_cluster, wait_member};
+use super::{kill_when_removed, new_cluster, wait_member};
 use crate::random::Random;
 use crate::replicas::cluster::Replicas;
 use crate::replicas::marks::{Seen, Timeline, under_load};
 use crate::replicas::place::Place;
-use crate::replicas::protocol::Ask;
 use crate::report::Report;
 
 /// Five of the shortest election timeouts.
@@ -29,14 +27,8 @@ pub(crate) fn run(report: &mut Report, runs: u64) -> Result<()> {
         let started = Instant::now();
         let seen = live(&members, report.quick, Random::new(seed));
         let seen = seen.with_context(|| format!("the run with seed {seed}"))?;
-        report.say(&format!(
-            "seed {seed}: {} marks, {} lost, {} duplicated, {:.0} s; longest wait for a response: {}",
-            seen.marks,
-            seen.lost,
-            seen.twice,
-            started.elapsed().as_secs_f64(),
-            seen.by_phase(),
-        ));
+        let seconds = started.elapsed().as_secs_f64();
+        report.say(&format!("seed {seed}, {seconds:.0} s: {seen}"));
         lost += seen.lost;
         twice += seen.twice;
         worst = worst.max(seen.longest_gap());
@@ -45,8 +37,7 @@ pub(crate) fn run(report: &mut Report, runs: u64) -> Result<()> {
     figures.exactly("lost", lost, "count", 0);
     figures.exactly("twice", twice, "count", 0);
     figures.exactly("runs", runs, "count", runs);
-    let (worst, most) = (worst.as_millis() as u64, GAP_MAX.as_millis() as u64);
-    figures.at_most("gap_worst_ms", worst, "ms", most);
+    figures.at_most("gap_worst_ms", worst.as_millis(), "ms", GAP_MAX.as_millis());
     Ok(())
 }
 
@@ -144,13 +135,12 @@ impl Life<'_> {
     /// No other than those who are there belong to the cluster, and whoever came had an id that nobody had before.
     fn is_settled(&mut self) -> Result<()> {
         let ids = self.ids();
-        self.members.wait_members(&ids)?;
-        let new: Vec<_> = ids
-            .iter()
-            .copied()
-            .filter(|id| *id > self.highest)
-            .collect();
+        let what = format!("{ids:?} to be the members");
+        self.members.wait_settled(&what, |all| {
+            all.ids() == ids && all.members.iter().all(|member| member.votes)
+        })?;
         let first = self.highest + 1;
+        let new: Vec<_> = ids.range(first..).copied().collect();
         // Nobody's join was broken off, so that no id was left out.
         ensure!(
             new == (first..first + new.len() as u64).collect::<Vec<_>>(),
@@ -197,33 +187,17 @@ impl Life<'_> {
     fn one_leaves(&mut self, at: usize) -> Result<()> {
         let (place, id) = self.present.remove(at);
         self.timeline.phase(&format!("node {id} leaves"));
-        self.members.insist(&place, &Ask::Leave)?;
-        let status = place.wait_exit()?;
-        ensure!(
-            status.success(),
-            "node {id} left with {status}: {}",
-            place.tail()
-        );
+        self.members.leave(&place)?;
         self.is_settled()
     }
 
     fn one_is_removed(&mut self, at: usize) -> Result<()> {
         let (place, id) = self.present.remove(at);
         self.timeline.phase(&format!("node {id} is removed"));
-        let remove = Ask::Change {
-            remove: vec![id],
-            forced: false,
-        };
-        // By whomever.
-        let (by, _) = &self.present[self.present.len() - 1];
-        self.members.insist(by, &remove)?;
-        self.members
-            .wait(&format!("node {id} to learn of its removal"), || {
-                let status = place.link.status().ok()?;
-                status.is_removed.then_some(())
-            })?;
-        place.kill()?;
-        fs::remove_dir_all(&place.data).context("remove the folder of a former member")?;
+        let (via, _) = &self.present[self.present.len() - 1];
+        self.members.remove(via, id)?;
+        kill_when_removed(self.members, &place)?;
+        place.wipe()?;
         self.is_settled()
     }
 
@@ -271,11 +245,11 @@ impl Life<'_> {
         self.timeline.phase("end");
         let ids = self.ids();
         let whole = (ids.len() as u64 - 1) / 2;
-        self.members
-            .wait(&format!("a fault tolerance of {whole}"), || {
-                let all = self.members.membership().ok()?;
-                let are: BTreeSet<_> = all.members.iter().map(|member| member.id).collect();
-                (are == ids && all.tolerance == Some(whole)).then_some(())
-            })
+        let what = format!("a fault tolerance of {whole}");
+        let members = self.members;
+        members.wait_settled(&what, |all| {
+            all.ids() == ids && all.tolerance == Some(whole)
+        })?;
+        Ok(())
     }
 }

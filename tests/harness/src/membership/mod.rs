@@ -4,10 +4,9 @@ mod kills;
 mod life;
 mod refusals;
 
-use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use anyhow::{Context as _, Result};
+use anyhow::Result;
 use clap::ValueEnum;
 
 use crate::replicas::cluster::Replicas;
@@ -56,24 +55,13 @@ fn two_come(members: &Replicas) -> Result<[Arc<Place>; 2]> {
 /// Waits until the node in `place` is a member that has caught up, whether it votes or not; gives its id.
 fn wait_member(members: &Replicas, place: &Place) -> Result<u64> {
     let id = members.wait_running(place)?;
-    members.wait(&format!("node {id} to be a member"), || {
-        let all = members.membership().ok()?;
-        let is_in = all.members.iter().any(|m| m.id == id && m.healthy);
-        (is_in && all.settled).then_some(id)
-    })
+    let is_healthy = |all: &Membership| all.members.iter().any(|m| m.id == id && m.healthy);
+    members.wait_settled(&format!("node {id} to be a member"), is_healthy)?;
+    Ok(id)
 }
 
-/// Waits until exactly these belong to the cluster, an odd number of them votes, at most one does not, and no change is
-/// under way.
-fn wait_members(members: &Replicas, ids: &BTreeSet<u64>) -> Result<Membership> {
-    let voters = (ids.len() - 1) / 2 * 2 + 1;
-    let found = members.wait(&format!("{voters} of {ids:?} to vote"), || {
-        let all = members.membership().ok()?;
-        let are: BTreeSet<u64> = all.members.iter().map(|member| member.id).collect();
-        let vote = all.members.iter().filter(|member| member.votes).count();
-        // When a voter has left, an even number of them may remain.
-        let enough = vote == voters || vote == ids.len();
-        (enough && all.settled && are == *ids).then_some(all)
-    });
-    found.context("the members")
+/// Waits until the node in `place` learns that it was removed, and then kills it.
+fn kill_when_removed(members: &Replicas, place: &Place) -> Result<()> {
+    members.wait_status(place, "to learn of its removal", |status| status.is_removed)?;
+    place.kill()
 }

@@ -6,12 +6,11 @@ use std::sync::Arc;
 
 use anyhow::{Context as _, Result, ensure};
 
-use super::{new_cluster, two_come, wait_member};
+use super::{kill_when_removed, new_cluster, two_come, wait_member};
 use crate::crash::harm::copy;
 use crate::replicas::cluster::Replicas;
 use crate::replicas::place::Place;
 use crate::replicas::program::{DEPARTED, NOT_STARTED};
-use crate::replicas::protocol::Ask;
 use crate::report::Report;
 
 pub(crate) fn run(report: &mut Report) -> Result<()> {
@@ -66,9 +65,8 @@ type Course = (u64, u64, u64);
 
 impl Ours<'_> {
     fn course(&self) -> Result<Course> {
-        let all = self.members.wait("pending changes to finish", || {
-            self.members.membership().ok().filter(|all| all.settled)
-        })?;
+        let members = self.members;
+        let all = members.wait_settled("pending changes to finish", |_| true)?;
         Ok((all.leader, all.term, all.index))
     }
 
@@ -86,7 +84,10 @@ impl Ours<'_> {
 
     /// A replica is started, does not come in, and says why.
     fn refused(&self, place: &Place, comes_by: &[&str], why: &str) -> Result<()> {
-        self.undisturbed(|| refused(self.members, place, comes_by, why, NOT_STARTED))
+        self.undisturbed(|| {
+            self.members.start_by(place, comes_by)?;
+            place.expect_exit(NOT_STARTED, why)
+        })
     }
 
     fn unreachable(&self) -> Result<()> {
@@ -102,11 +103,8 @@ impl Ours<'_> {
         let to = self.members.addresses();
         let follower = self.members.follower()?;
         let id = self.members.wait_running(&follower)?.to_string();
-        self.refused(
-            &place,
-            &["--join", &to, "--replace", &id],
-            "while it is running",
-        )
+        let line = ["--join", &to, "--replace", &id];
+        self.refused(&place, &line, "while it is running")
     }
 
     /// A member's folder, with the address of another cluster; and the other way round.
@@ -116,17 +114,11 @@ impl Ours<'_> {
         let (their_leader, ours) = (other.wait_leader()?, self.members.addresses());
         place.kill()?;
         self.refused(&place, &["--join", &theirs], "belongs to cluster")?;
-        self.members.start(&place, &[])?;
-        self.members.wait_running(&place)?;
+        self.members.start_and_wait(&place)?;
         their_leader.kill()?;
         self.undisturbed(|| {
-            refused(
-                other,
-                &their_leader,
-                &["--join", &ours],
-                "belongs to cluster",
-                NOT_STARTED,
-            )
+            other.start_by(&their_leader, &["--join", &ours])?;
+            their_leader.expect_exit(NOT_STARTED, "belongs to cluster")
         })?;
         other.start(&their_leader, &[])?;
         other.wait_leader().map(drop)
@@ -136,28 +128,15 @@ impl Ours<'_> {
         let place = self.members.join(&[])?;
         let id = wait_member(self.members, &place)?;
         place.kill()?;
-        let remove = Ask::Change {
-            remove: vec![id],
-            forced: false,
-        };
-        self.members.insist(&*self.members.follower()?, &remove)?;
+        self.members.remove(&*self.members.follower()?, id)?;
         self.undisturbed(|| {
             self.members.start(&place, &[])?;
-            self.members
-                .wait(&format!("node {id} to learn of its removal"), || {
-                    let status = place.link.status().ok()?;
-                    status.is_removed.then_some(())
-                })?;
-            place.kill()
+            kill_when_removed(self.members, &place)
         })?;
         self.undisturbed(|| {
-            refused(
-                self.members,
-                &place,
-                &["--join", &self.members.addresses()],
-                "was removed",
-                DEPARTED,
-            )
+            let to = self.members.addresses();
+            self.members.start_by(&place, &["--join", &to])?;
+            place.expect_exit(DEPARTED, "was removed")
         })?;
         // A fresh folder with its id.
         place.wipe()?;
@@ -168,12 +147,16 @@ impl Ours<'_> {
         self.undisturbed(|| {
             let line = ["--id", &id.to_string(), "--peers", &peers];
             self.members.start_by(&place, &line)?;
-            self.members
-                .wait(&format!("another node {id} to be refused"), || {
-                    place.link.status().ok()?.failure
-                })?;
+            self.wait_failure(&place)?;
             place.kill()
         })
+    }
+
+    /// Waits until the node in `place` has failed, and returns the reason.
+    fn wait_failure(&self, place: &Place) -> Result<String> {
+        let what = format!("{place} to be refused");
+        self.members
+            .wait(&what, || place.link.status().ok()?.failure)
     }
 
     fn founds_again(&self) -> Result<()> {
@@ -186,16 +169,12 @@ impl Ours<'_> {
         self.refused(place, &["--lead"], "expects node 1 at this address")?;
         place.wipe()?;
         fs::rename(&lost, &place.data).context("restore a folder")?;
-        self.members.start(place, &[])?;
-        self.members.wait_running(place).map(drop)
+        self.members.start_and_wait(place).map(drop)
     }
 
     fn old_copy(&self) -> Result<()> {
         let place = self.members.follower()?;
-        let (old, new) = (
-            place.data.with_extension("old"),
-            place.data.with_extension("new"),
-        );
+        let [old, new] = ["old", "new"].map(|extension| place.data.with_extension(extension));
         place.kill()?;
         copy(&place.data, &old)?;
         // Two starts that the copy knows nothing of: what it shows as its next was seen.
@@ -210,16 +189,13 @@ impl Ours<'_> {
         fs::rename(&old, &place.data).context("put a copy in its place")?;
         self.undisturbed(|| {
             self.members.start(&place, &[])?;
-            let failure = self.members.wait("an old copy to be refused", || {
-                place.link.status().ok()?.failure
-            })?;
+            let failure = self.wait_failure(&place)?;
             ensure!(failure.contains("old copy"), "{failure}");
             place.kill()
         })?;
         place.wipe()?;
         fs::rename(&new, &place.data).context("put a folder back")?;
-        self.members.start(&place, &[])?;
-        self.members.wait_running(&place).map(drop)
+        self.members.start_and_wait(&place).map(drop)
     }
 
     fn in_use(&self) -> Result<()> {
@@ -255,12 +231,11 @@ impl Ours<'_> {
         let ids = BTreeSet::from([id(&self.founder)?, before.0, before.1]);
         self.members.wait("healthy nodes after the swap", || {
             let all = self.members.membership().ok()?;
-            let are: BTreeSet<_> = all.members.iter().map(|member| member.id).collect();
             let at = |place: &Place, id| {
                 let mut them = all.members.iter();
                 them.any(|m| m.id == id && m.address == place.address.to_string() && m.healthy)
             };
-            (are == ids && at(two, before.0) && at(one, before.1)).then_some(())
+            (all.ids() == ids && at(two, before.0) && at(one, before.1)).then_some(())
         })
     }
 }
@@ -269,33 +244,8 @@ impl Ours<'_> {
 fn closed(report: &Report) -> Result<()> {
     let members = new_cluster(report, "closed")?;
     let place = members.add(&["--lead", "--no-joins"])?;
-    members.start(&place, &[])?;
-    members.wait_running(&place)?;
+    members.start_and_wait(&place)?;
     let joiner = members.add(&[])?;
-    let to = members.addresses();
-    refused(
-        &members,
-        &joiner,
-        &["--join", &to],
-        "does not let nodes join",
-        NOT_STARTED,
-    )
-}
-
-/// A replica is started, ends with this exit code, and says why.
-fn refused(
-    members: &Replicas,
-    place: &Place,
-    comes_by: &[&str],
-    why: &str,
-    code: i32,
-) -> Result<()> {
-    members.start_by(place, comes_by)?;
-    let status = place.wait_exit()?;
-    let said = place.tail();
-    ensure!(
-        status.code() == Some(code) && said.contains(why),
-        "the node exited with {status}; expected {why:?} in:\n{said}"
-    );
-    Ok(())
+    members.start_by(&joiner, &["--join", &members.addresses()])?;
+    joiner.expect_exit(NOT_STARTED, "does not let nodes join")
 }

@@ -7,10 +7,10 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::mpsc::{RecvTimeoutError, SyncSender, sync_channel};
 use std::sync::{Arc, Mutex};
 use std::thread;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
-use anyhow::{Result, bail};
-use processes::lock;
+use anyhow::{Context as _, Result};
+use processes::{lock, wait_for};
 
 use super::machine::{Command, Response};
 use super::protocol::{Ask, Name, Refused, Reply, Request, Status, Told};
@@ -76,15 +76,10 @@ impl Link {
             if open.as_ref().is_none_or(|o| o.lost.load(Ordering::Relaxed)) {
                 *open = Some(connect(self.address).ok_or(Trouble::Gone)?);
             }
-            let Some(connection) = open.as_mut() else {
-                return Err(Trouble::Gone);
-            };
+            let connection = open.as_mut().ok_or(Trouble::Gone)?;
             lock(&connection.waiting).insert(number, answer);
-            if connection
-                .stream
-                .write_all((line + "\n").as_bytes())
-                .is_err()
-            {
+            let written = connection.stream.write_all((line + "\n").as_bytes());
+            if written.is_err() {
                 *open = None;
                 return Err(Trouble::Gone);
             }
@@ -182,18 +177,10 @@ pub struct Named<'s> {
 impl Session {
     /// Opens one, at whichever replica takes it.
     pub fn open(links: &[Arc<Link>], timeout: Duration) -> Result<Self> {
-        let deadline = Instant::now() + timeout;
         let mut last = Trouble::Gone;
-        while Instant::now() < deadline {
-            for link in links {
-                match Self::open_at(link) {
-                    Ok(session) => return Ok(session),
-                    Err(trouble) => last = trouble,
-                }
-            }
-            thread::sleep(Duration::from_millis(50));
-        }
-        bail!("no session could be opened: {last}")
+        let mut open = |link: &Arc<Link>| Self::open_at(link).map_err(|error| last = error).ok();
+        let session = wait_for(timeout, || links.iter().find_map(&mut open));
+        session.with_context(|| format!("no session could be opened: {last}"))
     }
 
     /// Opens one at this replica.

@@ -1,11 +1,10 @@
 //! A cluster of replicas: either three that start together, or members that join and leave.
 
-use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, PoisonError, RwLock};
 use std::time::Duration;
 
-use anyhow::{Context as _, Result, bail};
+use anyhow::{Context as _, Result};
 use processes::{Hosts, Proxy, wait_for};
 
 use super::client::{Link, Trouble};
@@ -88,13 +87,16 @@ impl Replicas {
                     _ => format!("{to}={address}"),
                 });
             }
-            let listen = place.address.to_string();
-            let line = ["--id", &id.to_string(), "--peers", &peers.join(",")];
-            place.comes_by = [&line[..], &["--listen", &listen]]
-                .concat()
-                .into_iter()
-                .map(str::to_owned)
-                .collect();
+            let (listen, peers) = (place.address.to_string(), peers.join(","));
+            let line = [
+                "--id",
+                &id.to_string(),
+                "--peers",
+                &peers,
+                "--listen",
+                &listen,
+            ];
+            place.comes_by = line.map(str::to_owned).into();
         }
         replicas.places = RwLock::new(places.into_iter().map(Arc::new).collect());
         Ok(replicas)
@@ -159,6 +161,12 @@ impl Replicas {
         place.start(&[comes_by, at, &args].concat())
     }
 
+    /// Starts the replica in `place` with its usual arguments, waits until it is running, and returns its id.
+    pub fn start_and_wait(&self, place: &Place) -> Result<u64> {
+        self.start(place, &[])?;
+        self.wait_running(place)
+    }
+
     /// Cuts node `id` off from the others, if there are proxies between them.
     pub fn cut_off(&self, id: u64) {
         let of_it = |(from, to, _): &&(u64, u64, Proxy)| *from == id || *to == id;
@@ -184,8 +192,7 @@ impl Replicas {
     /// The first member of a cluster.
     pub fn lead(&self) -> Result<Arc<Place>> {
         let place = self.add(&["--lead"])?;
-        self.start(&place, &[])?;
-        self.wait_running(&place)?;
+        self.start_and_wait(&place)?;
         Ok(place)
     }
 
@@ -245,20 +252,28 @@ impl Replicas {
 
     /// Waits until the node in `place` takes part; gives its id.
     pub fn wait_running(&self, place: &Place) -> Result<u64> {
-        self.wait(&format!("{place} to take part"), || {
-            let status = place.link.status().ok()?;
-            status.is_running.then_some(status.id)
+        let status = self.wait_status(place, "to take part", |status| status.is_running)?;
+        Ok(status.id)
+    }
+
+    /// Waits until the status of the node in `place` satisfies `is_ready`. `what` describes that, for the error.
+    pub fn wait_status(
+        &self,
+        place: &Place,
+        what: &str,
+        is_ready: impl Fn(&Status) -> bool,
+    ) -> Result<Status> {
+        self.wait(&format!("{place} {what}"), || {
+            place.link.status().ok().filter(&is_ready)
         })
     }
 
     /// Waits until the node in `place` votes, and no change is under way; gives its id.
     pub fn wait_voter(&self, place: &Place) -> Result<u64> {
         let id = self.wait_running(place)?;
-        self.wait(&format!("node {id} to vote"), || {
-            let all = self.membership().ok()?;
-            let votes = all.members.iter().any(|m| m.id == id && m.votes);
-            (votes && all.settled).then_some(id)
-        })
+        let votes = |all: &Membership| all.members.iter().any(|m| m.id == id && m.votes);
+        self.wait_settled(&format!("node {id} to vote"), votes)?;
+        Ok(id)
     }
 
     /// Who belongs to the cluster, as the leader tells it.
@@ -270,30 +285,36 @@ impl Replicas {
         }
     }
 
-    /// Waits until exactly these belong to the cluster, all vote, and no change is under way.
-    pub fn wait_members(&self, ids: &BTreeSet<u64>) -> Result<Membership> {
-        self.wait(&format!("{ids:?} to be the members"), || {
-            let all = self.membership().ok()?;
-            let are = all.members.iter().map(|member| member.id);
-            let vote = all.members.iter().all(|member| member.votes);
-            (vote && all.settled && are.collect::<BTreeSet<_>>() == *ids).then_some(all)
-        })
+    /// Waits until no membership change is in progress and the members satisfy `is_ready`.
+    pub fn wait_settled(
+        &self,
+        what: &str,
+        is_ready: impl Fn(&Membership) -> bool,
+    ) -> Result<Membership> {
+        let is_ready = |all: &Membership| all.settled && is_ready(all);
+        self.wait(what, || self.membership().ok().filter(is_ready))
+    }
+
+    /// Asks the node in `place` to leave the cluster, and expects its process to exit successfully.
+    pub fn leave(&self, place: &Place) -> Result<()> {
+        self.insist(place, &Ask::Leave)?;
+        place.expect_exit(0, "")
+    }
+
+    /// Removes member `id` with a request to the node in `via`.
+    pub fn remove(&self, via: &Place, id: u64) -> Result<()> {
+        let (remove, forced) = (vec![id], false);
+        self.insist(via, &Ask::Change { remove, forced }).map(drop)
     }
 
     /// Asks the node in `place` until it does not answer that it cannot.
     pub fn insist(&self, place: &Place, ask: &Ask) -> Result<Told> {
         let mut last = None;
-        let told = wait_for(PATIENCE, || match place.link.ask(ask.clone(), ANSWER) {
-            Ok(told) => Some(told),
-            Err(trouble) => {
-                last = Some(trouble);
-                None
-            }
+        let told = wait_for(PATIENCE, || {
+            let told = place.link.ask(ask.clone(), ANSWER);
+            told.map_err(|error| last = Some(error)).ok()
         });
-        match (told, last) {
-            (Some(told), _) => Ok(told),
-            (None, last) => bail!("{place}: {ask:?}: {last:?}\n{}", self.seen()),
-        }
+        told.with_context(|| format!("{place}: {ask:?}: {last:?}\n{}", self.seen()))
     }
 
     /// Waits until all that run have applied as much as the one that has committed most; up to which entry that is.
@@ -319,12 +340,9 @@ impl Replicas {
         what: &str,
         look: impl FnMut() -> Option<T>,
     ) -> Result<T> {
-        let found = wait_for(timeout, look);
-        found.with_context(|| {
-            format!(
-                "timed out after {timeout:?} waiting for {what}:\n{}",
-                self.seen()
-            )
+        wait_for(timeout, look).with_context(|| {
+            let seen = self.seen();
+            format!("timed out after {timeout:?} waiting for {what}:\n{seen}")
         })
     }
 

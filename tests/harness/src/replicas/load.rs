@@ -1,8 +1,7 @@
 //! Clients that propose in the background and record the results.
 
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
-use std::thread::{self, JoinHandle};
+use std::thread;
 use std::time::{Duration, Instant};
 
 use anyhow::{Result, bail};
@@ -12,6 +11,7 @@ use super::client::{Link, Session, propose};
 use super::cluster::Replicas;
 use super::machine::Command;
 use super::protocol::Name;
+use crate::workers::Workers;
 
 /// How long a client waits for the outcome of one proposal.
 const TIMEOUT: Duration = Duration::from_secs(5);
@@ -119,8 +119,7 @@ pub fn percentile(sorted: &[Duration], permille: usize) -> Duration {
 #[derive(Debug)]
 pub struct Load {
     seen: Arc<Mutex<Seen>>,
-    stop: Arc<AtomicBool>,
-    clients: Vec<JoinHandle<()>>,
+    clients: Workers,
 }
 
 impl Load {
@@ -128,29 +127,22 @@ impl Load {
     #[must_use]
     pub fn start(replicas: &Replicas, nodes: &[u64], pace: &Pace) -> Self {
         let seen = Arc::<Mutex<Seen>>::default();
-        let stop = Arc::new(AtomicBool::new(false));
+        let mut clients = Workers::default();
         let links: Vec<_> = nodes.iter().map(|id| replicas.link(*id)).collect();
-        let clients = (0..pace.clients).map(|number| {
-            let (links, pace) = (links.clone(), pace.clone());
-            let (seen, stop) = (Arc::clone(&seen), Arc::clone(&stop));
-            thread::spawn(move || {
-                let mut place = number;
-                while !stop.load(Ordering::Relaxed) {
-                    let link = |place: usize| &*links[place % links.len()];
-                    if once([link(place), link(place + 1)], &pace, &seen) {
-                        thread::sleep(pace.pause);
-                    } else {
-                        place += 1;
-                        thread::sleep(PAUSE);
-                    }
+        for mut target in 0..pace.clients {
+            let (links, pace, seen) = (links.clone(), pace.clone(), Arc::clone(&seen));
+            clients.repeat(move || {
+                let link = |target: usize| &*links[target % links.len()];
+                if once([link(target), link(target + 1)], &pace, &seen) {
+                    thread::sleep(pace.pause);
+                } else {
+                    target += 1;
+                    thread::sleep(PAUSE);
                 }
-            })
-        });
-        Self {
-            clients: clients.collect(),
-            seen,
-            stop,
+                true
+            });
         }
+        Self { seen, clients }
     }
 
     /// When the first proposal was answered of those that began at `since` or later. For this, a few more begin now at
@@ -187,20 +179,6 @@ impl Load {
     pub fn take(&self) -> Seen {
         std::mem::take(&mut lock(&self.seen))
     }
-
-    fn stop(&mut self) {
-        self.stop.store(true, Ordering::Relaxed);
-        for client in self.clients.drain(..) {
-            // It proposes and waits, which does not panic.
-            let _ = client.join();
-        }
-    }
-}
-
-impl Drop for Load {
-    fn drop(&mut self) {
-        self.stop();
-    }
 }
 
 /// Has clients propose at `nodes` while `work` is done.
@@ -210,10 +188,10 @@ pub fn proposing<T>(
     pace: &Pace,
     work: impl FnOnce() -> T,
 ) -> (T, Seen) {
-    let mut load = Load::start(replicas, nodes, pace);
+    let Load { seen, clients } = Load::start(replicas, nodes, pace);
     let done = work();
-    load.stop();
-    (done, load.take())
+    drop(clients);
+    (done, std::mem::take(&mut lock(&seen)))
 }
 
 /// Whether a proposal at the first link was committed. If there are to be two attempts, the other one is made at the second.

@@ -286,15 +286,16 @@ mod tests {
 
     use super::*;
 
+    const AT: EntryContext = EntryContext {
+        index: LogIndex(1),
+        term: Term(1),
+        log_time_ms: 0,
+    };
+
     #[test]
-    fn a_restored_machine_is_the_one_that_was_captured() {
-        let at = EntryContext {
-            index: LogIndex(1),
-            term: Term(1),
-            log_time_ms: 0,
-        };
+    fn restoring_a_snapshot_yields_the_state_at_its_capture() {
         let mut machine = Machine::default();
-        let mut does = |command| StateMachine::apply(&mut machine, at, command).unwrap();
+        let mut does = |command| StateMachine::apply(&mut machine, AT, command).unwrap();
         assert_eq!(does(Command::Add(3)), Response::Sum(3));
         does(Command::Write { key: 1, value: 7 });
         let cas = |from| Command::Cas {
@@ -311,7 +312,7 @@ mod tests {
         let captured = StateMachine::snapshot(&machine);
         let hash = machine.bulk_hash();
         // What comes later is not in it.
-        StateMachine::apply(&mut machine, at, Command::Add(1)).unwrap();
+        StateMachine::apply(&mut machine, AT, Command::Add(1)).unwrap();
         let mut written = Vec::new();
         captured(&mut written).unwrap();
         assert_eq!(survey(&mut written.as_slice()).unwrap(), (3, hash, 3));
@@ -332,12 +333,7 @@ mod tests {
     fn a_flipped_answer_is_flipped_once() {
         let flip = Arc::new(AtomicBool::new(true));
         let mut machine = Machine::new(Arc::clone(&flip));
-        let at = EntryContext {
-            index: LogIndex(1),
-            term: Term(1),
-            log_time_ms: 0,
-        };
-        let mut add = || StateMachine::apply(&mut machine, at, Command::Add(2)).unwrap();
+        let mut add = || StateMachine::apply(&mut machine, AT, Command::Add(2)).unwrap();
         assert_eq!([add(), add()], [Response::Sum(3), Response::Sum(4)]);
     }
 }

@@ -3,6 +3,7 @@
 //! Each client retries a number on any running node, with the same request id in its own session, until it is answered.
 //! Finally every node must have each number exactly once. The longest wait for a response is recorded per phase.
 
+use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread;
@@ -84,19 +85,20 @@ impl Seen {
     /// The longest time without an answer.
     #[must_use]
     pub fn longest_gap(&self) -> Duration {
-        self.gaps
-            .iter()
-            .map(|(_, gap)| *gap)
-            .max()
-            .unwrap_or(Duration::MAX)
+        let gaps = self.gaps.iter().map(|(_, gap)| *gap);
+        gaps.max().unwrap_or(Duration::MAX)
     }
+}
 
-    /// The longest time without an answer in each phase, in words.
-    #[must_use]
-    pub fn by_phase(&self) -> String {
-        let all = self.gaps.iter();
-        let all = all.map(|(what, gap)| format!("{what} {} ms", gap.as_millis()));
-        all.collect::<Vec<_>>().join(", ")
+impl std::fmt::Display for Seen {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        let (marks, lost, twice) = (self.marks, self.lost, self.twice);
+        let describe = |(phase, gap): &(_, Duration)| format!("{phase} {} ms", gap.as_millis());
+        let gaps = Vec::from_iter(self.gaps.iter().map(describe)).join(", ");
+        write!(
+            f,
+            "{marks} marks, {lost} lost, {twice} duplicated; longest wait for a response: {gaps}"
+        )
     }
 }
 
@@ -113,32 +115,19 @@ pub fn under_load(
     let sessions = opened
         .collect::<Result<Vec<_>, _>>()
         .context("open a session")?;
-    let worked = thread::scope(|scope| {
-        let clients: Vec<_> = sessions
-            .iter()
-            .map(|session| {
-                let (timeline, random) = (&timeline, Random::new(random.number()));
-                scope.spawn(move || mark(replicas, timeline, session, random))
-            })
-            .collect();
-        // Whatever becomes of it, the clients end.
-        let work = std::panic::AssertUnwindSafe(|| work(&timeline, random));
-        let worked = std::panic::catch_unwind(work);
+    thread::scope(|scope| {
+        let mut clients = Vec::new();
+        for session in &sessions {
+            let (timeline, random) = (&timeline, Random::new(random.number()));
+            clients.push(scope.spawn(move || mark(replicas, timeline, session, random)));
+        }
+        // The clients must stop even if `work` panics, or the scope would never end.
+        let result = catch_unwind(AssertUnwindSafe(|| work(&timeline, random)));
         timeline.stop.store(true, Ordering::Relaxed);
-        let ended: Vec<_> = clients.into_iter().map(|client| client.join()).collect();
-        match worked {
-            Ok(worked) => worked?,
-            Err(panic) => std::panic::resume_unwind(panic),
-        }
-        for client in ended {
-            match client {
-                Ok(done) => done?,
-                Err(_) => bail!("a client panicked"),
-            }
-        }
-        Ok(())
-    });
-    worked?;
+        let results = [result].into_iter();
+        let mut results = results.chain(clients.into_iter().map(|client| client.join()));
+        results.try_for_each(|result| result.unwrap_or_else(|panic| resume_unwind(panic)))
+    })?;
     let marks = timeline.next.load(Ordering::Relaxed);
     replicas.converge(PATIENCE)?;
     let (mut lost, mut twice) = (0, 0);

@@ -23,5 +23,4 @@ pub mod memory;
 pub mod place;
 pub mod program;
 pub mod protocol;
-pub mod recorder;
 pub mod sink;

@@ -139,6 +139,16 @@ impl Place {
             .with_context(|| format!("{self} did not exit within {PATIENCE:?}:\n{}", self.tail()))
     }
 
+    /// Waits until the process exits, and checks its exit code and that the end of its log contains `text`.
+    pub fn expect_exit(&self, code: i32, text: &str) -> Result<()> {
+        let (status, tail) = (self.wait_exit()?, self.tail());
+        ensure!(
+            status.code() == Some(code) && tail.contains(text),
+            "{self} exited with {status}; expected code {code} and {text:?} in:\n{tail}"
+        );
+        Ok(())
+    }
+
     /// How its process has ended, if it has.
     pub fn ended(&self) -> Option<ExitStatus> {
         let mut process = self.process();

@@ -4,7 +4,7 @@
 //! that the harness can query the reason.
 
 use std::cell::RefCell;
-use std::collections::HashMap;
+use std::collections::{BTreeMap, HashMap};
 use std::fs::File;
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -17,10 +17,11 @@ use actix::prelude::*;
 use anyhow::{Context as _, Result, bail, ensure};
 use processes::lock;
 use raft_actor::{
-    AllowUpgrade, ChangeMembership, Config, Consistency, DeliveredBatch, GetMembers, GetStatus,
-    GetVersions, Leave, MemberRole, MemberStatus, NodeFailure, NodeId, OpenSession, Phase,
-    ProposalId, Propose, ProposeError, RaftActor, Read, ReadError, Role, SessionId, Shutdown,
-    SnapshotPolicy, StartError, Step, Subscribe, TakeSnapshot, TransferLeadership, WaitForEnd,
+    AllowUpgrade, ChangeMembership, Config, Consistency, DeliveredBatch, GetMembers, GetMetrics,
+    GetStatus, GetVersions, Leave, MemberRole, MemberStatus, NodeFailure, NodeId, OpenSession,
+    Phase, ProposalId, Propose, ProposeError, RaftActor, Read, ReadError, Role, SessionId,
+    Shutdown, SnapshotPolicy, StartError, Step, Subscribe, TakeSnapshot, TransferLeadership,
+    WaitForEnd,
 };
 use rustix::process::{Signal, getpid, kill_process};
 use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader};
@@ -29,7 +30,6 @@ use tokio::sync::{mpsc, watch};
 
 use super::machine::{Command, Machine};
 use super::protocol::{Ask, Member, Membership, Name, Refused, Reply, Request, Status, Told};
-use super::recorder::Kept;
 use super::sink::Sink;
 
 /// How a replica is started.
@@ -114,7 +114,6 @@ const LAST_WORDS: Duration = Duration::from_millis(100);
 struct Replica {
     raft: Addr<RaftActor>,
     flip: Arc<AtomicBool>,
-    kept: Kept,
     subscriptions: RefCell<HashMap<String, Subscription>>,
 }
 
@@ -155,16 +154,12 @@ fn config(arguments: &Arguments) -> Result<Config> {
         (None, None, Some(address)) => Config::at(address),
         _ => bail!("use --id and --peers, or --at with --lead or --join"),
     };
-    let config = match arguments.replace {
-        Some(node) => config.replacing(NodeId(node)),
-        None => config,
-    };
     let snapshots = SnapshotPolicy {
         every_entries: arguments.every_entries,
         every_bytes: 0,
         margin_entries: arguments.margin,
     };
-    let config = config
+    let mut config = config
         .learner(arguments.learner)
         .accept_joins(!arguments.no_joins)
         .automatic_upgrade(!arguments.no_automatic_upgrade)
@@ -173,22 +168,21 @@ fn config(arguments: &Arguments) -> Result<Config> {
         .snapshots(snapshots)
         .early_campaign(!arguments.no_early_campaign)
         .lease_reads(arguments.lease_drift_ms.map(Duration::from_millis));
-    let config = match arguments.election_timeout_ms.map(Duration::from_millis) {
-        Some(min) => config.election_timeout(min, 2 * min),
-        None => config,
-    };
-    let config = match arguments.snapshot_bytes_per_s {
-        Some(rate) => config.max_snapshot_bytes_per_second(rate),
-        None => config,
-    };
-    let config = match &arguments.listen {
-        Some(address) => config.listen(address),
-        None => config,
-    };
-    let config = match &arguments.advertise {
-        Some(address) => config.advertise(address),
-        None => config,
-    };
+    if let Some(node) = arguments.replace {
+        config = config.replacing(NodeId(node));
+    }
+    if let Some(min) = arguments.election_timeout_ms.map(Duration::from_millis) {
+        config = config.election_timeout(min, 2 * min);
+    }
+    if let Some(rate) = arguments.snapshot_bytes_per_s {
+        config = config.max_snapshot_bytes_per_second(rate);
+    }
+    if let Some(address) = &arguments.listen {
+        config = config.listen(address);
+    }
+    if let Some(address) = &arguments.advertise {
+        config = config.advertise(address);
+    }
     Ok(match &arguments.tls {
         Some(folder) => {
             let id = arguments.id.context("TLS requires --id")?;
@@ -206,15 +200,13 @@ static DIES_AT: Mutex<Option<String>> = Mutex::new(None);
 fn set_die_at(step: &str) -> Result<()> {
     let is_one = Step::ALL.iter().any(|known| known.name() == step);
     ensure!(is_one, "unknown step {step}");
-    let mut dies_at = lock(&DIES_AT);
-    *dies_at = Some(step.to_owned());
+    *lock(&DIES_AT) = Some(step.to_owned());
     Ok(())
 }
 
 /// Ends the process as a kill would, in the midst of the step.
 fn die_at(step: Step) {
-    let dies_at = lock(&DIES_AT);
-    if *dies_at == Some(step.name()) {
+    if *lock(&DIES_AT) == Some(step.name()) {
         eprintln!("replica: dies at {step:?}");
         // Nothing can stand in its way.
         let _ = kill_process(getpid(), Signal::KILL);
@@ -225,9 +217,6 @@ async fn serve(arguments: &Arguments) -> Result<()> {
     if let Some(step) = &arguments.die_at {
         set_die_at(step)?;
     }
-    // Before the node is there: what it counts is kept from the beginning on.
-    let kept = Kept::default();
-    metrics::set_global_recorder(kept.clone()).context("another recorder")?;
     let flip = Arc::new(AtomicBool::new(false));
     let machine = Machine::new(Arc::clone(&flip));
     let config = config(arguments)?;
@@ -239,7 +228,6 @@ async fn serve(arguments: &Arguments) -> Result<()> {
     let replica = Rc::new(Replica {
         raft: raft.clone(),
         flip,
-        kept,
         subscriptions: RefCell::default(),
     });
     let listener = TcpListener::bind(arguments.control).await;
@@ -324,10 +312,8 @@ impl Replica {
     async fn answer(&self, ask: Ask) -> Answered {
         match ask {
             Ask::OpenSession => {
-                let opened = self.raft.send(OpenSession::new()).await.map_err(gone)?;
-                opened
-                    .map(|session| Told::Session(session.0))
-                    .map_err(unproposed)
+                let session = self.raft.send(OpenSession::new()).await??;
+                Ok(Told::Session(session.0))
             }
             Ask::Propose {
                 command,
@@ -360,9 +346,7 @@ impl Replica {
             },
             Ask::Unsubscribe { cursor } => {
                 let subscription = self.subscriptions.borrow_mut().remove(&cursor);
-                let Some(subscription) = subscription else {
-                    return Err(failed("no such subscription"));
-                };
+                let subscription = subscription.ok_or_else(|| failed("no such subscription"))?;
                 // Not in order: the subscriber is gone in the middle of whatever it was at.
                 subscription.arbiter.stop();
                 subscription.subscribed.cancel();
@@ -370,19 +354,20 @@ impl Replica {
                 Ok(Told::Done)
             }
             Ask::Snapshot => {
-                let taken = self.raft.send(TakeSnapshot).await.map_err(gone)?;
+                let taken = self.raft.send(TakeSnapshot).await?;
                 taken.map(|last| Told::Value(last.index.0)).map_err(failed)
             }
-            Ask::Metrics => Ok(Told::Metrics(self.kept.all())),
+            Ask::Metrics => Ok(Told::Metrics(parse_metrics(
+                &self.raft.send(GetMetrics).await?,
+            ))),
             Ask::Flip => {
                 self.flip.store(true, Ordering::Relaxed);
                 Ok(Told::Done)
             }
             Ask::Marks { below } => {
                 let read = Read::new(move |machine: &Machine| machine.marks(below));
-                let read = self.raft.send(read.consistency(Consistency::Stale)).await;
-                let read = read.map_err(gone)?.map_err(failed)?;
-                Ok(Told::Marks(read.value))
+                let read = self.raft.send(read.consistency(Consistency::Stale)).await?;
+                Ok(Told::Marks(read.map_err(failed)?.value))
             }
             Ask::Members => self.members().await,
             Ask::Change { remove, forced } => {
@@ -390,30 +375,29 @@ impl Replica {
                 let remove = remove.into_iter().map(NodeId);
                 let change = remove.fold(nothing, ChangeMembership::remove);
                 let change = if forced { change.forced() } else { change };
-                let changed = self.raft.send(change).await.map_err(gone)?;
+                let changed = self.raft.send(change).await?;
                 changed.map(|_| Told::Done).map_err(failed)
             }
             Ask::Transfer { to } => {
                 let to = to.map(NodeId);
-                let transferred = self.raft.send(TransferLeadership { to }).await;
-                let transferred = transferred.map_err(gone)?;
+                let transferred = self.raft.send(TransferLeadership { to }).await?;
                 transferred.map(|node| Told::Value(node.0)).map_err(failed)
             }
             Ask::Leave => {
-                let left = self.raft.send(Leave::default()).await.map_err(gone)?;
+                let left = self.raft.send(Leave::default()).await?;
                 left.map(|()| Told::Done).map_err(failed)
             }
             Ask::LibraryVersion => {
-                let versions = self.raft.send(GetVersions).await.map_err(gone)?;
+                let versions = self.raft.send(GetVersions).await?;
                 Ok(Told::Value(versions.library.into()))
             }
             Ask::AllowUpgrade => {
-                self.raft.send(AllowUpgrade).await.map_err(gone)?;
+                self.raft.send(AllowUpgrade).await?;
                 Ok(Told::Done)
             }
             Ask::DieAt { step } => set_die_at(&step).map(|()| Told::Done).map_err(failed),
             Ask::Shutdown => {
-                let ended = self.raft.send(Shutdown).await.map_err(gone)?;
+                let ended = self.raft.send(Shutdown).await?;
                 ended.map(|()| Told::Done).map_err(failed)
             }
         }
@@ -435,8 +419,7 @@ impl Replica {
                 propose.with_id(id).done_below(done_below)
             }
         };
-        let committed = self.raft.send(propose).await.map_err(gone)?;
-        let committed = committed.map_err(unproposed)?;
+        let committed = self.raft.send(propose).await??;
         Ok(Told::Applied {
             index: committed.index.0,
             response: committed.response_as().map_err(failed)?,
@@ -448,8 +431,7 @@ impl Replica {
             true => Consistency::Stale,
             false => Consistency::Linearizable,
         };
-        let read = self.raft.send(read.consistency(consistency)).await;
-        match read.map_err(gone)? {
+        match self.raft.send(read.consistency(consistency)).await? {
             Ok(read) => Ok(Told::Value(read.value)),
             Err(error @ ReadError::Panicked(_)) => Err(failed(error)),
             Err(error) => Err(Refused {
@@ -461,8 +443,7 @@ impl Replica {
     }
 
     async fn members(&self) -> Answered {
-        let members = self.raft.send(GetMembers).await.map_err(gone)?;
-        let all = members.map_err(failed)?;
+        let all = self.raft.send(GetMembers).await?.map_err(failed)?;
         let member = |member: &MemberStatus| Member {
             id: member.id.0,
             votes: member.role == Some(MemberRole::Voter),
@@ -481,7 +462,7 @@ impl Replica {
     }
 
     async fn status(&self) -> Answered {
-        let status = self.raft.send(GetStatus).await.map_err(gone)?;
+        let status = self.raft.send(GetStatus).await?;
         let failure = match &status.phase {
             Phase::Failed(failure) => Some(failure),
             _ => None,
@@ -519,14 +500,8 @@ impl Replica {
             go_on,
             arbiter,
         };
-        if self
-            .subscriptions
-            .borrow_mut()
-            .insert(cursor, subscription)
-            .is_some()
-        {
-            bail!("the node let two subscriptions use one cursor");
-        }
+        let previous = self.subscriptions.borrow_mut().insert(cursor, subscription);
+        ensure!(previous.is_none(), "two subscriptions use one cursor");
         Ok(Told::Subscribed(next))
     }
 }
@@ -539,21 +514,49 @@ fn failed(why: impl ToString) -> Refused {
     }
 }
 
-/// The node's actor is gone.
-fn gone(error: MailboxError) -> Refused {
-    failed(error)
+impl From<MailboxError> for Refused {
+    fn from(error: MailboxError) -> Self {
+        failed(error)
+    }
 }
 
-fn unproposed(error: ProposeError) -> Refused {
-    Refused {
-        for_certain: error.is_certainly_not_applied(),
-        for_good: matches!(
-            error,
-            ProposeError::SessionExpired(_)
-                | ProposeError::Done(_)
-                | ProposeError::ResponseForgotten { .. }
-                | ProposeError::BeyondWindow(_)
-        ),
-        why: error.to_string(),
+impl From<ProposeError> for Refused {
+    fn from(error: ProposeError) -> Self {
+        Self {
+            for_certain: error.is_certainly_not_applied(),
+            for_good: matches!(
+                error,
+                ProposeError::SessionExpired(_)
+                    | ProposeError::Done(_)
+                    | ProposeError::ResponseForgotten { .. }
+                    | ProposeError::BeyondWindow(_)
+            ),
+            why: error.to_string(),
+        }
     }
+}
+
+/// Parses Prometheus text into values without their fractions. The keys have the form that released replicas use:
+/// `name{label="value",…}`, with sorted labels and without the label `node`.
+fn parse_metrics(text: &str) -> BTreeMap<String, u64> {
+    let parse = |line: &str| {
+        let (name, rest) = line.split_once('{')?;
+        let (labels, value) = rest.rsplit_once("} ")?;
+        let mut labels: Vec<_> = labels.split(',').collect();
+        labels.retain(|label| !label.starts_with("node="));
+        labels.sort_unstable();
+        let key = match labels.is_empty() {
+            true => name.to_owned(),
+            false => format!("{name}{{{}}}", labels.join(",")),
+        };
+        Some((key, value.parse::<f64>().ok()? as u64))
+    };
+    text.lines().filter_map(parse).collect()
+}
+
+#[test]
+fn metrics_are_keyed_by_name_and_sorted_labels() {
+    let text = "# TYPE a counter\na{node=\"1\",why=\"x\",by=\"y\"} 5\nb{node=\"1\"} 7.5\n";
+    let expected = [("a{by=\"y\",why=\"x\"}".to_owned(), 5), ("b".to_owned(), 7)];
+    assert_eq!(parse_metrics(text), BTreeMap::from(expected));
 }

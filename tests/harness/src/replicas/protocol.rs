@@ -5,7 +5,7 @@
 //! `harness upgrade` uses this protocol with the replica of a released commit. You may add requests, but do not change
 //! or remove any. A new field in a response needs `#[serde(default)]`.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 
 use serde::{Deserialize, Serialize};
@@ -182,6 +182,14 @@ pub struct Membership {
     pub members: Vec<Member>,
     /// How many voters may fail; none if the leader cannot know yet.
     pub tolerance: Option<u64>,
+}
+
+impl Membership {
+    /// The ids of all members.
+    #[must_use]
+    pub fn ids(&self) -> BTreeSet<u64> {
+        self.members.iter().map(|member| member.id).collect()
+    }
 }
 
 /// One of them.

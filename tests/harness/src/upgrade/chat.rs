@@ -6,18 +6,18 @@
 
 use std::collections::BTreeMap;
 use std::path::Path;
-use std::process::Command;
 use std::thread;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, ensure};
-use processes::free_ports;
+use processes::{command, free_ports};
 
 use super::{Run, Version};
 use crate::chat::audit::Findings;
 use crate::chat::cluster::{Cluster, RECOVERY};
 use crate::chat::under_load::{UnderLoad, replay};
 use crate::random::Random;
+use crate::replicas::cluster::PATIENCE;
 use crate::report::Report;
 
 /// How long a node leads a mixed cluster before it is killed.
@@ -61,22 +61,16 @@ fn roll(run: &Run, cluster: &mut Cluster) -> Result<Findings> {
         (spec.demo_chat, spec.args) = (run.demo_chat(Version::Present), args);
     }
     replay(cluster, &mut audit)?;
-    Ok(audit.judge())
+    Ok(audit.finish())
 }
 
 fn make_certificates(run: &Run, folder: &Path, ids: &[u64]) -> Result<()> {
     let certs = folder.join("certs");
     let cert = |args: &[&str]| -> Result<()> {
-        let mut command = Command::new(run.released.join("raftctl"));
-        let output = command
-            .arg("cert")
-            .args(args)
-            .arg("--out")
-            .arg(&certs)
-            .output();
-        let output = output.context("run raftctl")?;
-        let said = String::from_utf8_lossy(&output.stderr);
-        ensure!(output.status.success(), "raftctl cert {args:?}: {said}");
+        let mut raftctl = command(run.released.join("raftctl"));
+        raftctl.arg("cert").args(args).arg("--out").arg(&certs);
+        let ended = processes::run("raftctl", raftctl, PATIENCE)?;
+        ensure!(ended.status.success(), "raftctl cert {args:?}: {ended:?}");
         Ok(())
     };
     cert(&["ca"])?;
@@ -139,7 +133,10 @@ impl Rolling<'_> {
             }
         };
         let mut args = tls(&self.load.cluster.folder, id);
-        args.extend(to.args(&["--automatic-upgrade", "off"]));
+        if to == Version::Present {
+            // Keeps a rollback possible.
+            args.extend(["--automatic-upgrade", "off"].map(str::to_owned));
+        }
         let spec = self.load.cluster.spec(id)?;
         (spec.demo_chat, spec.args) = (self.run.demo_chat(to), args);
         self.runs.insert(id, to);
@@ -169,21 +166,15 @@ impl Rolling<'_> {
             if self.runs[&leader] == version {
                 return Ok(leader);
             }
+            let node = self.load.cluster.node(leader)?;
             ensure!(
                 Instant::now() < deadline,
                 "timed out after {RECOVERY:?} waiting for a leader of the {version} version\n{}",
-                self.load.cluster.node(leader)?.tail(15)
+                node.tail(15)
             );
-            let (to, _) = self
-                .runs
-                .iter()
-                .find(|(_, of)| **of == version)
-                .context("a node")?;
-            // It may fail under load, and is then tried again.
-            self.load
-                .cluster
-                .node(leader)?
-                .command(&format!("/transfer {to}"));
+            let target = self.runs.iter().find(|(_, of)| **of == version);
+            // A transfer may fail under load; the loop then retries it.
+            node.command(&format!("/transfer {}", target.context("a node")?.0));
             thread::sleep(Duration::from_millis(200));
         }
     }

@@ -36,10 +36,8 @@ pub(super) fn convert(run: &Run, dir: &Path, to: StoreKind) -> Result<()> {
 
 fn is_refused(run: &Run, dir: &Path) -> Result<()> {
     let before = fingerprint(dir)?;
-    let (chat, raftctl) = (
-        run.demo_chat(Version::Released),
-        run.released.join("raftctl"),
-    );
+    let chat = run.demo_chat(Version::Released);
+    let raftctl = run.released.join("raftctl");
     let at = format!("127.0.0.1:{}", processes::free_ports(1)?[0]);
     for (program, line) in [
         (&chat, format!("lead --at {at} --name a --plain --data")),

@@ -2,12 +2,11 @@
 //! and the released one reopens it. In between, it is converted to segments and back. After the version switch, the
 //! released one refuses it without damaging it.
 
-use std::sync::Arc;
-
-use anyhow::{Result, bail, ensure};
+use anyhow::{Context as _, Result, bail, ensure};
 use raft_storage::StoreKind::{self, RocksDb, Segments};
 
 use super::converted::convert;
+use super::state::Recorded;
 use super::{Release, Run, Version, is_refused, switch};
 use crate::replicas::client::{Session, propose};
 use crate::replicas::cluster::{PATIENCE, Replicas};
@@ -33,25 +32,19 @@ pub(super) fn run(run: &Run) -> Result<u64> {
     let place = members.add(&["--lead"])?;
     let link = &place.link;
     run.start(&members, &place, Version::Released)?;
-    let session = Session::open(&[Arc::clone(link)], PATIENCE)?;
+    let session = Session::open(&members.links(), PATIENCE)?;
     // Half of them are in the snapshot, and half behind it.
     let marks = run.form(200, 40);
     // Under names that stay in use, so that every answer is kept.
     let mut told = Vec::new();
     for number in 0..marks {
         if number == marks / 2 {
-            propose(
-                link,
-                &Command::Fill { chunks: 2, seed: 3 },
-                session.name().now(),
-                PATIENCE,
-            )?;
+            let fill = Command::Fill { chunks: 2, seed: 3 };
+            propose(link, &fill, session.name().now(), PATIENCE)?;
             link.value(Ask::Snapshot, PATIENCE)?;
         }
         for command in [Command::Mark(number), Command::Add(number)] {
-            let name = session.name();
-            let answer = propose(link, &command, name.now(), PATIENCE)?;
-            told.push((name, command, answer));
+            told.push(Recorded::propose(&place, &session, command)?);
         }
     }
     let state = state_of(&place, marks)?;
@@ -67,12 +60,9 @@ pub(super) fn run(run: &Run) -> Result<u64> {
             }
             run.start(&members, &place, version)?;
         }
-        for (name, command, before) in &told {
-            let again = propose(link, command, name.now(), PATIENCE)?;
-            ensure!(
-                again == *before,
-                "the {version} version answers {command:?} with {again:?}, but the first answer was {before:?}"
-            );
+        for proposal in &told {
+            let retried = proposal.retry(&place);
+            retried.with_context(|| format!("the {version} version"))?;
         }
         let now = state_of(&place, marks)?;
         ensure!(
@@ -96,13 +86,7 @@ fn does_not_admit_the_released(run: &Run, members: &Replicas) -> Result<()> {
     let other = members.add(&["--join", &members.addresses()])?;
     other.install(run.replica(Version::Released));
     members.start(&other, &[])?;
-    let status = other.wait_exit()?;
-    let said = other.tail();
-    ensure!(
-        status.code() == Some(NOT_STARTED) && said.contains("start the node with the version"),
-        "the released version tried to join after the switch and exited with {status}: {said}"
-    );
-    Ok(())
+    other.expect_exit(NOT_STARTED, "start the node with the version")
 }
 
 /// The counter, the hash of the bulk, and how many numbers were marked, each once.

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use anyhow::{Result, ensure};
 use processes::Signal;
 
+use super::state::start_three;
 use super::{Run, Version, switch};
 use crate::replicas::client::{Session, propose};
 use crate::replicas::cluster::{PATIENCE, Replicas};
@@ -17,17 +18,7 @@ const KILLS: usize = 4;
 /// See the [module](self).
 pub(super) fn run(run: &Run) -> Result<()> {
     let members = Replicas::new(&run.dir.join("left-behind"), &[])?;
-    let first = members.add(&["--lead"])?;
-    run.start(&members, &first, Version::Present)?;
-    let mut places = vec![first];
-    for _ in 0..2 {
-        let place = members.add(&["--join", &members.addresses()])?;
-        run.start(&members, &place, Version::Present)?;
-        places.push(place);
-    }
-    for place in &places {
-        members.wait_voter(place)?;
-    }
+    let mut places = start_three(run, &members, Version::Present)?;
     let before = members.converge(PATIENCE)?;
     let behind = members.follower()?;
     behind.signal(Signal::STOP)?;

@@ -66,17 +66,6 @@ impl Version {
             Self::Present => Self::Released,
         }
     }
-
-    /// What a node of this version is started with, so that a rollback stays possible: the released one needs nothing.
-    fn args(self, no_automatic_upgrade: &[&str]) -> Vec<String> {
-        match self {
-            Self::Released => Vec::new(),
-            Self::Present => no_automatic_upgrade
-                .iter()
-                .map(|&arg| arg.to_owned())
-                .collect(),
-        }
-    }
 }
 
 impl std::fmt::Display for Version {
@@ -118,9 +107,10 @@ impl Run {
     /// Installs the replica of this version in `place`, and starts it. The cluster keeps its versions.
     fn start(&self, members: &Replicas, place: &Place, version: Version) -> Result<()> {
         place.install(self.replica(version));
-        let args = version.args(&["--no-automatic-upgrade"]);
-        let args: Vec<_> = args.iter().map(String::as_str).collect();
-        members.start(place, &args)?;
+        match version {
+            Version::Released => members.start(place, &[])?,
+            Version::Present => members.start(place, &["--no-automatic-upgrade"])?,
+        }
         members.wait_running(place).map(drop)
     }
 
@@ -200,10 +190,10 @@ fn roll_back_after_switch(run: &Run, members: &Replicas, place: &Place) -> Resul
     let before = place.status()?.applied;
     place.kill()?;
     run.start(members, place, Version::Released)?;
-    members.wait(&format!("{place} to stop at the switch"), || {
-        let status = place.link.status().ok()?;
-        (status.commit >= before && status.applied < status.commit).then_some(())
-    })
+    members.wait_status(place, "to stop at the switch", |status| {
+        status.commit >= before && status.applied < status.commit
+    })?;
+    Ok(())
 }
 
 /// The released program does not go beyond the switch in the folder in `place`. Then the node is upgraded again.
@@ -216,11 +206,6 @@ fn is_refused(run: &Run, members: &Replicas, place: &Place) -> Result<()> {
     place.kill()?;
     place.install(run.replica(Version::Released));
     members.start(place, &[])?;
-    let status = place.wait_exit()?;
-    let said = place.tail();
-    ensure!(
-        status.code() == Some(NOT_STARTED) && said.contains("newer"),
-        "the released version was started after the switch and exited with {status}: {said}"
-    );
+    place.expect_exit(NOT_STARTED, "newer")?;
     run.start(members, place, Version::Present)
 }

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
 
-use super::state::come;
+use super::state::start_three;
 use super::{Run, Version, roll_back_after_switch, wait_for_version};
 use crate::replicas::client::{Session, propose};
 use crate::replicas::cluster::{PATIENCE, Replicas};
@@ -20,19 +20,14 @@ const TIMEOUT: Duration = Duration::from_secs(30);
 /// See the [module](self).
 pub(super) fn run(run: &Run) -> Result<()> {
     let members = Replicas::new(&run.dir.join("rolled-back"), &[])?;
-    let places = (0..3).map(|_| come(run, &members, Version::Released));
-    let mut places = places.collect::<Result<Vec<_>>>()?;
-    for place in &places {
-        members.wait_voter(place)?;
-    }
+    let mut places = start_three(run, &members, Version::Released)?;
     let version = run.release.library_version();
     wait_for_version(&members, &places, version)?;
     let session = Session::open(&members.links(), PATIENCE)?;
     for place in &places {
         place.kill()?;
         place.install(None);
-        members.start(place, &[])?;
-        members.wait_running(place)?;
+        members.start_and_wait(place)?;
     }
     wait_for_version(&members, &places, version + 1)?;
 

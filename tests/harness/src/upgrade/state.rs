@@ -28,14 +28,8 @@ const BULK: Command = Command::Fill { chunks: 3, seed: 7 };
 
 pub(super) fn run(run: &Run, report: &mut Report) -> Result<()> {
     let members = Replicas::new(&run.dir.join("state"), &ARGS)?;
-    let mut places = Vec::new();
-    for _ in 0..3 {
-        places.push((come(run, &members, Version::Released)?, Version::Released));
-    }
-    for (place, _) in &places {
-        members.wait_voter(place)?;
-    }
-    let session = Session::open(&[Arc::clone(&places[0].0.link)], PATIENCE)?;
+    let places = start_three(run, &members, Version::Released)?;
+    let session = Session::open(&members.links(), PATIENCE)?;
     let mut random = Random::new(run.seed);
     let mut joined = 0;
     let seen = under_load(&members, &mut random, |timeline, random| {
@@ -43,7 +37,10 @@ pub(super) fn run(run: &Run, report: &mut Report) -> Result<()> {
             run,
             members: &members,
             timeline,
-            places,
+            places: places
+                .into_iter()
+                .map(|at| (at, Version::Released))
+                .collect(),
             told: Vec::new(),
         };
         state.ask_first(&session)?;
@@ -56,13 +53,7 @@ pub(super) fn run(run: &Run, report: &mut Report) -> Result<()> {
         }
         Ok(())
     })?;
-    report.say(&format!(
-        "state: {} marks, {} lost, {} duplicated, {joined} joined and left; longest wait for a response: {}",
-        seen.marks,
-        seen.lost,
-        seen.twice,
-        seen.by_phase()
-    ));
+    report.say(&format!("state: {joined} joined and left, {seen}"));
     let figures = &mut report.figures;
     figures.exactly("state_lost", seen.lost, "count", 0);
     figures.exactly("state_twice", seen.twice, "count", 0);
@@ -71,8 +62,22 @@ pub(super) fn run(run: &Run, report: &mut Report) -> Result<()> {
     Ok(())
 }
 
-/// One more node comes: the first leads, the others join.
-pub(super) fn come(run: &Run, members: &Replicas, version: Version) -> Result<Arc<Place>> {
+/// Starts a cluster of three voters.
+pub(super) fn start_three(
+    run: &Run,
+    members: &Replicas,
+    version: Version,
+) -> Result<Vec<Arc<Place>>> {
+    let places = (0..3).map(|_| come(run, members, version));
+    let places = places.collect::<Result<Vec<_>>>()?;
+    for place in &places {
+        members.wait_voter(place)?;
+    }
+    Ok(places)
+}
+
+/// Starts one more node. The first node creates the cluster, and later ones join it.
+fn come(run: &Run, members: &Replicas, version: Version) -> Result<Arc<Place>> {
     let addresses = members.addresses();
     let place = match addresses.is_empty() {
         true => members.add(&["--lead"])?,
@@ -82,13 +87,44 @@ pub(super) fn come(run: &Run, members: &Replicas, version: Version) -> Result<Ar
     Ok(place)
 }
 
+/// A committed proposal whose id stays in use, so that the cluster must keep its response.
+pub(super) struct Recorded<'a> {
+    name: Named<'a>,
+    command: Command,
+    response: (u64, Response),
+}
+
+impl<'a> Recorded<'a> {
+    pub(super) fn propose(place: &Place, session: &'a Session, command: Command) -> Result<Self> {
+        let name = session.name();
+        let response = propose(&place.link, &command, name.now(), PATIENCE)?;
+        Ok(Self {
+            name,
+            command,
+            response,
+        })
+    }
+
+    /// Repeats the proposal with the same id, and expects the same index and response.
+    pub(super) fn retry(&self, place: &Place) -> Result<()> {
+        let (command, first) = (&self.command, self.response);
+        let again = propose(&place.link, command, self.name.now(), PATIENCE)
+            .with_context(|| format!("ask {place} again for {command:?}"))?;
+        ensure!(
+            again == first,
+            "{place} answers {command:?} with {again:?}, but the first answer was {first:?}"
+        );
+        Ok(())
+    }
+}
+
 struct State<'a> {
     run: &'a Run,
     members: &'a Replicas,
     timeline: &'a Timeline,
     places: Vec<(Arc<Place>, Version)>,
     /// What a client was answered before the first change, and under which name.
-    told: Vec<(Named<'a>, Command, (u64, Response))>,
+    told: Vec<Recorded<'a>>,
 }
 
 impl<'a> State<'a> {
@@ -96,24 +132,15 @@ impl<'a> State<'a> {
     fn ask_first(&mut self, session: &'a Session) -> Result<()> {
         let leader = self.members.wait_leader()?;
         for command in [BULK, Command::Add(3), Command::Add(4)] {
-            let name = session.name();
-            let told = propose(&leader.link, &command, name.now(), PATIENCE)?;
-            self.told.push((name, command, told));
+            self.told
+                .push(Recorded::propose(&leader, session, command)?);
         }
         Ok(())
     }
 
     /// The node in `place` gives the same answers again, and so applies nothing twice.
     fn ask_again(&self, place: &Place) -> Result<()> {
-        for (name, command, told) in &self.told {
-            let again = propose(&place.link, command, name.now(), PATIENCE)
-                .with_context(|| format!("ask {place} again for {command:?}"))?;
-            ensure!(
-                again == *told,
-                "{place} answers {command:?} with {again:?}, but the first answer was {told:?}"
-            );
-        }
-        Ok(())
+        self.told.iter().try_for_each(|first| first.retry(place))
     }
 
     /// Replaces the version of every node, one after the other. Returns how many joined and left meanwhile.
@@ -170,12 +197,7 @@ impl<'a> State<'a> {
             place.kill()?;
         } else {
             self.members.insist(&place, &Ask::Shutdown)?;
-            let status = place.wait_exit()?;
-            ensure!(
-                status.success(),
-                "{place} exited with {status}: {}",
-                place.tail()
-            );
+            place.expect_exit(0, "")?;
         }
         self.places[at].1 = to;
         if by_snapshot {
@@ -191,11 +213,8 @@ impl<'a> State<'a> {
         self.catches_up(&place)?;
         if by_snapshot {
             let received = place.link.metrics()?.get(RECEIVED).copied().unwrap_or(0);
-            ensure!(
-                received > 0,
-                "{place} received no snapshot: {}",
-                place.tail()
-            );
+            let tail = place.tail();
+            ensure!(received > 0, "{place} received no snapshot: {tail}");
         }
         self.ask_again(&place)
     }
@@ -203,11 +222,11 @@ impl<'a> State<'a> {
     /// Waits until the node has applied what is committed now.
     fn catches_up(&self, place: &Place) -> Result<()> {
         let commit = self.members.wait_leader()?.link.status()?.commit;
-        self.members
-            .wait(&format!("{place} to apply {commit}"), || {
-                let status = place.link.status().ok()?;
-                (status.is_running && status.applied >= commit).then_some(())
-            })
+        let members = self.members;
+        members.wait_status(place, &format!("to apply {commit}"), |status| {
+            status.is_running && status.applied >= commit
+        })?;
+        Ok(())
     }
 
     /// A node of this version joins by a leader of the other one, and leaves again.
@@ -216,25 +235,14 @@ impl<'a> State<'a> {
         let place = come(self.run, self.members, version)?;
         self.catches_up(&place)?;
         self.ask_again(&place)?;
-        self.members.insist(&place, &Ask::Leave)?;
-        let status = place.wait_exit()?;
-        ensure!(
-            status.success(),
-            "{place} left with {status}: {}",
-            place.tail()
-        );
-        Ok(())
+        self.members.leave(&place)
     }
 
     /// Hands the leadership to a node of this version.
     fn led_by(&self, version: Version) -> Result<()> {
         let of = |place: &Place| self.places.iter().find(|(at, _)| at.number == place.number);
-        let (target, _) = self
-            .places
-            .iter()
-            .find(|(_, of)| *of == version)
-            .context("a node")?;
-        let id = self.members.wait_running(target)?;
+        let target = self.places.iter().find(|(_, of)| *of == version);
+        let id = self.members.wait_running(&target.context("a node")?.0)?;
         self.members
             .wait(&format!("a leader of the {version} version"), || {
                 let leader = self.members.leader(None)?;
@@ -242,9 +250,8 @@ impl<'a> State<'a> {
                     return Some(());
                 }
                 // It may fail under load, and is then tried again.
-                let _ = leader
-                    .link
-                    .ask(Ask::Transfer { to: Some(id) }, Duration::from_secs(5));
+                let transfer = Ask::Transfer { to: Some(id) };
+                let _ = leader.link.ask(transfer, Duration::from_secs(5));
                 thread::sleep(Duration::from_millis(100));
                 None
             })
