@@ -16,7 +16,7 @@ use crate::law::Broken;
 use crate::scene::Scene;
 
 /// What came of one scene.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub struct Report {
     /// The model.
     pub model: &'static str,
@@ -166,23 +166,16 @@ pub fn run(scene: Scene) -> Report {
 
 /// A scene that cannot begin, because what it takes for granted breaks a law already.
 fn broken_before(model: &'static str, scene: &'static str, broken: Broken) -> Report {
-    let path = vec!["in the prologue, before the scene begins".to_owned()];
-    let property = broken.law.name();
+    let violation = Violation {
+        property: broken.law.name(),
+        by: broken.by,
+        path: vec!["in the prologue, before the scene begins".to_owned()],
+    };
     Report {
         model,
         scene,
-        quick: false,
-        states: 0,
-        visits: 0,
-        depth: 0,
-        time: Duration::ZERO,
-        properties: Vec::new(),
-        violation: Some(Violation {
-            property,
-            by: broken.by,
-            path,
-        }),
-        worked_out: (0, 0),
+        violation: Some(violation),
+        ..Report::default()
     }
 }
 

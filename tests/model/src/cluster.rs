@@ -2,7 +2,7 @@
 
 use std::fmt;
 use std::hash::{Hash, Hasher};
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use bytes::Bytes;
 use raft_core::{Input, NodeId, ReadId, Role};
@@ -22,7 +22,7 @@ use crate::scene::Scene;
 pub struct Cluster {
     /// Its bounds and its beginning.
     pub scene: Scene,
-    memo: Memo,
+    memo: Mutex<Memo>,
     begin: State,
 }
 
@@ -93,7 +93,7 @@ impl Cluster {
         };
         let mut cluster = Self {
             scene,
-            memo: Memo::default(),
+            memo: Mutex::default(),
             begin,
         };
         cluster.play_prologue()?;
@@ -103,7 +103,11 @@ impl Cluster {
     /// How many different nodes there were, and how many different steps of nodes.
     #[must_use]
     pub fn worked_out(&self) -> (usize, usize) {
-        self.memo.len()
+        self.memo().len()
+    }
+
+    fn memo(&self) -> MutexGuard<'_, Memo> {
+        self.memo.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Plays what the scene says has happened before it begins, without loss and in order.
@@ -219,7 +223,7 @@ impl Cluster {
         let (node, happening) = self.happening(state, action);
         let at = node.0 as usize - 1;
         let outcome = self
-            .memo
+            .memo()
             .step(&state.nodes[at], &happening, &self.scene.habits);
         let mut next = state.clone();
         if !self.account(&mut next, action) {

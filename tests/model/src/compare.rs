@@ -4,8 +4,8 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use raft_core::{AppendOutcome, DurableMessage, Envelope, LogIndex, Message, NodeId, Role};
+use sim::Log;
 
-use crate::disk::Log;
 use crate::law::{Broken, Law, demand};
 use crate::node::Node;
 use crate::packet::{Body, Packet};
@@ -27,7 +27,7 @@ pub(crate) fn claims_are_true(
     let (disk, term) = (&node.disk, message.term());
     let hard_state = disk.hard_state;
     let claims = |holds, what: &str| {
-        demand(holds, Law::DurableBeforeSaid, || {
+        demand(holds, Law::DurableBeforeSent, || {
             let last = disk.log.last();
             format!(
                 "{packet:?} claims {what}, but its sender's disk has {hard_state:?} and a log up to {last}"

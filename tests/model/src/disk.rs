@@ -9,9 +9,9 @@
 use std::collections::VecDeque;
 
 use raft_core::{
-    DurableMessage, Entry, EntryKind, HardState, LogId, LogIndex, NodeId, Persist, ReadFailure,
-    Recovered, SnapshotMeta, WriteId, membership::Configuration,
+    DurableMessage, HardState, LogId, NodeId, Persist, Recovered, SnapshotMeta, WriteId,
 };
+use sim::{Log, drop_outdated_messages};
 
 /// What a sync made true: its last write, and the messages that waited for it.
 pub(crate) type Synced = (WriteId, Vec<(NodeId, DurableMessage)>);
@@ -32,52 +32,22 @@ pub struct Disk {
     pub hasty: bool,
 }
 
-/// A log: entries behind a start.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
-pub struct Log {
-    /// The last entry that it does not hold any more.
-    pub start: LogId,
-    /// The entries behind `start`, without a gap.
-    pub entries: Vec<Entry>,
-}
-
-impl Log {
-    /// The last entry.
-    #[must_use]
-    pub fn last(&self) -> LogId {
-        self.entries.last().map_or(self.start, |entry| entry.id)
-    }
-
-    /// The entry at `index`, if the log holds it.
-    #[must_use]
-    pub fn get(&self, index: LogIndex) -> Option<&Entry> {
-        let at = index.0.checked_sub(self.start.index.0 + 1)?;
-        self.entries.get(at as usize)
-    }
-
-    /// Whether the log has `entry`, or begins behind its position and so held it once.
-    #[must_use]
-    pub fn covers(&self, entry: &Entry) -> bool {
-        entry.id.index <= self.start.index || self.get(entry.id.index) == Some(entry)
-    }
-
-    /// Carries out what `persist` does to the log.
-    fn apply(&mut self, persist: &Persist) {
-        if let Some(write) = &persist.snapshot {
-            if write.replaces_log {
-                self.entries.clear();
-            }
-            let start = write.log_start;
-            self.entries.retain(|entry| entry.id.index > start.index);
-            self.start = start;
+/// Applies the changes of `persist` to `log`.
+fn apply_to_log(log: &mut Log, persist: &Persist) {
+    if let Some(write) = &persist.snapshot {
+        if write.replaces_log {
+            log.entries.clear();
         }
-        if let Some(from) = persist.truncate_from {
-            self.entries.retain(|entry| entry.id.index < from);
-        }
-        for entry in persist.append.iter() {
-            assert_eq!(entry.id.index, self.last().index.next(), "a gap in the log");
-            self.entries.push(entry.clone());
-        }
+        let start = write.log_start;
+        log.entries.retain(|entry| entry.id.index > start.index);
+        log.start = start;
+    }
+    if let Some(from) = persist.truncate_from {
+        log.entries.retain(|entry| entry.id.index < from);
+    }
+    for entry in persist.append.iter() {
+        assert_eq!(entry.id.index, log.last().index.next(), "a gap in the log");
+        log.entries.push_back(entry.clone());
     }
 }
 
@@ -97,13 +67,7 @@ impl Disk {
     /// pending.
     pub(crate) fn sync(&mut self, count: usize) -> Option<Synced> {
         let mut batch = self.take(count);
-        for i in 0..batch.len() {
-            if let Some(cut) = batch[i].removes_log_from() {
-                for earlier in &mut batch[..i] {
-                    earlier.then.drop_claims_from(cut);
-                }
-            }
-        }
+        drop_outdated_messages(&mut batch);
         let through = batch.last()?.write;
         for persist in &batch {
             self.apply(persist);
@@ -124,59 +88,9 @@ impl Disk {
 
     /// What a start finds. The state machine is the snapshot's: it has no disk of its own.
     pub(crate) fn recover(&self) -> Recovered {
-        let mut terms: Vec<LogId> = Vec::new();
-        let mut configurations = Vec::new();
-        for entry in &self.log.entries {
-            if terms.last().is_none_or(|run| run.term < entry.id.term) {
-                terms.push(entry.id);
-            }
-            if entry.kind == EntryKind::Configuration
-                && let Ok(configuration) = Configuration::decode(&entry.data)
-            {
-                configurations.push((entry.id.index, configuration));
-            }
-        }
-        let snapshot = self.snapshot.clone();
-        Recovered {
-            hard_state: self.hard_state,
-            applied: snapshot.as_ref().map_or(LogIndex::ZERO, |s| s.last.index),
-            snapshot,
-            log_start: self.log.start,
-            last: self.log.last(),
-            terms,
-            configurations,
-            tail: self.log.entries.clone(),
-        }
-    }
-
-    /// Reads as [`raft_core::Effect::Read`] asks; only what is durable can be read.
-    pub(crate) fn read(
-        &self,
-        from: LogIndex,
-        through: LogIndex,
-        bytes_max: usize,
-    ) -> Result<Vec<Entry>, ReadFailure> {
-        if from <= self.log.start.index {
-            return Err(ReadFailure::Compacted);
-        }
-        let mut bytes = 0;
-        let mut entries = Vec::new();
-        let wanted = self
-            .log
-            .entries
-            .iter()
-            .filter(|entry| entry.id.index >= from);
-        for entry in wanted {
-            if entry.id.index > through || bytes >= bytes_max {
-                break;
-            }
-            bytes += entry.size_bytes();
-            entries.push(entry.clone());
-        }
-        if entries.is_empty() {
-            return Err(ReadFailure::Failed(format!("no entry {from}")));
-        }
-        Ok(entries)
+        let (snapshot, applied) = (self.snapshot.clone(), self.snapshot_last().index);
+        self.log
+            .recover(self.hard_state, snapshot, applied, usize::MAX)
     }
 
     /// The log as the node sees it: with all that is pending carried out.
@@ -184,7 +98,7 @@ impl Disk {
     pub fn log_with_pending(&self) -> Log {
         let mut log = self.log.clone();
         for persist in &self.pending {
-            log.apply(persist);
+            apply_to_log(&mut log, persist);
         }
         log
     }
@@ -207,6 +121,6 @@ impl Disk {
         if let Some(write) = &persist.snapshot {
             self.snapshot = Some(write.snapshot.clone());
         }
-        self.log.apply(persist);
+        apply_to_log(&mut self.log, persist);
     }
 }

@@ -5,7 +5,6 @@ use raft_core::{
     OpenMessage, PreVoteResponse, Role, SnapshotMeta, StepDownReason, Term,
 };
 
-use crate::disk::Log;
 use crate::law::{Broken, Event, Law, demand};
 use crate::node::{Habits, Happening, Node, Outcome};
 use crate::packet::{Body, Packet};
@@ -27,7 +26,7 @@ impl Doing<'_> {
             Happening::Crash(keep) => self.crash(*keep),
             Happening::AnswerRead => {
                 let (request, from, through, bytes_max) = self.node.reads.remove(0);
-                let result = self.node.disk.read(from, through, bytes_max);
+                let result = self.node.disk.log.read(from, through, bytes_max);
                 let event = if result.is_ok() {
                     Event::ReadFromDisk
                 } else {
@@ -166,12 +165,7 @@ impl Doing<'_> {
                         .events
                         .add_if(why == StepDownReason::Removed, Event::LeaderRemoved);
                 }
-                Effect::Halt(violation) => {
-                    return Err(Broken {
-                        law: Law::NoHalt,
-                        by: violation.to_string(),
-                    });
-                }
+                Effect::Halt(violation) => return Err(Law::NoHalt.broken(violation)),
                 Effect::Appended { .. }
                 | Effect::Rejected(_)
                 | Effect::ConfigurationChanged(_)
@@ -180,10 +174,8 @@ impl Doing<'_> {
                 | Effect::Ignored { .. } => {}
             }
         }
-        self.node.raft.invariants().map_err(|violation| Broken {
-            law: Law::Invariants,
-            by: violation.to_string(),
-        })
+        let result = self.node.raft.invariants();
+        result.map_err(|violation| Law::Invariants.broken(violation))
     }
 
     fn apply(&mut self, through: LogIndex, handed: &[Entry]) -> Result<(), Broken> {
@@ -193,10 +185,7 @@ impl Doing<'_> {
             let id = self.node.id();
             let Some(entry) = durable else {
                 let by = format!("node {id} applies {next}, which is not on its disk");
-                return Err(Broken {
-                    law: Law::DurableBeforeApplied,
-                    by,
-                });
+                return Err(Law::DurableBeforeApplied.broken(by));
             };
             let given = handed.iter().find(|given| given.id.index == next);
             demand(
@@ -280,17 +269,11 @@ impl Doing<'_> {
         let installed = is.log.last().index > was.log.last().index || overwritten;
         events.add_if(start && !installed, Event::Compacted);
         events.add_if(start && overwritten, Event::SnapshotReplaced);
-        let configuration = |log: &Log| {
-            let kind = EntryKind::Configuration;
-            log.entries
-                .iter()
-                .filter(|entry| entry.kind == kind)
-                .cloned()
-                .collect::<Vec<_>>()
-        };
-        let undone = configuration(&was.log)
+        let undone = was
+            .log
+            .entries
             .iter()
-            .any(|entry| !is.log.covers(entry));
+            .any(|entry| entry.kind == EntryKind::Configuration && !is.log.covers(entry));
         events.add_if(undone, Event::ChangeRolledBack);
         let after_snapshot = before.disk.snapshot_last().index == was.log.last().index
             && was.log.start.index > LogIndex::ZERO

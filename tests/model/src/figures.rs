@@ -1,11 +1,10 @@
 //! The figures that decide whether a run passes: `FIGURE model.name value unit floor ok|missed`, on standard output and
 //! in `model.txt` of the folder that `FIGURES_DIR` names.
 
-use std::fmt::Write as _;
-use std::path::PathBuf;
 use std::time::Duration;
 
-use anyhow::{Context as _, Result};
+use anyhow::Result;
+use sim::Figures;
 
 use crate::check::Report;
 use crate::models;
@@ -24,12 +23,12 @@ pub(crate) fn violated() {
 
 /// Prints and writes the figures of a run that went to its end. Says whether all are as they must be.
 pub(crate) fn write(reports: &[Report], time: Duration) -> Result<bool> {
-    let mut figures: Vec<(String, u64, &str, u64, bool)> = Vec::new();
+    let mut figures = Figures::new("model");
     for model in models::NAMES {
         let of = reports.iter().filter(|report| report.model == model);
         let states: u64 = of.map(|report| report.states).sum();
         if states > 0 {
-            figures.push((format!("{model}_states"), states, "states", 0, true));
+            figures.at_least(&format!("{model}_states"), states, "states", 0);
         }
     }
     // The small bounds, and a part of the models, promise nothing about the largest.
@@ -44,50 +43,19 @@ pub(crate) fn write(reports: &[Report], time: Duration) -> Result<bool> {
     } else {
         0
     };
-    figures.push((
-        "largest_states".into(),
-        largest,
-        "states",
-        floor,
-        largest >= floor,
-    ));
+    figures.at_least("largest_states", largest, "states", floor);
     let missed = reports
         .iter()
         .flat_map(|r| &r.properties)
         .filter(|v| !v.good)
         .count() as u64;
-    figures.push(("unreached".into(), missed, "count", 0, missed == 0));
-    figures.push(("violations".into(), 0, "count", 0, true));
-    let seconds = time.as_secs();
-    figures.push((
-        "seconds".into(),
-        seconds,
-        "s",
-        SECONDS_MAX,
-        seconds <= SECONDS_MAX,
-    ));
+    figures.at_most("unreached", missed, "count", 0);
+    figures.at_most("violations", 0, "count", 0);
+    figures.at_most("seconds", time.as_secs(), "s", SECONDS_MAX);
     if let Some(peak) = peak_memory_mib() {
-        figures.push((
-            "memory".into(),
-            peak,
-            "MiB",
-            MEMORY_MIB_MAX,
-            peak <= MEMORY_MIB_MAX,
-        ));
+        figures.at_most("memory", peak, "MiB", MEMORY_MIB_MAX);
     }
-    let mut text = String::new();
-    for (name, value, unit, bound, ok) in &figures {
-        let verdict = if *ok { "ok" } else { "missed" };
-        writeln!(text, "FIGURE model.{name} {value} {unit} {bound} {verdict}")?;
-    }
-    print!("{text}");
-    if let Some(folder) = std::env::var_os("FIGURES_DIR").map(PathBuf::from) {
-        let file = folder.join("model.txt");
-        std::fs::create_dir_all(&folder)
-            .and_then(|()| std::fs::write(&file, &text))
-            .with_context(|| format!("cannot write {}", file.display()))?;
-    }
-    Ok(figures.iter().all(|(.., ok)| *ok))
+    figures.write("model.txt")
 }
 
 /// The most memory that this process has had, where the system says it.

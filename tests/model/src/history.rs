@@ -224,10 +224,7 @@ impl History {
                     "node {} considers {next} committed, but does not have it",
                     leader.id()
                 );
-                return Err(Broken {
-                    law: Law::CommittedIsDurable,
-                    by,
-                });
+                return Err(Law::CommittedIsDurable.broken(by));
             };
             let has = |id: &NodeId| {
                 let node = nodes.iter().find(|node| node.id() == *id);

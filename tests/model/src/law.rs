@@ -9,51 +9,27 @@ use stateright::Property;
 
 use crate::cluster::{Cluster, State};
 
-/// What must always hold.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub enum Law {
-    /// A term has at most one leader (paper §5.2).
-    ElectionSafety,
-    /// A node votes for at most one candidate in a term, however often it is started again (§5.2).
-    OneVote,
-    /// Two logs with an entry of the same term at the same position are equal up to it (§5.3).
-    LogMatching,
-    /// A leader has every entry that was committed before it, or by a leader of an older term (§5.4).
-    LeaderCompleteness,
-    /// What is committed at a position never changes, and every node applies just that (§5.4.3).
-    StateMachineSafety,
-    /// An entry that a leader calls committed is durable on a majority of its configuration, on one of each
-    /// half if it is joint; and nobody calls committed what no leader has.
-    CommittedIsDurable,
-    /// What a message claims of its sender's disk is on it when the message leaves.
-    DurableBeforeSaid,
-    /// What a node applies is durable on that node, and next in order.
-    DurableBeforeApplied,
-    /// What a leader takes for acknowledged is durable on the peer, as long as no newer term is.
-    AcknowledgedIsDurable,
-    /// A snapshot stands for committed entries, and holds the configuration there.
-    SnapshotIsCommitted,
-    /// Of the configurations in a leader's log at most one is not committed (thesis §4.1).
-    OneChange,
-    /// A read is answered with an index at or above all that was committed when it was asked (thesis §6.4).
-    ReadsLinearizable,
-    /// The core's own invariants hold.
-    Invariants,
-    /// No node ends itself: disks and peers keep their word here.
-    NoHalt,
-    /// No node panics.
-    NoPanic,
-}
-
 impl fmt::Display for Law {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(self.name())
     }
 }
 
-/// Names each law, and makes it a property of the checker: `broken` says which one a state breaks.
+impl Law {
+    /// Returns a violation of this invariant.
+    pub(crate) fn broken(self, by: impl ToString) -> Broken {
+        let by = by.to_string();
+        Broken { law: self, by }
+    }
+}
+
+/// Defines the invariants with their names, and makes each a property of the checker.
 macro_rules! laws {
-    ($($law:ident $name:literal)*) => {
+    ($($(#[$doc:meta])* $law:ident $name:literal)*) => {
+        /// An invariant, which must hold in every state.
+        #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+        pub enum Law { $($(#[$doc])* $law,)* }
+
         impl Law {
             /// Its name in reports.
             #[must_use]
@@ -72,20 +48,36 @@ macro_rules! laws {
 }
 
 laws! {
+    /// A term has at most one leader (paper §5.2).
     ElectionSafety "election-safety"
+    /// A node votes for at most one candidate in a term, even across restarts (§5.2).
     OneVote "one-vote"
+    /// Two logs that have an entry with the same index and term are equal up to that entry (§5.3).
     LogMatching "log-matching"
+    /// A leader has every entry that was committed in an earlier term (§5.4).
     LeaderCompleteness "leader-completeness"
+    /// A committed entry never changes, and every node applies exactly that entry at its index (§5.4.3).
     StateMachineSafety "state-machine-safety"
+    /// An entry that a leader commits is durable on a majority of the voters (of both sets in a joint
+    /// configuration). No node considers an entry committed before a leader does.
     CommittedIsDurable "committed-is-durable"
-    DurableBeforeSaid "durable-before-said"
+    /// The state that a message reports is on the sender's disk when the message is sent.
+    DurableBeforeSent "durable-before-said"
+    /// A node applies entries in order, and only after they are durable on that node.
     DurableBeforeApplied "durable-before-applied"
+    /// Entries that a leader considers acknowledged are durable on the peer, unless the peer has a newer term.
     AcknowledgedIsDurable "acknowledged-is-durable"
+    /// A snapshot covers only committed entries, and contains the configuration at its last index.
     SnapshotIsCommitted "snapshot-is-committed"
+    /// A leader's log has at most one uncommitted configuration (thesis §4.1).
     OneChange "one-change"
+    /// A read index includes all entries that were committed when the read started (thesis §6.4).
     ReadsLinearizable "reads-linearizable"
+    /// The core's own invariants hold.
     Invariants "invariants"
+    /// No node halts, because all disks and peers in the model behave correctly.
     NoHalt "no-halt"
+    /// No node panics.
     NoPanic "no-panic"
 }
 

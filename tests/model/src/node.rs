@@ -12,8 +12,9 @@ use raft_core::{
     Config, Entry, Input, LogIndex, NodeId, Raft, ReadId, RequestId, Role, SnapshotMeta, Term,
     membership::Configuration,
 };
+use sim::Log;
 
-use crate::disk::{Disk, Log};
+use crate::disk::Disk;
 use crate::doing::Doing;
 use crate::law::{Broken, Events, Law};
 use crate::packet::{Packet, digest};
@@ -123,10 +124,8 @@ impl Node {
     /// # Errors
     /// The core refuses the configuration, or what the disk holds.
     pub fn start(config: Config, disk: Disk) -> Result<Self, Broken> {
-        let raft = Raft::new(config.clone(), disk.recover()).map_err(|error| Broken {
-            law: Law::Invariants,
-            by: error.to_string(),
-        })?;
+        let raft = Raft::new(config.clone(), disk.recover());
+        let raft = raft.map_err(|error| Law::Invariants.broken(error))?;
         let applied = disk.snapshot_last().index;
         let view = View::of(&raft, &disk);
         let mut node = Self {
@@ -180,10 +179,7 @@ impl Node {
         }));
         doing.out.broken = match done {
             Ok(result) => result.err(),
-            Err(panic) => Some(Broken {
-                law: Law::NoPanic,
-                by: words_of(&*panic),
-            }),
+            Err(panic) => Some(Law::NoPanic.broken(words_of(&*panic))),
         };
         if doing.out.broken.is_none() {
             doing.look_back(self);

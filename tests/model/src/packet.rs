@@ -8,9 +8,7 @@ use std::fmt;
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::sync::Arc;
 
-use raft_core::{
-    AppendOutcome, DurableMessage, Envelope, InstallSnapshot, Message, NodeId, OpenMessage, Term,
-};
+use raft_core::{DurableMessage, Envelope, InstallSnapshot, Message, NodeId, OpenMessage, Term};
 
 use crate::scene::Forgets;
 
@@ -132,7 +130,7 @@ impl fmt::Debug for Packet {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match &*self.body {
             Body::Message(Envelope { from, to, message }) => {
-                write!(f, "{from}->{to} {}", Said(message))
+                write!(f, "{from}->{to} {}", sim::format_message(message))
             }
             Body::Snapshot { from, to, message } => {
                 let (last, term) = (message.snapshot.last, message.term);
@@ -141,69 +139,13 @@ impl fmt::Debug for Packet {
                     "{from}->{to} InstallSnapshot t{term} through {last}, with its file"
                 )
             }
-            Body::Sent {
-                to,
-                peer,
-                arrived: true,
-            } => {
+            Body::Sent { to, peer, arrived } => {
+                let result = if *arrived { "reached" } else { "did not reach" };
                 write!(
                     f,
-                    "the transport tells {to} that its snapshot reached {peer}"
+                    "the transport tells {to} that its snapshot {result} {peer}"
                 )
             }
-            Body::Sent {
-                to,
-                peer,
-                arrived: false,
-            } => {
-                write!(
-                    f,
-                    "the transport tells {to} that its snapshot did not reach {peer}"
-                )
-            }
-        }
-    }
-}
-
-/// A message in few words.
-struct Said<'a>(&'a Message);
-
-impl fmt::Display for Said<'_> {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let term = self.0.term();
-        match self.0 {
-            Message::Open(OpenMessage::AppendEntries(m)) => {
-                write!(f, "AppendEntries t{term} prev {} [", m.prev)?;
-                for (i, entry) in m.entries.iter().enumerate() {
-                    let space = if i == 0 { "" } else { " " };
-                    write!(f, "{space}{}", entry.id)?;
-                }
-                write!(f, "] commit {}", m.commit)
-            }
-            Message::Open(OpenMessage::Heartbeat(m)) => {
-                write!(f, "Heartbeat t{term} commit {} round {}", m.commit, m.round)
-            }
-            Message::Durable(DurableMessage::AppendResponse(m)) => match &m.outcome {
-                AppendOutcome::Accepted { matched } => {
-                    write!(f, "AppendResponse t{term} matched {matched}")
-                }
-                AppendOutcome::Rejected { prev, hint } => {
-                    write!(f, "AppendResponse t{term} refused prev {prev}, hint {hint}")
-                }
-            },
-            Message::Durable(DurableMessage::RequestVote(m)) => {
-                let transfer = if m.transfer {
-                    ", requested by the leader"
-                } else {
-                    ""
-                };
-                write!(f, "RequestVote t{term} last {}{transfer}", m.last)
-            }
-            Message::Durable(DurableMessage::VoteResponse(m)) => {
-                let word = if m.granted { "granted" } else { "refused" };
-                write!(f, "VoteResponse t{term} {word}")
-            }
-            Message::Open(other) => write!(f, "{other:?}"),
         }
     }
 }
@@ -237,11 +179,5 @@ impl Network {
     /// The packets.
     pub fn iter(&self) -> impl Iterator<Item = &Packet> {
         self.0.iter()
-    }
-}
-
-impl fmt::Debug for Network {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_list().entries(self.iter()).finish()
     }
 }

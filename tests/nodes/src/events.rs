@@ -1,30 +1,7 @@
 //! The events that must happen often enough. A simulation without a change of the leader proves nothing about such
 //! changes, so every run counts these events, and `make nodes` fails if one of them was too rare.
 
-macro_rules! events {
-    ($($name:ident = $words:literal,)*) => {
-        /// An event that must happen often enough.
-        #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-        pub enum Event {
-            $(#[doc = $words] $name,)*
-        }
-
-        impl Event {
-            /// All events.
-            pub const ALL: &[Self] = &[$(Self::$name,)*];
-
-            /// The event in words.
-            #[must_use]
-            pub fn words(self) -> &'static str {
-                match self {
-                    $(Self::$name => $words,)*
-                }
-            }
-        }
-    };
-}
-
-events! {
+sim::events! {
     Elected = "a leader was elected",
     LeaderChanged = "a leader was elected while callers waited",
     Committed = "a proposal was committed",
@@ -80,33 +57,4 @@ events! {
     TrialSlowCommand = "trial: a command is slow on all nodes",
     TrialIdle = "trial: the leader of an idle cluster ends",
     CannotServe = "the node with the fault of a trial could not serve",
-}
-
-/// How often each event happened.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Counts(Vec<u64>);
-
-impl Default for Counts {
-    fn default() -> Self {
-        Self(vec![0; Event::ALL.len()])
-    }
-}
-
-impl Counts {
-    pub(crate) fn add(&mut self, event: Event) {
-        self.0[event as usize] += 1;
-    }
-
-    /// Returns how often this event happened.
-    #[must_use]
-    pub fn of(&self, event: Event) -> u64 {
-        self.0[event as usize]
-    }
-
-    /// Adds the counts of another run.
-    pub fn absorb(&mut self, other: &Self) {
-        for (sum, more) in self.0.iter_mut().zip(&other.0) {
-            *sum += more;
-        }
-    }
 }

@@ -4,7 +4,7 @@ use std::process::ExitCode;
 use std::time::Instant;
 
 use clap::Parser;
-use nodes::{Counts, Event, Options, run};
+use nodes::{Counts, Options, run};
 
 /// Whole nodes in virtual time, each run from one seed.
 #[derive(Debug, Parser)]
@@ -35,15 +35,9 @@ fn main() -> ExitCode {
     };
     if let Some(seed) = arguments.seed {
         let outcome = run(seed, &options);
-        print_counts(&outcome.counts, 0);
+        outcome.counts.print(0);
         println!("{} steps, digest {:016x}", outcome.steps, outcome.digest);
-        return verdict(
-            outcome
-                .broken
-                .map(|broken| (seed, broken))
-                .into_iter()
-                .collect(),
-        );
+        return verdict(outcome.broken.map(|broken| (seed, broken)).as_slice());
     }
     let seeds = if arguments.quick {
         1_000
@@ -54,39 +48,23 @@ fn main() -> ExitCode {
     let mut violations = Vec::new();
     for seed in arguments.from..arguments.from + seeds {
         let outcome = run(seed, &options);
-        counts.absorb(&outcome.counts);
+        counts.merge(&outcome.counts);
         steps += outcome.steps;
         violations.extend(outcome.broken.map(|broken| (seed, broken)));
     }
-    let rare = print_counts(&counts, seeds / 100);
+    let rare = counts.print(seeds / 100);
     let seconds = began.elapsed().as_secs_f64();
     println!("{seeds} seeds, {steps} steps in {seconds:.1} s");
-    let found = verdict(violations);
-    if rare {
+    let found = verdict(&violations);
+    if rare > 0 {
         println!("events are too rare: the run proves too little");
         return ExitCode::FAILURE;
     }
     found
 }
 
-/// Prints how often each event happened. Returns whether one of them was rarer than `least`.
-fn print_counts(counts: &Counts, least: u64) -> bool {
-    let mut is_any_rare = false;
-    for event in Event::ALL {
-        let count = counts.of(*event);
-        let is_rare = count < least;
-        is_any_rare |= is_rare;
-        println!(
-            "{count:10}  {}{}",
-            event.words(),
-            if is_rare { "  TOO RARE" } else { "" }
-        );
-    }
-    is_any_rare
-}
-
-fn verdict(violations: Vec<(u64, String)>) -> ExitCode {
-    for (seed, broken) in &violations {
+fn verdict(violations: &[(u64, String)]) -> ExitCode {
+    for (seed, broken) in violations {
         println!("VIOLATION seed={seed} {broken}");
     }
     match violations.is_empty() {

@@ -1,47 +1,13 @@
 //! The planned events, in virtual time. Events that are due at the same time happen in the order in which they were
 //! planned.
 
-use std::cmp::Ordering;
-use std::collections::BinaryHeap;
+use std::collections::BTreeMap;
 use std::time::Duration;
-
-struct Planned<T> {
-    due: Duration,
-    number: u64,
-    what: T,
-}
-
-impl<T> Planned<T> {
-    fn key(&self) -> (Duration, u64) {
-        (self.due, self.number)
-    }
-}
-
-impl<T> PartialEq for Planned<T> {
-    fn eq(&self, other: &Self) -> bool {
-        self.key() == other.key()
-    }
-}
-
-impl<T> Eq for Planned<T> {}
-
-impl<T> PartialOrd for Planned<T> {
-    fn partial_cmp(&self, other: &Self) -> Option<Ordering> {
-        Some(self.cmp(other))
-    }
-}
-
-impl<T> Ord for Planned<T> {
-    /// The event that is due next is the greatest, because the heap returns that first.
-    fn cmp(&self, other: &Self) -> Ordering {
-        other.key().cmp(&self.key())
-    }
-}
 
 /// See the [module](self).
 pub(crate) struct Queue<T> {
     now: Duration,
-    planned: BinaryHeap<Planned<T>>,
+    planned: BTreeMap<(Duration, u64), T>,
     number: u64,
 }
 
@@ -49,7 +15,7 @@ impl<T> Queue<T> {
     pub(crate) fn new() -> Self {
         Self {
             now: Duration::ZERO,
-            planned: BinaryHeap::new(),
+            planned: BTreeMap::new(),
             number: 0,
         }
     }
@@ -61,11 +27,7 @@ impl<T> Queue<T> {
     /// Plans an event at `due`, or at once if that time has passed.
     pub(crate) fn at(&mut self, due: Duration, what: T) {
         self.number += 1;
-        self.planned.push(Planned {
-            due: due.max(self.now),
-            number: self.number,
-            what,
-        });
+        self.planned.insert((due.max(self.now), self.number), what);
     }
 
     pub(crate) fn after(&mut self, delay: Duration, what: T) {
@@ -73,8 +35,8 @@ impl<T> Queue<T> {
     }
 
     pub(crate) fn next(&mut self) -> Option<T> {
-        let next = self.planned.pop()?;
-        self.now = next.due;
-        Some(next.what)
+        let ((due, _), what) = self.planned.pop_first()?;
+        self.now = due;
+        Some(what)
     }
 }

@@ -67,13 +67,7 @@ impl World {
             self.after(delay, move |world| world.change_leader(bad, id, how));
         }
         let until = self.queue.now() + Duration::from_millis(lasts);
-        self.every(150, move |world| {
-            let at = world.any();
-            if at != bad && world.hosts[at].waiting.len() < 8 {
-                world.must_succeed(at, world.queue.now() + BOUND);
-            }
-            world.queue.now() < until
-        });
+        self.keep_proposing(150, bad, until);
         self.watch(bad, id, until);
         self.at(until, Self::end_trial);
     }
@@ -161,12 +155,17 @@ impl World {
         self.hosts[bad].throttled_until = now + Duration::from_millis(LASTS);
         self.hosts[bad].down_until = now + Duration::from_secs(2);
         self.crash(bad);
-        self.every(10, move |world| {
+        self.keep_proposing(10, bad, self.hosts[bad].down_until);
+    }
+
+    /// Proposes a command every `ms` milliseconds on a random node other than `bad`. Each must succeed.
+    fn keep_proposing(&mut self, ms: u64, bad: usize, until: Duration) {
+        self.every(ms, move |world| {
             let at = world.any();
             if at != bad && world.hosts[at].waiting.len() < 8 {
                 world.must_succeed(at, world.queue.now() + BOUND);
             }
-            world.queue.now() < world.hosts[bad].down_until
+            world.queue.now() < until
         });
     }
 

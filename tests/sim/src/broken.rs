@@ -20,15 +20,22 @@ impl fmt::Display for Broken {
 /// What every check answers.
 pub(crate) type Check = Result<(), Broken>;
 
-/// Ends the function with a [`Broken`] unless the condition holds.
+/// Returns a violation of `$invariant` from the enclosing function.
+macro_rules! fail {
+    ($invariant:expr, $($detail:tt)+) => {
+        return Err($crate::broken::Broken {
+            invariant: $invariant,
+            detail: format!($($detail)+),
+        })
+    };
+}
+
+/// Like `fail!`, unless the condition holds.
 macro_rules! hold {
-    ($condition:expr, $invariant:expr, $($words:tt)+) => {
+    ($condition:expr, $($violation:tt)+) => {
         if !$condition {
-            return Err($crate::broken::Broken {
-                invariant: $invariant,
-                detail: format!($($words)+),
-            });
+            $crate::broken::fail!($($violation)+);
         }
     };
 }
-pub(crate) use hold;
+pub(crate) use {fail, hold};

@@ -1,6 +1,6 @@
 //! Runs many seeds on several threads, reports progress, and resumes an interrupted campaign.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File, OpenOptions};
 use std::io::Write as _;
 use std::path::{Path, PathBuf};
@@ -55,15 +55,6 @@ pub struct Report {
     pub violations: BTreeMap<u64, Broken>,
 }
 
-#[derive(Clone, Debug, Default)]
-struct Chunk {
-    seeds: u64,
-    steps: u64,
-    steps_min: u64,
-    counts: Counts,
-    violations: Vec<(u64, Broken)>,
-}
-
 impl Campaign {
     /// Runs it.
     ///
@@ -77,11 +68,8 @@ impl Campaign {
         };
         let (mut file, done) = self.open_state(&mut report)?;
         let end = self.from + self.seeds;
-        let starts: Vec<u64> = (self.from..end).step_by(CHUNK as usize).collect();
-        let starts: Vec<u64> = starts
-            .into_iter()
-            .filter(|start| !done.contains_key(start))
-            .collect();
+        let starts = (self.from..end).step_by(CHUNK as usize);
+        let starts: Vec<u64> = starts.filter(|start| !done.contains(start)).collect();
         let (next, stop) = (AtomicU64::new(0), AtomicBool::new(false));
         let (gathered, failure) = (Mutex::new((&mut report, &mut file)), Mutex::new(None));
         std::thread::scope(|scope| {
@@ -115,10 +103,10 @@ impl Campaign {
     }
 
     /// None if it was stopped before its end, and has nothing to tell.
-    fn run_chunk(&self, start: u64, end: u64, stop: &AtomicBool) -> Option<Chunk> {
-        let mut chunk = Chunk {
+    fn run_chunk(&self, start: u64, end: u64, stop: &AtomicBool) -> Option<Report> {
+        let mut chunk = Report {
             steps_min: u64::MAX,
-            ..Chunk::default()
+            ..Report::default()
         };
         for seed in start..end {
             if stop.load(Ordering::Relaxed) {
@@ -127,11 +115,11 @@ impl Campaign {
             let outcome = self.run_seed(seed);
             chunk.seeds += 1;
             chunk.steps += outcome.steps;
-            chunk.counts.absorb(&outcome.counts);
+            chunk.counts.merge(&outcome.counts);
             match outcome.broken {
                 None => chunk.steps_min = chunk.steps_min.min(outcome.steps),
                 Some(broken) => {
-                    chunk.violations.push((seed, broken));
+                    chunk.violations.insert(seed, broken);
                     if self.stop_at_first {
                         stop.store(true, Ordering::Relaxed);
                         break;
@@ -160,7 +148,7 @@ impl Campaign {
         &self,
         (report, file): &mut (&mut Report, &mut Option<File>),
         start: u64,
-        chunk: Chunk,
+        chunk: Report,
         begun: Instant,
     ) -> Result<()> {
         if let Some(file) = file
@@ -170,7 +158,7 @@ impl Campaign {
         }
         report.fresh_steps += chunk.steps;
         let seconds = begun.elapsed().as_secs_f64();
-        report.take(chunk);
+        report.merge(chunk);
         if self.progress {
             eprintln!(
                 "{} of {} seeds, {} violations, {:.0} steps per second",
@@ -183,8 +171,8 @@ impl Campaign {
         Ok(())
     }
 
-    fn open_state(&self, report: &mut Report) -> Result<(Option<File>, BTreeMap<u64, ()>)> {
-        let mut done = BTreeMap::new();
+    fn open_state(&self, report: &mut Report) -> Result<(Option<File>, BTreeSet<u64>)> {
+        let mut done = BTreeSet::new();
         let Some(folder) = &self.state else {
             return Ok((None, done));
         };
@@ -198,8 +186,8 @@ impl Campaign {
                     path.display()
                 );
             };
-            if done.insert(start, ()).is_none() {
-                report.take(chunk);
+            if done.insert(start) {
+                report.merge(chunk);
             }
         }
         let file = OpenOptions::new().create(true).append(true).open(&path);
@@ -209,11 +197,11 @@ impl Campaign {
 }
 
 impl Report {
-    fn take(&mut self, chunk: Chunk) {
+    fn merge(&mut self, chunk: Self) {
         self.seeds += chunk.seeds;
         self.steps += chunk.steps;
         self.steps_min = self.steps_min.min(chunk.steps_min);
-        self.counts.absorb(&chunk.counts);
+        self.counts.merge(&chunk.counts);
         self.violations.extend(chunk.violations);
     }
 
@@ -238,8 +226,8 @@ fn read_lines(path: &Path) -> Result<Vec<String>> {
 }
 
 /// A finished chunk without violations: its first seed, its seeds, its steps, the fewest steps, its events.
-fn line(start: u64, chunk: &Chunk) -> String {
-    let counts: Vec<String> = chunk.counts.numbers().iter().map(u64::to_string).collect();
+fn line(start: u64, chunk: &Report) -> String {
+    let counts = chunk.counts.0.map(|count| count.to_string());
     let (seeds, steps, least) = (chunk.seeds, chunk.steps, chunk.steps_min);
     format!(
         "{} {start} {seeds} {steps} {least} {}",
@@ -248,20 +236,20 @@ fn line(start: u64, chunk: &Chunk) -> String {
     )
 }
 
-fn parse(text: &str) -> Option<(u64, Chunk)> {
+fn parse(text: &str) -> Option<(u64, Report)> {
     let (head, rest) = text.split_once(' ')?;
     if head != version() {
         return None;
     }
     let numbers: Result<Vec<u64>, _> = rest.split(' ').map(str::parse).collect();
     let mut numbers = numbers.ok()?;
-    let counts = Counts::from_numbers(numbers.split_off(4))?;
-    let chunk = Chunk {
+    let counts = Counts(numbers.split_off(4).try_into().ok()?);
+    let chunk = Report {
         seeds: numbers[1],
         steps: numbers[2],
         steps_min: numbers[3],
         counts,
-        violations: Vec::new(),
+        ..Report::default()
     };
     Some((numbers[0], chunk))
 }
@@ -280,10 +268,10 @@ mod tests {
 
     #[test]
     fn a_line_of_the_state_is_read_as_it_was_written() {
-        let mut chunk = Chunk {
+        let mut chunk = Report {
             seeds: 25,
             steps: 7,
-            ..Chunk::default()
+            ..Report::default()
         };
         chunk.counts.add(Event::VoteSplit);
         let (start, read) = parse(&line(50, &chunk)).unwrap();

@@ -2,11 +2,10 @@
 
 use raft_core::{Commit, Effect, Input, LogIndex, Persist, Rejection, Role, StepDownReason};
 
-use crate::broken::{Broken, Check, hold};
+use crate::broken::{Check, fail, hold};
 use crate::events::Event;
 use crate::node::{Ready, Work};
 use crate::step::{About, Context};
-use crate::time::Happening;
 use crate::world::World;
 
 impl World {
@@ -34,29 +33,18 @@ impl World {
                 bytes_max,
             } => {
                 let at = self.now + self.random.between(self.fate.read.0, self.fate.read.1);
-                let node = &mut self.nodes[n];
-                node.run.as_mut().unwrap().log_reads += 1;
-                let start = node.config.start;
-                let node = n;
-                self.plan.at(
-                    at,
-                    Happening::ReadLog {
-                        node,
-                        start,
-                        request,
-                        from,
-                        through,
-                        bytes_max,
-                    },
-                );
+                self.schedule(at, n, move |world| {
+                    let result = world.nodes[n].disk.log.read(from, through, bytes_max);
+                    world.entries_read(n, request, result)
+                });
             }
-            Effect::Appended { first, term, count } => {
+            Effect::Appended { first, term, .. } => {
                 self.check_uncommitted(n, about, first)?;
-                self.appended(n, about, first, term, count);
+                self.appended(n, about, first, term);
             }
             Effect::Rejected(rejection) => self.rejected(n, about, rejection),
             Effect::ReadReady(ready) => {
-                let on_leader = self.nodes[n].run.as_ref().unwrap().raft.role() == Role::Leader;
+                let on_leader = self.nodes[n].is_leader();
                 self.reads_ready(n, &ready, on_leader)?;
             }
             Effect::ReadFailed { reads, reason } => self.reads_failed(n, &reads, reason)?,
@@ -140,11 +128,12 @@ impl World {
         let after = queued.unwrap_or(run.machine.applied).max(before);
         let in_memory = commit.through.0 - commit.entries.len() as u64;
         for index in (after.0 + 1..=in_memory).map(LogIndex) {
-            let Some(entry) = node.disk.entry(index) else {
-                return Err(Broken {
-                    invariant: "handed-out",
-                    detail: format!("node {} cannot read {index}, which it delivers", node.id),
-                });
+            let Some(entry) = node.disk.log.get(index) else {
+                let id = node.id;
+                fail!(
+                    "handed-out",
+                    "node {id} cannot read {index}, which it delivers"
+                );
             };
             run.work.push_back(Work::Apply(entry.clone()));
         }
@@ -205,12 +194,9 @@ impl World {
             .into_iter()
             .partition(|ready| ready.index <= applied);
         run.ready = later;
-        let start = node.config.start;
         for ready in due {
             let at = self.now + self.random.pick(&[10, 500, 3_000]);
-            let node = n;
-            self.plan
-                .at(at, Happening::AnswerRead { node, start, ready });
+            self.schedule(at, n, move |world| world.answer_read(n, ready));
         }
     }
 

@@ -10,7 +10,7 @@
 
 use raft_core::{Entry, Input, LogIndex, ReadId, ReadReady, Rejection, Term};
 
-use crate::broken::{Broken, Check, hold};
+use crate::broken::{Broken, Check, fail, hold};
 use crate::events::Event;
 use crate::fate::TICK;
 use crate::machine::{Command, KEYS, Response, SESSIONS};
@@ -194,14 +194,7 @@ impl World {
     }
 
     /// A node has a client's write in its log.
-    pub(crate) fn appended(
-        &mut self,
-        n: usize,
-        about: &About,
-        index: LogIndex,
-        term: Term,
-        _count: usize,
-    ) {
+    pub(crate) fn appended(&mut self, n: usize, about: &About, index: LogIndex, term: Term) {
         let Context::Write { client, attempt } = about.context else {
             return;
         };
@@ -227,21 +220,12 @@ impl World {
             return Ok(());
         }
         let index = entry.id.index;
-        let due: Vec<Proposal> = run
+        let due = run
             .proposals
-            .iter()
-            .copied()
-            .filter(|p| p.index == index)
-            .collect();
-        run.proposals.retain(|proposal| proposal.index != index);
-        for Proposal {
-            client,
-            attempt,
-            term,
-            ..
-        } in due
-        {
-            if term != entry.id.term {
+            .extract_if(.., |proposal| proposal.index == index);
+        for proposal in due.collect::<Vec<_>>() {
+            let (client, attempt) = (proposal.client, proposal.attempt);
+            if proposal.term != entry.id.term {
                 self.count(Event::WriteLost);
                 self.retry_soon(client, attempt, None);
                 continue;
@@ -306,14 +290,13 @@ impl World {
     }
 
     fn take_reading(&mut self, n: usize, read: ReadId) -> Result<Reading, Broken> {
-        let node = &mut self.nodes[n];
-        let run = node.run.as_mut().unwrap();
+        let (id, run) = (self.nodes[n].id, self.nodes[n].run.as_mut().unwrap());
         match run.reads.iter().position(|reading| reading.read == read) {
             Some(at) => Ok(run.reads.swap_remove(at)),
-            None => Err(Broken {
-                invariant: "read-named-twice",
-                detail: format!("node {} answers read {read}, which is not pending", node.id),
-            }),
+            None => fail!(
+                "read-named-twice",
+                "node {id} answers read {read}, which is not pending"
+            ),
         }
     }
 

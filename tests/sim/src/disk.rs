@@ -8,13 +8,13 @@
 
 use std::collections::VecDeque;
 
-use raft_core::membership::Configuration;
 use raft_core::{
-    DurableMessage, Entry, EntryKind, HardState, LogId, LogIndex, NodeId, Persist, ReadFailure,
-    Recovered, SnapshotMeta, SnapshotWrite, Term, WriteId,
+    DurableMessage, HardState, LogId, LogIndex, NodeId, Persist, Recovered, SnapshotMeta,
+    SnapshotWrite, Term, WriteId,
 };
 
 use crate::broken::{Broken, Check, hold};
+use crate::log::{Log, drop_outdated_messages};
 
 /// What one sync made true.
 #[derive(Debug)]
@@ -29,8 +29,7 @@ pub(crate) struct Synced {
 pub(crate) struct Disk {
     pub(crate) hard_state: HardState,
     pub(crate) snapshot: Option<SnapshotMeta>,
-    pub(crate) log_start: LogId,
-    pub(crate) log: VecDeque<Entry>,
+    pub(crate) log: Log,
     pending: VecDeque<Persist>,
     /// A record of which a crash left a part: its checksum does not hold, so that it is no record.
     torn: Option<WriteId>,
@@ -54,14 +53,7 @@ impl Disk {
         };
         let waiting = |batch: &[Persist]| batch.iter().map(|p| p.then.peek().len()).sum::<usize>();
         let before = waiting(&batch);
-        for i in 0..batch.len() {
-            let cut = batch[i].removes_log_from();
-            for earlier in &mut batch[..i] {
-                if let Some(cut) = cut {
-                    earlier.then.drop_claims_from(cut);
-                }
-            }
-        }
+        drop_outdated_messages(&mut batch);
         let dropped = before - waiting(&batch);
         for persist in &batch {
             self.apply(persist)?;
@@ -92,51 +84,23 @@ impl Disk {
 
     /// What a start finds, with the last `tail` entries in memory.
     pub(crate) fn recover(&self, applied: LogIndex, tail: usize) -> Recovered {
-        let mut terms: Vec<LogId> = Vec::new();
-        let mut configurations = Vec::new();
-        for entry in &self.log {
-            if terms.last().is_none_or(|run| run.term < entry.id.term) {
-                terms.push(entry.id);
-            }
-            if entry.kind == EntryKind::Configuration {
-                let configuration = Configuration::decode(&entry.data).unwrap();
-                configurations.push((entry.id.index, configuration));
-            }
-        }
-        let skipped = self.log.len().saturating_sub(tail);
-        Recovered {
-            hard_state: self.hard_state,
-            snapshot: self.snapshot.clone(),
-            log_start: self.log_start,
-            last: self.last(),
-            terms,
-            configurations,
-            tail: self.log.iter().skip(skipped).cloned().collect(),
-            applied,
-        }
+        let snapshot = self.snapshot.clone();
+        self.log.recover(self.hard_state, snapshot, applied, tail)
     }
 
     pub(crate) fn last(&self) -> LogId {
-        self.log.back().map_or(self.log_start, |entry| entry.id)
-    }
-
-    pub(crate) fn entry(&self, index: LogIndex) -> Option<&Entry> {
-        let at = index.0.checked_sub(self.log_start.index.0 + 1)?;
-        self.log.get(at as usize)
+        self.log.last()
     }
 
     /// The durable entry's term; none if it is compacted, or not there.
     pub(crate) fn term_at(&self, index: LogIndex) -> Option<Term> {
-        if index == self.log_start.index {
-            return Some(self.log_start.term);
-        }
-        self.entry(index).map(|entry| entry.id.term)
+        self.log.id_at(index).map(|id| id.term)
     }
 
     /// Whether the entry is durable here, or covered by the snapshot: that this is right, the check of
     /// snapshots shows.
     pub(crate) fn holds(&self, id: LogId) -> bool {
-        id.index < self.log_start.index || self.term_at(id.index) == Some(id.term)
+        id.index < self.log.start.index || self.term_at(id.index) == Some(id.term)
     }
 
     /// The last position that is durable in some way.
@@ -144,32 +108,6 @@ impl Disk {
         self.snapshot
             .as_ref()
             .map_or(LogIndex::ZERO, |s| s.last.index)
-    }
-
-    /// Reads as [`raft_core::Effect::Read`] asks.
-    pub(crate) fn read(
-        &self,
-        from: LogIndex,
-        through: LogIndex,
-        bytes_max: usize,
-    ) -> Result<Vec<Entry>, ReadFailure> {
-        if from <= self.log_start.index {
-            return Err(ReadFailure::Compacted);
-        }
-        let (mut bytes, mut index) = (0, from);
-        let mut entries = Vec::new();
-        while index <= through
-            && bytes < bytes_max.max(1)
-            && let Some(entry) = self.entry(index)
-        {
-            bytes += entry.size_bytes();
-            entries.push(entry.clone());
-            index = index.next();
-        }
-        if entries.is_empty() {
-            return Err(ReadFailure::Failed(format!("there is no entry {from}")));
-        }
-        Ok(entries)
     }
 
     fn take(&mut self, count: usize) -> Vec<Persist> {
@@ -189,13 +127,13 @@ impl Disk {
             self.replace_start(write)?;
         }
         if let Some(from) = persist.truncate_from {
-            let start = self.log_start.index;
+            let start = self.log.start.index;
             hold!(
                 from > start,
                 "log-without-gaps",
                 "truncation from {from} in a log that starts after {start}"
             );
-            self.log.truncate((from.0 - start.0 - 1) as usize);
+            self.log.entries.truncate((from.0 - start.0 - 1) as usize);
         }
         for entry in persist.append.iter() {
             let last = self.last();
@@ -206,7 +144,7 @@ impl Disk {
                 "entry {} follows {last}",
                 entry.id
             );
-            self.log.push_back(entry.clone());
+            self.log.entries.push_back(entry.clone());
         }
         Ok(())
     }
@@ -230,18 +168,13 @@ impl Disk {
             "the log starts after {log_start} and ends at {}",
             self.last()
         );
+        let log = &mut self.log;
         if *replaces_log {
-            self.log.clear();
+            log.entries.clear();
         }
-        while self
-            .log
-            .front()
-            .is_some_and(|entry| entry.id.index <= log_start.index)
-        {
-            self.log.pop_front();
-        }
-        if *replaces_log || log_start.index > self.log_start.index {
-            self.log_start = *log_start;
+        log.entries.retain(|entry| entry.id.index > log_start.index);
+        if *replaces_log || log_start.index > log.start.index {
+            log.start = *log_start;
         }
         self.snapshot = Some(snapshot.clone());
         Ok(())

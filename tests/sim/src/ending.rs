@@ -45,9 +45,7 @@ impl World {
     }
 
     fn heal(&mut self) -> Check {
-        if self.trace {
-            self.tell(format_args!("=== HEALS: {:?}", self.fate.ending));
-        }
+        self.tell(format_args!("=== HEALS: {:?}", self.fate.ending));
         self.rough = false;
         self.fate.heal();
         self.network.heal();
@@ -102,10 +100,8 @@ impl World {
                 }
             }
         }
-        if self.trace {
-            let minority: Vec<NodeId> = minority.ids().collect();
-            self.tell(format_args!("=== CUTS links of {minority:?} permanently"));
-        }
+        let minority: Vec<NodeId> = minority.ids().collect();
+        self.tell(format_args!("=== CUTS links of {minority:?} permanently"));
     }
 
     /// What a sensible operator does in each tick: brings changes to their end, removes what is lost, and
@@ -186,7 +182,11 @@ impl World {
         self.wants_proposals = false;
         // Changes and handovers that are under way come to their end.
         let settled = self.now + 30 * u64::from(self.fate.timeout.0) * TICK;
-        while self.now < settled {
+        self.run_until(settled)
+    }
+
+    fn run_until(&mut self, end: u64) -> Check {
+        while self.now < end {
             self.go_on()?;
         }
         Ok(())
@@ -218,13 +218,8 @@ impl World {
             world.members().iter().map(of).collect::<Vec<_>>()
         };
         let before = terms(self);
-        if self.trace {
-            self.tell(format_args!("=== RESTS: {before:?}"));
-        }
-        let end = self.now + 100 * u64::from(self.fate.timeout.0) * TICK;
-        while self.now < end {
-            self.go_on()?;
-        }
+        self.tell(format_args!("=== RESTS: {before:?}"));
+        self.run_until(self.now + 100 * u64::from(self.fate.timeout.0) * TICK)?;
         let after = terms(self);
         hold!(
             before == after,
@@ -265,9 +260,7 @@ impl World {
                 0 => self.now + self.patience(),
                 _ => self.now + self.timeouts(20),
             };
-            while self.now < limit {
-                self.go_on()?;
-            }
+            self.run_until(limit)?;
             hold!(
                 self.history.committed() > before,
                 "progress",

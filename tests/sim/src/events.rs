@@ -1,12 +1,14 @@
 //! The events that must occur. A simulation that never tears a record or splits a vote proves nothing about those
 //! cases. So each run counts events, and a campaign fails and names the event if one was too rare.
 
+/// Defines the enum `Event` from rows of `Name = "description",`, and `Counts`, which counts those events.
+#[macro_export]
 macro_rules! events {
-    ($($(#[$doc:meta])* $name:ident = $words:literal,)*) => {
+    ($($name:ident = $words:literal,)*) => {
         /// Something that must happen often enough.
         #[derive(Clone, Copy, Debug, PartialEq, Eq)]
         pub enum Event {
-            $($(#[$doc])* #[doc = $words] $name,)*
+            $(#[doc = $words] $name,)*
         }
 
         impl Event {
@@ -19,6 +21,44 @@ macro_rules! events {
                 match self {
                     $(Self::$name => $words,)*
                 }
+            }
+        }
+
+        /// How often each event happened, in the order of [`Event::ALL`].
+        #[derive(Clone, Debug, PartialEq, Eq)]
+        pub struct Counts(pub(crate) [u64; Event::ALL.len()]);
+
+        impl Default for Counts {
+            fn default() -> Self {
+                Self([0; Event::ALL.len()])
+            }
+        }
+
+        impl Counts {
+            pub(crate) fn add(&mut self, event: Event) {
+                self.0[event as usize] += 1;
+            }
+
+            /// Returns how often `event` happened.
+            #[must_use]
+            pub fn of(&self, event: Event) -> u64 {
+                self.0[event as usize]
+            }
+
+            /// Adds the counts of another run.
+            pub fn merge(&mut self, other: &Self) {
+                for (sum, more) in self.0.iter_mut().zip(&other.0) {
+                    *sum += more;
+                }
+            }
+
+            /// Prints all counts. Returns the number of events that happened fewer than `min` times.
+            pub fn print(&self, min: u64) -> u64 {
+                for (event, count) in Event::ALL.iter().zip(self.0) {
+                    let mark = if count < min { "  TOO RARE" } else { "" };
+                    println!("{count:10}  {}{mark}", event.words());
+                }
+                self.0.iter().filter(|count| **count < min).count() as u64
             }
         }
     };
@@ -106,53 +146,4 @@ events! {
     LeaseExpired = "a lease expired before its read was answered",
     ReadRetried = "a read was retried",
     ReadTimedOut = "a read was not confirmed in time",
-}
-
-/// How often each event happened.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Counts(Vec<u64>);
-
-impl Default for Counts {
-    fn default() -> Self {
-        Self(vec![0; Event::ALL.len()])
-    }
-}
-
-impl Counts {
-    /// One more.
-    pub(crate) fn add(&mut self, event: Event) {
-        self.0[event as usize] += 1;
-    }
-
-    /// How often.
-    #[must_use]
-    pub fn of(&self, event: Event) -> u64 {
-        self.0[event as usize]
-    }
-
-    /// Takes in another run's.
-    pub fn absorb(&mut self, other: &Self) {
-        for (sum, more) in self.0.iter_mut().zip(&other.0) {
-            *sum += more;
-        }
-    }
-
-    /// All counts, in the order of [`Event::ALL`].
-    #[must_use]
-    pub fn numbers(&self) -> &[u64] {
-        &self.0
-    }
-
-    /// Counts in the order of [`Event::ALL`]; none if they are not as many.
-    #[must_use]
-    pub fn from_numbers(numbers: Vec<u64>) -> Option<Self> {
-        (numbers.len() == Event::ALL.len()).then_some(Self(numbers))
-    }
-
-    /// Those that happened less often than `least`.
-    #[must_use]
-    pub fn rarer_than(&self, least: u64) -> Vec<Event> {
-        let rare = |event: &&Event| self.of(**event) < least;
-        Event::ALL.iter().filter(rare).copied().collect()
-    }
 }

@@ -89,9 +89,7 @@ impl World {
     fn end_process(&mut self, n: usize) -> Check {
         let node = &self.nodes[n];
         let (id, run) = (node.id, node.run.as_ref().unwrap());
-        if self.trace {
-            self.tell(format_args!("n{id} CRASHES"));
-        }
+        self.tell(format_args!("n{id} CRASHES"));
         let joint = run.raft.configuration().is_joint();
         let (leads, installs) = (run.raft.role() == Role::Leader, run.installing.is_some());
         let pending = node.disk.pending().len();
@@ -115,10 +113,9 @@ impl World {
         }
         // Whoever was sending this node a snapshot hears that it came to nothing.
         for what in waiting {
-            if let Happening::SnapshotArrives(transfer) = &what {
-                self.count(Event::SnapshotFailed);
-                self.tell_sent(transfer, false);
-            } else if let Happening::SnapshotStored(transfer) = &what {
+            if let Happening::SnapshotArrives(transfer) | Happening::SnapshotStored(transfer) =
+                &what
+            {
                 self.count(Event::SnapshotFailed);
                 self.tell_sent(transfer, false);
             }
@@ -149,20 +146,10 @@ impl World {
                 continue;
             }
             let at = self.now + self.random.between(100, 2 * TICK);
-            self.disconnect(at, other, peer, false);
+            self.schedule(at, other, move |world| {
+                world.disconnected(other, peer, false)
+            });
         }
-    }
-
-    /// Node `n` finds its connection to `peer` broken at that time.
-    fn disconnect(&mut self, at: u64, n: usize, peer: NodeId, refused: bool) {
-        let (node, start) = (n, self.nodes[n].config.start);
-        let broken = Happening::Disconnected {
-            node,
-            start,
-            peer,
-            refused,
-        };
-        self.plan.at(at, broken);
     }
 
     /// A node loses its disk for good, if the others can bear it. Its id does not come back.
@@ -193,7 +180,10 @@ impl World {
         for (node, peer) in [(n, two), (other, one)] {
             if self.nodes[node].is_up() {
                 let at = self.now + self.random.between(10, TICK);
-                self.disconnect(at, node, peer, misled == Some(node));
+                let refused = misled == Some(node);
+                self.schedule(at, node, move |world| {
+                    world.disconnected(node, peer, refused)
+                });
             }
         }
     }
@@ -266,10 +256,7 @@ impl World {
 
     /// Cuts off a leader, or whoever thinks that it leads: what it appends now will be overwritten.
     fn isolate(&mut self, ids: &[NodeId]) -> Check {
-        let leads = |id: &&NodeId| {
-            let run = self.nodes[id.0 as usize - 1].run.as_ref();
-            run.is_some_and(|run| run.raft.role() == Role::Leader)
-        };
+        let leads = |id: &&NodeId| self.nodes[id.0 as usize - 1].is_leader();
         let leaders: Vec<NodeId> = ids.iter().filter(leads).copied().collect();
         if leaders.is_empty() {
             return Ok(());

@@ -16,7 +16,7 @@
 use raft_core::membership::Configuration;
 use raft_core::{Entry, EntryKind, LogId, LogIndex, NodeId, SnapshotMeta, Term};
 
-use crate::broken::{Broken, Check, hold};
+use crate::broken::{Broken, Check, fail, hold};
 use crate::machine::{Command, Machine, entry_hash};
 use crate::mix::Map;
 use crate::sets::{Quorums, Set};
@@ -195,8 +195,7 @@ impl History {
     pub(crate) fn elected(&mut self, node: NodeId, term: Term, log: &Shadow) -> Check {
         if let Some(reign) = self.reigns.get(&term) {
             let other = reign.node;
-            hold!(
-                false,
+            fail!(
                 "election-safety",
                 "nodes {other} and {node} lead term {term}"
             );
@@ -285,12 +284,10 @@ impl History {
         holders: impl Fn(LogId) -> Set,
     ) -> Result<bool, Broken> {
         let Some(last) = self.entry_of_leader(term, through) else {
-            return Err(Broken {
-                invariant: "commit-quorum",
-                detail: format!(
-                    "the leader of term {term} commits {through}, which it does not have"
-                ),
-            });
+            fail!(
+                "commit-quorum",
+                "the leader of term {term} commits {through}, which it does not have"
+            );
         };
         let have = holders(last);
         hold!(
@@ -317,10 +314,10 @@ impl History {
 
     fn extend(&mut self, id: LogId, by: Term) -> Check {
         let Some(known) = self.entries.get(&id) else {
-            return Err(Broken {
-                invariant: "log-matching",
-                detail: format!("{id} is committed in term {by}, but no node appended it"),
-            });
+            fail!(
+                "log-matching",
+                "{id} is committed in term {by}, but no node appended it"
+            );
         };
         let last = self
             .chain

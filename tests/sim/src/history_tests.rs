@@ -287,7 +287,7 @@ fn a_claim_that_is_not_on_the_disk_is_seen() {
     assert_eq!(check(&disk, &vote), "claimed-before-durable");
     assert_eq!(check(&disk, &append), "claimed-before-durable");
     disk.hard_state.voted_for = Some(NodeId(3));
-    disk.log.push_back(noop(1, 1));
+    disk.log.entries.push_back(noop(1, 1));
     assert_eq!(check(&disk, &vote), "nothing");
     assert_eq!(check(&disk, &append), "nothing");
 }

@@ -19,7 +19,7 @@
 
 use raft_core::{Effect, LogIndex, OpenMessage, PeerState, Role};
 
-use crate::broken::{Broken, Check, hold};
+use crate::broken::{Check, fail, hold};
 use crate::node::Seen;
 use crate::sets::{Quorums, Set};
 use crate::step::{About, Kind};
@@ -30,10 +30,7 @@ impl World {
         let node = &self.nodes[n];
         let (id, run) = (node.id, node.run.as_ref().unwrap());
         if let Err(violation) = run.raft.invariants() {
-            return Err(Broken {
-                invariant: "core-invariants",
-                detail: format!("node {id}: {violation}"),
-            });
+            fail!("core-invariants", "node {id}: {violation}");
         }
         self.check_order(n, about)?;
         let wrote = effects
@@ -50,7 +47,7 @@ impl World {
         );
         self.check_pre_vote(n, about, wrote)?;
         self.check_leader_kept(n, about, effects)?;
-        if self.nodes[n].run.as_ref().unwrap().raft.role() == Role::Leader {
+        if self.nodes[n].is_leader() {
             self.check_leader(n, about)?;
         }
         if about.kind == Kind::Tick {
@@ -189,8 +186,7 @@ impl World {
         for peer in &run.raft.status().peers {
             let most = match peer.state {
                 PeerState::Probe => 1,
-                PeerState::Replicate => self.fate.sizes.inflight,
-                PeerState::Snapshot => self.fate.sizes.inflight,
+                PeerState::Replicate | PeerState::Snapshot => self.fate.sizes.inflight,
             };
             hold!(
                 peer.inflight <= most,

@@ -1,13 +1,12 @@
 //! The command line of the simulation. See this crate's README.
 #![allow(clippy::unwrap_used)]
 
-use std::fs;
 use std::path::PathBuf;
 use std::process::ExitCode;
 
-use anyhow::{Context as _, Result};
+use anyhow::Result;
 use clap::Parser;
-use sim::{Campaign, Event, Report};
+use sim::{Campaign, Event, Figures, Report};
 
 /// Simulates whole clusters of raft-core in virtual time, each from one seed.
 #[derive(Debug, Parser)]
@@ -87,9 +86,7 @@ fn main() -> Result<ExitCode> {
 fn run_one(seed: u64) -> ExitCode {
     let outcome = sim::run_traced(seed);
     println!("{} steps, digest {:016x}", outcome.steps, outcome.digest);
-    for event in Event::ALL {
-        println!("{:8}  {}", outcome.counts.of(*event), event.words());
-    }
+    outcome.counts.print(0);
     match outcome.broken {
         None => ExitCode::SUCCESS,
         Some(broken) => {
@@ -100,95 +97,22 @@ fn run_one(seed: u64) -> ExitCode {
 }
 
 /// Prints the figure of seeds that were run twice, which has a file of its own.
-fn print_twice(report: &Report) -> Result<()> {
-    let mut figures = Figures::default();
+fn print_twice(report: &Report) -> Result<bool> {
+    let mut figures = Figures::new("sim");
     let same = report.seeds - report.violations.len() as u64;
-    figures.add(
-        "same_twice",
-        same,
-        "seeds",
-        report.seeds,
-        same == report.seeds,
-    );
+    figures.at_least("same_twice", same, "seeds", report.seeds);
     figures.write("sim-twice.txt")
 }
 
 /// Prints the table of events and the figures. True when all is as it must be.
 fn print_report(campaign: &Campaign, report: &Report, least: u64) -> Result<bool> {
-    for event in Event::ALL {
-        let count = report.counts.of(*event);
-        let mark = if count < least { "  TOO RARE" } else { "" };
-        println!("{count:10}  {}{mark}", event.words());
-    }
-    let rare = report.counts.rarer_than(least);
-    let mut figures = Figures::default();
-    figures.add(
-        "violations",
-        report.violations.len() as u64,
-        "count",
-        0,
-        report.violations.is_empty(),
-    );
-    figures.add(
-        "seeds",
-        report.seeds,
-        "count",
-        campaign.seeds,
-        report.seeds >= campaign.seeds,
-    );
-    let steps = report.steps_min;
-    let enough = steps >= 20_000 || steps == u64::MAX;
-    figures.add("steps_per_seed_min", steps, "count", 20_000, enough);
-    figures.add("steps", report.steps, "count", 0, true);
-    figures.add(
-        "steps_per_second",
-        report.steps_per_second(),
-        "1/s",
-        0,
-        true,
-    );
-    let all = Event::ALL.len() as u64;
-    figures.add(
-        "events_covered",
-        all - rare.len() as u64,
-        "count",
-        all,
-        rare.is_empty(),
-    );
-    figures.write("sim.txt")?;
-    Ok(figures.well)
-}
-
-/// `FIGURE sim.name value unit floor ok|missed`, printed and written to a file in `FIGURES_DIR`.
-struct Figures {
-    lines: String,
-    well: bool,
-}
-
-impl Default for Figures {
-    fn default() -> Self {
-        let lines = String::new();
-        Self { lines, well: true }
-    }
-}
-
-impl Figures {
-    fn add(&mut self, name: &str, value: u64, unit: &str, floor: u64, ok: bool) {
-        let verdict = if ok { "ok" } else { "missed" };
-        let line = format!("FIGURE sim.{name} {value} {unit} {floor} {verdict}");
-        println!("{line}");
-        self.lines += &line;
-        self.lines.push('\n');
-        self.well &= ok;
-    }
-
-    fn write(&self, name: &str) -> Result<()> {
-        let Some(folder) = std::env::var_os("FIGURES_DIR").map(PathBuf::from) else {
-            return Ok(());
-        };
-        fs::create_dir_all(&folder)
-            .with_context(|| format!("cannot create {}", folder.display()))?;
-        let file = folder.join(name);
-        fs::write(&file, &self.lines).with_context(|| format!("cannot write {}", file.display()))
-    }
+    let (rare, all) = (report.counts.print(least), Event::ALL.len() as u64);
+    let mut figures = Figures::new("sim");
+    figures.at_most("violations", report.violations.len() as u64, "count", 0);
+    figures.at_least("seeds", report.seeds, "count", campaign.seeds);
+    figures.at_least("steps_per_seed_min", report.steps_min, "count", 20_000);
+    figures.at_least("steps", report.steps, "count", 0);
+    figures.at_least("steps_per_second", report.steps_per_second(), "1/s", 0);
+    figures.at_least("events_covered", all - rare, "count", all);
+    figures.write("sim.txt")
 }

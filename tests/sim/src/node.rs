@@ -112,7 +112,6 @@ pub(crate) struct Run {
     pub(crate) sending: Set,
     /// A received snapshot is not durable yet.
     pub(crate) installing: Option<WriteId>,
-    pub(crate) log_reads: u32,
 
     pub(crate) machine: Machine,
     pub(crate) work: VecDeque<Work>,
@@ -173,7 +172,6 @@ impl Run {
             sync_due: false,
             sending: Set::default(),
             installing: None,
-            log_reads: 0,
             machine,
             work: VecDeque::new(),
             apply_due: false,
@@ -205,6 +203,12 @@ impl Node {
 
     pub(crate) fn is_up(&self) -> bool {
         self.run.is_some()
+    }
+
+    /// Whether the node runs and considers itself the leader.
+    pub(crate) fn is_leader(&self) -> bool {
+        let run = self.run.as_ref();
+        run.is_some_and(|run| run.raft.role() == Role::Leader)
     }
 
     pub(crate) fn file(&self, meta: &SnapshotMeta) -> Option<&File> {

@@ -9,7 +9,7 @@
 
 use raft_core::{Commit, Effect, EntryKind, LogIndex, OpenMessage, Persist, Role, SnapshotMeta};
 
-use crate::broken::{Broken, Check, hold};
+use crate::broken::{Check, fail, hold};
 use crate::events::Event;
 use crate::machine::entry_hash;
 use crate::sets::{Quorums, Set};
@@ -28,10 +28,7 @@ impl World {
                     self.history.check_snapshot(id, &message.snapshot)?;
                 }
                 Effect::Halt(violation) => {
-                    return Err(Broken {
-                        invariant: "halt",
-                        detail: format!("node {} halts: {violation}", self.nodes[n].id),
-                    });
+                    fail!("halt", "node {} halts: {violation}", self.nodes[n].id);
                 }
                 _ => {}
             }
@@ -97,11 +94,7 @@ impl World {
             Role::Leader => {
                 self.history.elected(id, term, &run.shadow)?;
                 let alone = run.shadow.configuration().members().len() == 1;
-                let leads = |other: &crate::node::Node| {
-                    let run = other.run.as_ref();
-                    other.id != id && run.is_some_and(|run| run.raft.role() == Role::Leader)
-                };
-                let rivals = self.nodes.iter().any(leads);
+                let rivals = self.leaders().len() > 1;
                 self.count(Event::Elected);
                 if alone {
                     self.count(Event::AloneElected);
@@ -202,13 +195,8 @@ impl World {
             if entry.kind != EntryKind::Configuration {
                 continue;
             }
-            let joint = self.nodes[n]
-                .run
-                .as_ref()
-                .unwrap()
-                .raft
-                .configuration()
-                .is_joint();
+            let run = self.nodes[n].run.as_ref().unwrap();
+            let joint = run.raft.configuration().is_joint();
             match (joint, about.kind) {
                 (true, Kind::Change) => self.count(Event::JointEntered),
                 (true, _) => {

@@ -3,7 +3,7 @@
 //! sets has intact disks.
 
 use raft_core::membership::{Change, Configuration, MemberChange, apply};
-use raft_core::{Input, LogId, NodeId, Role};
+use raft_core::{Input, LogId, NodeId};
 
 use crate::broken::Check;
 use crate::events::Event;
@@ -38,10 +38,7 @@ impl World {
 
     /// Nodes that think that they lead.
     pub(crate) fn leaders(&self) -> Vec<usize> {
-        let leads = |n: &usize| {
-            let run = self.nodes[*n].run.as_ref();
-            run.is_some_and(|run| run.raft.role() == Role::Leader)
-        };
+        let leads = |n: &usize| self.nodes[*n].is_leader();
         (0..self.nodes.len()).filter(leads).collect()
     }
 
@@ -67,11 +64,11 @@ impl World {
         {
             return Ok(());
         }
-        let leads = run_leads(self, n);
+        let leads = self.nodes[n].is_leader();
         if leads {
             self.prepare(&change)?;
         }
-        let removes_itself = removed(&change).any(|id| id == self.nodes[n].id);
+        let removes_itself = steps(&change).contains(&MemberChange::Remove(self.nodes[n].id));
         if leads && removes_itself && configuration.votes(self.nodes[n].id) {
             self.count(Event::LeaderRemoved);
         }
@@ -161,12 +158,7 @@ impl World {
 
     /// Starts the nodes that a change names and that do not run: new ones, and those that were shut down.
     fn prepare(&mut self, change: &Change) -> Check {
-        let (Change::Auto(steps) | Change::Simple(steps) | Change::EnterJoint { steps, .. }) =
-            change
-        else {
-            return Ok(());
-        };
-        for step in steps {
+        for step in steps(change) {
             let (MemberChange::AddVoter(id)
             | MemberChange::AddLearner(id)
             | MemberChange::Join(id)) = step
@@ -214,20 +206,9 @@ impl World {
     }
 }
 
-fn run_leads(world: &World, n: usize) -> bool {
-    let run = world.nodes[n].run.as_ref();
-    run.is_some_and(|run| run.raft.role() == Role::Leader)
-}
-
-fn removed(change: &Change) -> impl Iterator<Item = NodeId> {
-    let steps = match change {
-        Change::Auto(steps) | Change::Simple(steps) | Change::EnterJoint { steps, .. } => {
-            &steps[..]
-        }
+fn steps(change: &Change) -> &[MemberChange] {
+    match change {
+        Change::Auto(steps) | Change::Simple(steps) | Change::EnterJoint { steps, .. } => steps,
         Change::LeaveJoint => &[],
-    };
-    steps.iter().filter_map(|step| match step {
-        MemberChange::Remove(id) => Some(*id),
-        _ => None,
-    })
+    }
 }

@@ -1,18 +1,17 @@
 //! Processes and disks: how a node starts, ticks, is paused, writes, applies, and ends.
 
 use raft_core::{
-    DurableMessage, Envelope, Input, LogIndex, Message, NodeId, OpenMessage, Raft, ReadFailure,
-    RequestId, Role, WriteId,
+    DurableMessage, Entry, Envelope, Input, Message, NodeId, OpenMessage, Raft, ReadFailure,
+    RequestId, WriteId,
 };
 
-use crate::broken::{Broken, Check, hold};
+use crate::broken::{Broken, Check, fail, hold};
 use crate::claims::check_release;
 use crate::events::Event;
 use crate::fate::TICK;
 use crate::machine::{Machine, entry_hash};
 use crate::node::{Life, Run, Work};
 use crate::shadow::Shadow;
-use crate::step::Context;
 use crate::time::Happening;
 use crate::world::World;
 
@@ -35,13 +34,7 @@ impl World {
         let shadow = Shadow::of(&node.disk, &node.config.initial);
         let raft = match Raft::new(node.config.clone(), recovered) {
             Ok(raft) => raft,
-            Err(error) => {
-                let detail = format!("node {} does not start: {error}", node.id);
-                return Err(Broken {
-                    invariant: "restart",
-                    detail,
-                });
-            }
+            Err(error) => fail!("restart", "node {} does not start: {error}", node.id),
         };
         hold!(
             raft.term() >= node.claimed_term,
@@ -52,12 +45,9 @@ impl World {
             raft.term()
         );
         node.run = Some(Run::new(raft, self.now, shadow, machine));
-        let start = node.config.start;
+        let (id, start) = (node.id, node.config.start);
         self.plan_tick(n);
-        if self.trace {
-            let id = self.nodes[n].id;
-            self.tell(format_args!("n{id} STARTS, run {start}"));
-        }
+        self.tell(format_args!("n{id} STARTS, run {start}"));
         if torn {
             self.count(Event::TornRecord);
         }
@@ -70,20 +60,16 @@ impl World {
     /// The state machine as its own disk has it, or else as the snapshot has it. Says whether it comes back
     /// behind a log that is known to hold more.
     fn restore_machine(&mut self, n: usize) -> Result<(Machine, bool), Broken> {
-        let node = &self.nodes[n];
+        let (id, node) = (self.nodes[n].id, &self.nodes[n]);
         let of_snapshot = match &node.disk.snapshot {
             None => Machine::default(),
             Some(meta) => match node.file(meta) {
                 Some(file) if file.durable => file.machine,
-                _ => {
-                    return Err(Broken {
-                        invariant: "snapshot-file",
-                        detail: format!(
-                            "node {} starts without the file of {}",
-                            node.id, meta.last
-                        ),
-                    });
-                }
+                _ => fail!(
+                    "snapshot-file",
+                    "node {id} starts without the file of {}",
+                    meta.last
+                ),
             },
         };
         let own = node
@@ -124,7 +110,7 @@ impl World {
         run.clock = clock;
         run.ticks += 1;
         self.plan_tick(n);
-        self.step(n, Input::Tick, Context::None)
+        self.say(n, Input::Tick)
     }
 
     /// A node's process stops for a while, and its clock does not.
@@ -136,10 +122,7 @@ impl World {
         node.paused_until = Some(until);
         let start = node.config.start;
         self.plan.at(until, Happening::Resume { node: n, start });
-        if self.trace {
-            let id = self.nodes[n].id;
-            self.tell(format_args!("n{id} PAUSES"));
-        }
+        self.tell(format_args!("n{} PAUSES", self.nodes[n].id));
     }
 
     /// What waited comes first, then the time that passed.
@@ -149,11 +132,7 @@ impl World {
         }
         self.nodes[n].paused_until = None;
         let start = self.nodes[n].config.start;
-        let leads = self.nodes[n]
-            .run
-            .as_ref()
-            .is_some_and(|run| run.raft.role() == Role::Leader);
-        self.count(if leads {
+        self.count(if self.nodes[n].is_leader() {
             Event::LeaderPaused
         } else {
             Event::FollowerPaused
@@ -172,7 +151,7 @@ impl World {
         self.plan_tick(n);
         match ticks {
             0 => Ok(()),
-            ticks => self.step(n, Input::Paused { ticks }, Context::None),
+            ticks => self.say(n, Input::Paused { ticks }),
         }
     }
 
@@ -191,7 +170,7 @@ impl World {
         if answers && envelope.message.term() == run.raft.term() {
             run.heard[from] = run.ticks + 1;
         }
-        self.step(n, Input::Received(envelope), Context::None)
+        self.say(n, Input::Received(envelope))
     }
 
     /// A connection is found broken. If the peer's process is down, nobody answers the redial; what the network
@@ -208,7 +187,7 @@ impl World {
             true => Input::PeerGone(peer),
             false => Input::PeerUnreachable(peer),
         };
-        self.step(n, input, Context::None)
+        self.say(n, input)
     }
 
     /// Plans the next sync, if something waits.
@@ -221,8 +200,8 @@ impl World {
             return;
         }
         run.sync_due = true;
-        let (at, start) = (self.now.max(node.stalled_until) + delay, node.config.start);
-        self.plan.at(at, Happening::Sync { node: n, start });
+        let at = self.now.max(node.stalled_until) + delay;
+        self.schedule(at, n, move |world| world.sync(n));
     }
 
     /// Some of what waits becomes durable, and what waited for that is said; or the disk fails.
@@ -262,15 +241,7 @@ impl World {
         }
         self.nodes[n].collect_files();
         let at = self.now + self.random.below(self.fate.sync.0 + 1);
-        let (start, through) = (self.nodes[n].config.start, synced.through);
-        self.plan.at(
-            at,
-            Happening::Persisted {
-                node: n,
-                start,
-                through,
-            },
-        );
+        self.schedule(at, n, move |world| world.persisted(n, synced.through));
         self.plan_sync(n);
         Ok(())
     }
@@ -297,26 +268,21 @@ impl World {
         if run.installing.is_some_and(|write| write <= through) {
             run.installing = None;
         }
-        self.step(n, Input::Persisted { through }, Context::None)
+        self.say(n, Input::Persisted { through })
     }
 
-    pub(crate) fn read_log(
+    pub(crate) fn entries_read(
         &mut self,
         n: usize,
         request: RequestId,
-        from: LogIndex,
-        through: LogIndex,
-        bytes_max: usize,
+        result: Result<Vec<Entry>, ReadFailure>,
     ) -> Check {
-        let node = &mut self.nodes[n];
-        node.run.as_mut().unwrap().log_reads -= 1;
-        let result = node.disk.read(from, through, bytes_max);
         match &result {
             Ok(_) => self.count(Event::FedFromDisk),
             Err(ReadFailure::Compacted) => self.count(Event::ReadCompacted),
             Err(_) => {}
         }
-        self.step(n, Input::EntriesRead { request, result }, Context::None)
+        self.say(n, Input::EntriesRead { request, result })
     }
 
     pub(crate) fn plan_apply(&mut self, n: usize) {
@@ -327,9 +293,7 @@ impl World {
             return;
         }
         run.apply_due = true;
-        let start = node.config.start;
-        self.plan
-            .at(self.now + delay, Happening::Apply { node: n, start });
+        self.schedule(self.now + delay, n, move |world| world.apply(n));
     }
 
     /// The state machine takes some of its work; what waited for that is answered.
@@ -358,7 +322,7 @@ impl World {
         Ok(())
     }
 
-    fn apply_entry(&mut self, n: usize, entry: &raft_core::Entry) -> Check {
+    fn apply_entry(&mut self, n: usize, entry: &Entry) -> Check {
         let node = &mut self.nodes[n];
         let run = node.run.as_mut().unwrap();
         let fits = run.machine.applied.next() == entry.id.index;
@@ -386,10 +350,11 @@ impl World {
     fn restore(&mut self, n: usize, meta: &raft_core::SnapshotMeta) -> Check {
         let node = &mut self.nodes[n];
         let Some(file) = node.file(meta).cloned() else {
-            return Err(Broken {
-                invariant: "snapshot-file",
-                detail: format!("node {} has no file of {} to restore", node.id, meta.last),
-            });
+            let (id, last) = (node.id, meta.last);
+            fail!(
+                "snapshot-file",
+                "node {id} has no file of {last} to restore"
+            );
         };
         let run = node.run.as_mut().unwrap();
         let applied = run.machine.applied;

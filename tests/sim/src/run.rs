@@ -4,12 +4,12 @@ use std::cell::RefCell;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Once;
 
-use crate::broken::Broken;
+use crate::broken::{Broken, Check, fail};
 use crate::events::Counts;
 use crate::world::World;
 
 /// What came of a seed.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 pub struct Outcome {
     /// Which seed.
     pub seed: u64,
@@ -53,40 +53,24 @@ fn run_one(seed: u64, trace: bool) -> Outcome {
     keep_panics_quiet();
     let mut outcome = Outcome {
         seed,
-        steps: 0,
-        digest: 0,
-        counts: Counts::default(),
-        broken: None,
+        ..Outcome::default()
     };
-    let lived = catch_unwind(AssertUnwindSafe(|| {
-        let mut world = match World::new(seed, trace) {
-            Ok(world) => world,
-            Err(broken) => return (0, 0, Counts::default(), Some(broken)),
-        };
-        // A panic of the core is told with all that was counted before it.
-        let end = catch_unwind(AssertUnwindSafe(|| world.live()));
-        let broken = match end {
-            Ok(result) => result.err(),
-            Err(_) => Some(panicked()),
-        };
-        (world.steps, world.digest, world.counts, broken)
-    }));
-    match lived {
-        Ok((steps, digest, counts, broken)) => {
-            outcome.steps = steps;
-            outcome.digest = digest;
-            outcome.counts = counts;
-            outcome.broken = broken;
-        }
-        Err(_) => outcome.broken = Some(panicked()),
-    }
+    let result = catch_panic(|| {
+        let mut world = World::new(seed, trace)?;
+        // Catch a panic here too, so that the outcome includes the counts up to the panic.
+        let result = catch_panic(|| world.live());
+        (outcome.steps, outcome.digest) = (world.steps, world.digest);
+        outcome.counts = world.counts;
+        result
+    });
+    outcome.broken = result.err();
     outcome
 }
 
-fn panicked() -> Broken {
-    let words = PANIC.with(|panic| panic.borrow_mut().take());
-    Broken {
-        invariant: "no-panic",
-        detail: words.unwrap_or_default().replace('\n', " "),
-    }
+/// Turns a panic into a violation of `no-panic`.
+fn catch_panic(check: impl FnOnce() -> Check) -> Check {
+    catch_unwind(AssertUnwindSafe(check)).unwrap_or_else(|_| {
+        let message = PANIC.take().unwrap_or_default();
+        fail!("no-panic", "{}", message.replace('\n', " "))
+    })
 }

@@ -30,13 +30,13 @@ impl Shadow {
             None => (LogIndex::ZERO, initial.clone()),
         };
         let mut shadow = Self {
-            start: disk.log_start,
+            start: disk.log.start,
             terms: VecDeque::new(),
             sizes: VecDeque::new(),
             base,
             configurations: Vec::new(),
         };
-        for entry in &disk.log {
+        for entry in &disk.log.entries {
             shadow.push(entry);
         }
         shadow

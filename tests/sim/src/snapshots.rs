@@ -6,7 +6,7 @@
 
 use raft_core::{Input, InstallSnapshot, NodeId, SnapshotMeta};
 
-use crate::broken::{Broken, Check, hold};
+use crate::broken::{Check, fail, hold};
 use crate::events::Event;
 use crate::fate::TICK;
 use crate::node::File;
@@ -33,9 +33,7 @@ impl World {
             durable,
         });
         let at = self.now + self.random.between(100, 4 * TICK);
-        let (node, start) = (n, node.config.start);
-        self.plan
-            .at(at, Happening::SnapshotWritten { node, start, meta });
+        self.schedule(at, n, move |world| world.snapshot_written(n, meta));
         Ok(())
     }
 
@@ -45,11 +43,7 @@ impl World {
             return Ok(());
         };
         file.durable = true;
-        self.step(
-            n,
-            Input::SnapshotTaken(meta.clone()),
-            crate::step::Context::None,
-        )?;
+        self.say(n, Input::SnapshotTaken(meta.clone()))?;
         self.drop_unwanted(n, &meta);
         Ok(())
     }
@@ -88,13 +82,11 @@ impl World {
         let start = node.config.start;
         let file = node.file(&message.snapshot).filter(|file| file.durable);
         let Some(machine) = file.map(|file| file.machine) else {
-            return Err(Broken {
-                invariant: "snapshot-file",
-                detail: format!(
-                    "node {id} must send snapshot {}, but has no file for it",
-                    message.snapshot.last
-                ),
-            });
+            let last = message.snapshot.last;
+            fail!(
+                "snapshot-file",
+                "node {id} must send snapshot {last}, but has no file for it"
+            );
         };
         let receiver = to.0 as usize - 1;
         let transfer = Box::new(Transfer {
@@ -164,15 +156,8 @@ impl World {
         let (node, start) = (transfer.from, transfer.from_start);
         let to = self.nodes[transfer.to].id;
         let at = self.now + self.random.between(self.fate.delay.0, self.fate.delay.1);
-        self.plan.at(
-            at,
-            Happening::SnapshotSent {
-                node,
-                start,
-                to,
-                arrived,
-            },
-        );
+        let call = Box::new(move |world: &mut Self| world.snapshot_sent(node, to, arrived));
+        self.plan.at(at, Happening::Call { node, start, call });
     }
 
     pub(crate) fn snapshot_sent(&mut self, n: usize, to: NodeId, arrived: bool) -> Check {

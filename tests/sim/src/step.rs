@@ -6,7 +6,7 @@
 
 use raft_core::{
     AppendOutcome, DurableMessage, Effect, Input, Message, NodeId, OpenMessage, PreVoteResponse,
-    ReadFailure, Role, Term,
+    Role, Term,
 };
 
 use crate::broken::Check;
@@ -35,7 +35,6 @@ pub(crate) enum Context {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Kind {
     Tick,
-    Paused,
     PreVote {
         transfer: bool,
     },
@@ -45,16 +44,9 @@ pub(crate) enum Kind {
     FromLeader(Term),
     AppendRefused,
     TimeoutNow,
-    Message,
     SnapshotReceived,
-    Propose,
-    Read,
     Change,
-    Transfer,
     Persisted,
-    EntriesRead {
-        compacted: bool,
-    },
     SnapshotTaken,
     Gone,
     Campaign,
@@ -92,7 +84,6 @@ impl About {
 fn kind(input: &Input) -> Kind {
     match input {
         Input::Tick => Kind::Tick,
-        Input::Paused { .. } => Kind::Paused,
         Input::Received(envelope) => match &envelope.message {
             Message::Open(OpenMessage::PreVote(m)) => Kind::PreVote {
                 transfer: m.transfer,
@@ -109,25 +100,17 @@ fn kind(input: &Input) -> Kind {
             Message::Open(OpenMessage::TimeoutNow(_)) => Kind::TimeoutNow,
             Message::Durable(DurableMessage::AppendResponse(m)) => match m.outcome {
                 AppendOutcome::Rejected { .. } => Kind::AppendRefused,
-                AppendOutcome::Accepted { .. } => Kind::Message,
+                AppendOutcome::Accepted { .. } => Kind::Other,
             },
-            _ => Kind::Message,
+            _ => Kind::Other,
         },
         Input::SnapshotReceived { .. } => Kind::SnapshotReceived,
-        Input::Propose(_) => Kind::Propose,
-        Input::ReadIndex(_) => Kind::Read,
         Input::ChangeMembership(_) => Kind::Change,
-        Input::TransferLeadership { .. } => Kind::Transfer,
         Input::Persisted { .. } => Kind::Persisted,
-        Input::EntriesRead { result, .. } => Kind::EntriesRead {
-            compacted: matches!(result, Err(ReadFailure::Compacted)),
-        },
         Input::SnapshotTaken(_) => Kind::SnapshotTaken,
         Input::PeerGone(_) => Kind::Gone,
         Input::Campaign => Kind::Campaign,
-        Input::SnapshotSent { .. } | Input::PeerUnreachable(_) | Input::PeerForgot(_) => {
-            Kind::Other
-        }
+        _ => Kind::Other,
     }
 }
 

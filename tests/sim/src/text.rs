@@ -19,7 +19,7 @@ fn entry(entry: &Entry) -> String {
         }
         EntryKind::Command => match Command::decode(&entry.data) {
             Some(c) => format!("{} s{}#{}", entry.id, c.session, c.sequence),
-            None => format!("{} damaged", entry.id),
+            None => format!("{} command", entry.id),
         },
     }
 }
@@ -40,7 +40,9 @@ fn entries(entries: &[Entry]) -> String {
     }
 }
 
-fn message(message: &Message) -> String {
+/// Formats a message in one line.
+#[must_use]
+pub fn format_message(message: &Message) -> String {
     match message {
         Message::Open(message) => open(message),
         Message::Durable(message) => durable(message),
@@ -107,7 +109,7 @@ pub(crate) fn durable(message: &DurableMessage) -> String {
 /// An input in one line.
 pub(crate) fn input(input: &Input) -> String {
     match input {
-        Input::Received(e) => format!("from n{}: {}", e.from, message(&e.message)),
+        Input::Received(e) => format!("from n{}: {}", e.from, format_message(&e.message)),
         Input::SnapshotReceived { from, message } => {
             format!(
                 "from n{from}: snapshot of {} t{}",

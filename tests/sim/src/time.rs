@@ -1,12 +1,12 @@
 //! Virtual time and the event queue. Simultaneous events occur in the order in which they were scheduled.
 
-use std::cmp::Reverse;
-use std::collections::BinaryHeap;
+use std::collections::BTreeMap;
 
-use raft_core::{Envelope, InstallSnapshot, LogIndex, NodeId, RequestId, SnapshotMeta, WriteId};
+use raft_core::{Envelope, InstallSnapshot};
 
+use crate::broken::Check;
 use crate::machine::Machine;
-use crate::node::Ready;
+use crate::world::World;
 
 /// A message on its way.
 #[derive(Clone, Debug)]
@@ -22,56 +22,21 @@ pub(crate) struct Frame {
 }
 
 /// Something that is going to happen. What is bound to a run of a node comes to nothing if that has ended.
-#[derive(Clone, Debug)]
 pub(crate) enum Happening {
     /// A node's clock reads `clock`.
     Tick { node: usize, start: u64, clock: u64 },
     /// A message arrives.
     Arrive(Box<Frame>),
-    /// A disk syncs some of what waits.
-    Sync { node: usize, start: u64 },
-    /// A node is told that a write is durable.
-    Persisted {
+    /// A local operation of a node completes, for example a sync.
+    Call {
         node: usize,
         start: u64,
-        through: WriteId,
-    },
-    /// A node's disk is read for it.
-    ReadLog {
-        node: usize,
-        start: u64,
-        request: RequestId,
-        from: LogIndex,
-        through: LogIndex,
-        bytes_max: usize,
-    },
-    /// A state machine takes some of its work.
-    Apply { node: usize, start: u64 },
-    /// A node's own snapshot is durable.
-    SnapshotWritten {
-        node: usize,
-        start: u64,
-        meta: SnapshotMeta,
+        call: Box<dyn FnOnce(&mut World) -> Check>,
     },
     /// A snapshot's file is through the network, or not.
     SnapshotArrives(Box<Transfer>),
     /// It is durable at the receiver.
     SnapshotStored(Box<Transfer>),
-    /// The sender is told.
-    SnapshotSent {
-        node: usize,
-        start: u64,
-        to: NodeId,
-        arrived: bool,
-    },
-    /// A connection is found to be broken; nobody answers the redial if the process is gone, or if the network
-    /// refuses it in its place.
-    Disconnected {
-        node: usize,
-        start: u64,
-        peer: NodeId,
-        refused: bool,
-    },
     /// A pause ends.
     Resume { node: usize, start: u64 },
     /// A node is started.
@@ -84,12 +49,6 @@ pub(crate) enum Happening {
     },
     /// A client begins something, or loses its patience.
     ClientWakes { client: usize, attempt: u64 },
-    /// A read is answered.
-    AnswerRead {
-        node: usize,
-        start: u64,
-        ready: Ready,
-    },
     /// Fate strikes, once in each tick of the right time.
     Strike,
 }
@@ -110,38 +69,18 @@ impl Happening {
     pub(crate) fn bound_to(&self) -> Option<(usize, u64)> {
         match self {
             Self::Tick { node, start, .. }
-            | Self::Sync { node, start }
-            | Self::Persisted { node, start, .. }
-            | Self::ReadLog { node, start, .. }
-            | Self::Apply { node, start }
-            | Self::SnapshotWritten { node, start, .. }
-            | Self::SnapshotSent { node, start, .. }
-            | Self::Disconnected { node, start, .. }
-            | Self::Resume { node, start }
-            | Self::AnswerRead { node, start, .. } => Some((*node, *start)),
-            Self::Arrive(_)
-            | Self::SnapshotArrives(_)
-            | Self::SnapshotStored(_)
-            | Self::Start { .. }
-            | Self::Request { .. }
-            | Self::ClientWakes { .. }
-            | Self::Strike => None,
+            | Self::Call { node, start, .. }
+            | Self::Resume { node, start } => Some((*node, *start)),
+            _ => None,
         }
     }
 
     /// The node whose process is needed, which may be paused.
     pub(crate) fn process(&self) -> Option<usize> {
         match self {
-            Self::Tick { node, .. }
-            | Self::Sync { node, .. }
-            | Self::Persisted { node, .. }
-            | Self::ReadLog { node, .. }
-            | Self::Apply { node, .. }
-            | Self::SnapshotWritten { node, .. }
-            | Self::SnapshotSent { node, .. }
-            | Self::Disconnected { node, .. }
-            | Self::Request { node, .. }
-            | Self::AnswerRead { node, .. } => Some(*node),
+            Self::Tick { node, .. } | Self::Call { node, .. } | Self::Request { node, .. } => {
+                Some(*node)
+            }
             Self::Arrive(frame) => Some(frame.envelope.to.0 as usize - 1),
             Self::SnapshotStored(transfer) | Self::SnapshotArrives(transfer) => Some(transfer.to),
             Self::Resume { .. } | Self::Start { .. } | Self::ClientWakes { .. } | Self::Strike => {
@@ -151,47 +90,20 @@ impl Happening {
     }
 }
 
-struct Planned {
-    at: u64,
-    number: u64,
-    what: Happening,
-}
-
-impl PartialEq for Planned {
-    fn eq(&self, other: &Self) -> bool {
-        self.number == other.number
-    }
-}
-
-impl Eq for Planned {}
-
-impl PartialOrd for Planned {
-    fn partial_cmp(&self, other: &Self) -> Option<std::cmp::Ordering> {
-        Some(self.cmp(other))
-    }
-}
-
-impl Ord for Planned {
-    fn cmp(&self, other: &Self) -> std::cmp::Ordering {
-        Reverse((self.at, self.number)).cmp(&Reverse((other.at, other.number)))
-    }
-}
-
 /// What is going to happen.
 #[derive(Default)]
 pub(crate) struct Plan {
-    heap: BinaryHeap<Planned>,
+    events: BTreeMap<(u64, u64), Happening>,
     planned: u64,
 }
 
 impl Plan {
     pub(crate) fn at(&mut self, at: u64, what: Happening) {
         self.planned += 1;
-        let number = self.planned;
-        self.heap.push(Planned { at, number, what });
+        self.events.insert((at, self.planned), what);
     }
 
     pub(crate) fn next(&mut self) -> Option<(u64, Happening)> {
-        self.heap.pop().map(|planned| (planned.at, planned.what))
+        self.events.pop_first().map(|((at, _), what)| (at, what))
     }
 }

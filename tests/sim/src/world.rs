@@ -122,13 +122,25 @@ impl World {
 
     pub(crate) fn count(&mut self, event: Event) {
         self.counts.add(event);
+        self.tell(format_args!("* {}", event.words()));
+    }
+
+    /// Prints a line of the trace, if tracing is on.
+    pub(crate) fn tell(&self, words: std::fmt::Arguments<'_>) {
         if self.trace {
-            self.tell(format_args!("* {}", event.words()));
+            println!("{:9.3}  {words}", self.now as f64 / TICK as f64);
         }
     }
 
-    pub(crate) fn tell(&self, words: std::fmt::Arguments<'_>) {
-        println!("{:9.3}  {words}", self.now as f64 / TICK as f64);
+    /// Schedules `call` for the current process of `node`. It waits during a pause, and a crash cancels it.
+    pub(crate) fn schedule(
+        &mut self,
+        at: u64,
+        node: usize,
+        call: impl FnOnce(&mut Self) -> Check + 'static,
+    ) {
+        let (start, call) = (self.nodes[node].config.start, Box::new(call));
+        self.plan.at(at, Happening::Call { node, start, call });
     }
 
     /// Lets the next thing happen.
@@ -158,29 +170,9 @@ impl World {
         match what {
             Happening::Tick { node, clock, .. } => self.tick(node, clock),
             Happening::Arrive(frame) => self.arrive(*frame),
-            Happening::Sync { node, .. } => self.sync(node),
-            Happening::Persisted { node, through, .. } => self.persisted(node, through),
-            Happening::ReadLog {
-                node,
-                request,
-                from,
-                through,
-                bytes_max,
-                ..
-            } => self.read_log(node, request, from, through, bytes_max),
-            Happening::Apply { node, .. } => self.apply(node),
-            Happening::SnapshotWritten { node, meta, .. } => self.snapshot_written(node, meta),
+            Happening::Call { call, .. } => call(self),
             Happening::SnapshotArrives(transfer) => self.snapshot_arrives(transfer),
             Happening::SnapshotStored(transfer) => self.snapshot_stored(*transfer),
-            Happening::SnapshotSent {
-                node, to, arrived, ..
-            } => self.snapshot_sent(node, to, arrived),
-            Happening::Disconnected {
-                node,
-                peer,
-                refused,
-                ..
-            } => self.disconnected(node, peer, refused),
             Happening::Resume { node, .. } => self.resume(node),
             Happening::Start { node } => self.start(node),
             Happening::Request {
@@ -189,7 +181,6 @@ impl World {
                 attempt,
             } => self.request(node, client, attempt),
             Happening::ClientWakes { client, attempt } => self.client_wakes(client, attempt),
-            Happening::AnswerRead { node, ready, .. } => self.answer_read(node, ready),
             Happening::Strike => {
                 self.plan.at(self.now + TICK, Happening::Strike);
                 self.strike()

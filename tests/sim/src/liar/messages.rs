@@ -12,10 +12,10 @@ use raft_core::{
 };
 
 use super::choices::Choices;
-use super::written::Written;
+use crate::log::Log;
 
 /// A message that may well be right.
-pub(super) fn message(raft: &Raft, log: &Written, choices: &mut Choices<'_>) -> Option<Message> {
+pub(super) fn message(raft: &Raft, log: &Log, choices: &mut Choices<'_>) -> Option<Message> {
     use DurableMessage as D;
     use OpenMessage as O;
     let (what, term) = (choices.below(14)?, choices.term(raft.term())?);
@@ -91,7 +91,7 @@ pub(super) fn message(raft: &Raft, log: &Written, choices: &mut Choices<'_>) -> 
 /// A snapshot that comes in.
 pub(super) fn snapshot(
     raft: &Raft,
-    log: &Written,
+    log: &Log,
     choices: &mut Choices<'_>,
 ) -> Option<InstallSnapshot> {
     Some(InstallSnapshot {
@@ -104,7 +104,7 @@ pub(super) fn snapshot(
 }
 
 /// The name of an entry that the node has, or might have.
-fn id(raft: &Raft, log: &Written, choices: &mut Choices<'_>) -> Option<LogId> {
+fn id(raft: &Raft, log: &Log, choices: &mut Choices<'_>) -> Option<LogId> {
     let index = choices.index(raft.last().index)?;
     let wrong = choices.byte()?;
     match log.id_at(index) {
@@ -116,7 +116,7 @@ fn id(raft: &Raft, log: &Written, choices: &mut Choices<'_>) -> Option<LogId> {
 fn append_entries(
     term: Term,
     raft: &Raft,
-    log: &Written,
+    log: &Log,
     choices: &mut Choices<'_>,
 ) -> Option<AppendEntries> {
     let prev = id(raft, log, choices)?;

@@ -29,7 +29,7 @@ pub(super) struct Node {
     raft: Raft,
     disk: Written,
     /// What the disk will be when all writes are done.
-    log: Written,
+    written: Written,
     writes: VecDeque<Persist>,
     reads: VecDeque<Read>,
     sending: BTreeSet<NodeId>,
@@ -71,7 +71,7 @@ impl Node {
         Some(Self {
             config,
             raft: raft.expect("the recovered state is a valid log"),
-            log: disk.clone(),
+            written: disk.clone(),
             disk,
             writes: VecDeque::new(),
             reads: VecDeque::new(),
@@ -102,7 +102,7 @@ impl Node {
                     255 => NodeId(2),
                     _ => ID,
                 };
-                let message = messages::message(&self.raft, &self.log, choices)?;
+                let message = messages::message(&self.raft, &self.written.log, choices)?;
                 self.step(Input::Received(Envelope { from, to, message }));
             }
             14..17 => {
@@ -142,7 +142,7 @@ impl Node {
             }
             26 => {
                 let from = choices.peer()?;
-                let message = messages::snapshot(&self.raft, &self.log, choices)?;
+                let message = messages::snapshot(&self.raft, &self.written.log, choices)?;
                 self.step(Input::SnapshotReceived { from, message });
             }
             27 => {
@@ -215,26 +215,11 @@ impl Node {
         let Some(read) = self.reads.pop_front() else {
             return;
         };
-        let mut entries: Vec<Entry> = Vec::new();
-        let mut bytes = 0;
-        for index in (read.from.0..=read.through.0).map(LogIndex) {
-            match self.disk.get(index) {
-                Some(entry) if bytes < read.bytes_max => {
-                    bytes += entry.size_bytes();
-                    entries.push(entry.clone());
-                }
-                _ => break,
-            }
+        let mut result = self.disk.log.read(read.from, read.through, read.bytes_max);
+        if how > 250 && !matches!(result, Err(ReadFailure::Compacted)) {
+            self.disk_failed = true;
+            result = Err(ReadFailure::Failed("no such entry".to_owned()));
         }
-        let result = if read.from <= self.disk.start.index {
-            Err(ReadFailure::Compacted)
-        } else if entries.is_empty() || how > 250 {
-            // What is not there can have been cut off only since, and by then nobody waits for it.
-            self.disk_failed |= how > 250;
-            Err(ReadFailure::Failed("no such entry".to_owned()))
-        } else {
-            Ok(entries)
-        };
         let request = read.request;
         self.step(Input::EntriesRead { request, result });
     }
@@ -250,7 +235,7 @@ impl Node {
         self.reads.clear();
         self.sending.clear();
         self.asked.clear();
-        self.log = self.disk.clone();
+        self.written = self.disk.clone();
         let covered = |s: &SnapshotMeta| s.last.index;
         let covered = self.disk.snapshot.as_ref().map_or(LogIndex::ZERO, covered);
         // A state machine with a disk of its own comes back with what it had.
@@ -277,10 +262,17 @@ impl Node {
         }
         assert_eq!(self.raft.invariants(), Ok(()));
         let status = (self.raft.term(), self.raft.last(), self.raft.log_start());
-        let written = (self.log.hard_state.term, self.log.last(), self.log.start);
+        let written = (
+            self.written.hard_state.term,
+            self.written.log.last(),
+            self.written.log.start,
+        );
         assert_eq!(status, written, "the core's state differs from its writes");
         let durable = self.raft.durable();
-        let (on_disk, known) = (self.disk.id_at(durable), self.log.id_at(durable));
+        let (on_disk, known) = (
+            self.disk.log.id_at(durable),
+            self.written.log.id_at(durable),
+        );
         let replaced = on_disk.is_none() || known.is_none();
         assert!(replaced || on_disk == known, "{durable} is not durable");
         assert_eq!(self.raft.handed_out(), self.handed_out);
@@ -289,7 +281,7 @@ impl Node {
     fn carry_out(&mut self, effect: Effect) {
         match effect {
             Effect::Persist(persist) => {
-                self.log.write(&persist);
+                self.written.write(&persist);
                 self.writes.push_back(persist);
             }
             Effect::Send { to, .. } => assert_ne!(to, ID),
@@ -310,7 +302,7 @@ impl Node {
                 through,
                 bytes_max,
             } => {
-                assert!(from <= through && through <= self.log.last().index);
+                assert!(from <= through && through <= self.written.log.last().index);
                 self.reads.push_back(Read {
                     request,
                     from,
@@ -332,10 +324,12 @@ impl Node {
             }
             Effect::RoleChanged { role, .. } => {
                 let stands = matches!(role, Role::Leader | Role::Candidate);
-                assert!(!stands || self.log.hard_state.voted_for == Some(ID));
+                assert!(!stands || self.written.hard_state.voted_for == Some(ID));
             }
             Effect::Appended { first, count, term } => {
-                assert!(count == 0 || self.log.id_at(first) == Some(LogId::new(term, first)));
+                assert!(
+                    count == 0 || self.written.log.id_at(first) == Some(LogId::new(term, first))
+                );
             }
             Effect::Rejected(_)
             | Effect::ConfigurationChanged(_)
@@ -347,10 +341,13 @@ impl Node {
 
     fn hand_out(&mut self, commit: &Commit) {
         assert!(commit.through > self.handed_out);
-        assert!(commit.through <= self.disk.last().index, "not on the disk");
+        assert!(
+            commit.through <= self.disk.log.last().index,
+            "not on the disk"
+        );
         for entry in commit.entries.iter() {
             assert!(entry.id.index > self.handed_out);
-            assert_eq!(self.disk.get(entry.id.index), Some(entry));
+            assert_eq!(self.disk.log.get(entry.id.index), Some(entry));
         }
         let last = commit.entries.last().map(|entry| entry.id.index);
         assert!(last.is_none_or(|last| last == commit.through));
@@ -379,8 +376,8 @@ fn found(choices: &mut Choices<'_>) -> Option<Written> {
                 Bytes::from(vec![what; usize::from(what)]),
             ),
         };
-        let entry = Entry::new(term, disk.last().index.next(), kind, data);
-        disk.entries.push_back(entry);
+        let entry = Entry::new(term, disk.log.last().index.next(), kind, data);
+        disk.log.entries.push_back(entry);
     }
     disk.hard_state.term = Term(term.0 + u64::from(choices.below(2)?));
     if disk.hard_state.term > Term(0) {
@@ -388,15 +385,15 @@ fn found(choices: &mut Choices<'_>) -> Option<Written> {
         disk.hard_state.voted_for = (vote > 0).then_some(NodeId(vote.into()));
     }
     let (covered, margin) = (u64::from(choices.below(10)?), u64::from(choices.below(4)?));
-    if let Some(last) = disk.id_at(LogIndex(covered)).filter(|_| covered > 0) {
+    if let Some(last) = disk.log.id_at(LogIndex(covered)).filter(|_| covered > 0) {
         let configuration = Configuration::of([1, 2, 3].map(NodeId));
         let configuration = configuration.into();
         disk.snapshot = Some(SnapshotMeta {
             last,
             configuration,
         });
-        while disk.start.index.0 + margin < covered {
-            disk.start = disk.entries.pop_front()?.id;
+        while disk.log.start.index.0 + margin < covered {
+            disk.log.start = disk.log.entries.pop_front()?.id;
         }
     }
     Some(disk)
