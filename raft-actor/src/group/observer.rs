@@ -135,7 +135,7 @@ impl Observer {
     /// This node has taken a snapshot.
     pub(crate) fn snapshot_taken(&self, took: Duration) {
         self.metrics.snapshot_event(SnapshotEvent::Taken);
-        self.metrics.snapshot_written(took);
+        self.metrics.node.snapshot_duration.record(took);
     }
 
     /// These writes are about to be handed to the storage.
@@ -143,8 +143,8 @@ impl Observer {
         let Some(last) = persists.last() else { return };
         self.writing.push_back((last.write, now));
         let entries = persists.iter().flat_map(|persist| persist.append.iter());
-        self.metrics
-            .appended(entries.map(|entry| entry.size_bytes() as u64).sum());
+        let bytes = entries.map(|entry| entry.size_bytes() as u64).sum();
+        self.metrics.node.appended_bytes.increment(bytes);
     }
 
     /// Logs a warning when a write has been pending for too long.
@@ -174,8 +174,9 @@ impl Observer {
         };
         self.writing.drain(..done);
         let took = since.saturating_duration_since(oldest);
-        self.metrics
-            .written(u32::try_from(done).unwrap_or(u32::MAX), took);
+        let writes = u32::try_from(done).unwrap_or(u32::MAX);
+        self.metrics.node.write_batch_size.record_size(writes);
+        self.metrics.node.write_duration.record(took);
     }
 }
 
@@ -222,7 +223,7 @@ impl<P: Ports> Group<P> {
             self.renew_span(signs.term, signs.role);
             if signs.leader.is_some() && signs.leader != self.observer.last_leader {
                 self.observer.last_leader = signs.leader;
-                self.observer.metrics.leader_changed();
+                self.observer.metrics.node.leader_changes.increment(1);
             }
         }
         if now >= self.observer.next_sample {
@@ -254,13 +255,16 @@ impl<P: Ports> Group<P> {
         let (applied, waiting) = (self.ports.applied().index.0, self.queue.waiting_count());
         let metrics = &mut self.observer.metrics;
         metrics.sample(status.as_ref(), applied, waiting);
-        metrics.sample_unapplied(self.backlog.bytes());
+        metrics
+            .node
+            .unapplied_bytes
+            .set(self.backlog.bytes() as f64);
         metrics.sample_tls(self.ports.tls_stats());
         if let Some(status) = &status {
             metrics.sample_membership(&status.configuration, leading.is_some(), tolerance.as_ref());
         }
         for (id, stats, lag, healthy) in peers {
-            metrics.sample_peer(id, &stats, lag, healthy);
+            metrics.peer(id).sample(&stats, lag, healthy);
         }
         match self.observer.alarm.sees(tolerance.as_ref(), now) {
             Some(Notice::Reduced(tolerance)) => {

@@ -1,20 +1,19 @@
-//! The metrics of the protocol, the disk, the snapshots, the membership and the certificate of a node.
+//! The metrics of the protocol, the disk, the snapshots, the membership, the peers and the certificate of a node.
 //!
 //! Invariant: when the node ends, for whatever reason, its gauges no longer show a leader or a connection.
 
 use std::collections::BTreeMap;
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::{SystemTime, UNIX_EPOCH};
 
 use raft_core::membership::Configuration;
 use raft_core::{NodeId, Role, Status};
 use raft_net::{PeerStats, TlsStats};
 
-use super::peers::PeerMetrics;
-use super::registry::{Counter, Gauge, Histogram, Registry};
-use super::{exact, flag};
+use super::registry::{Counter, Gauge, Registry};
+use super::table::{NodeSeries, PeerSeries};
 use crate::FailureTolerance;
 
-/// What happens to snapshots.
+/// The events that `raft_snapshots_total` counts.
 #[derive(Clone, Copy)]
 pub(crate) enum SnapshotEvent {
     Taken,
@@ -40,33 +39,16 @@ pub(crate) enum ChangeOutcome {
 /// The labels of [`ChangeOutcome`]s, in the same order.
 const CHANGE_OUTCOMES: [&str; 5] = ["committed", "unneeded", "refused", "timed_out", "deposed"];
 
-/// See the [module](self).
+/// The values of the label `reason` for messages to a peer that were not sent.
+const DROP_REASONS: [&str; 4] = ["full", "not_connected", "too_large", "lost"];
+
+/// The metrics that the group of a node updates.
 pub(crate) struct NodeMetrics {
     registry: Registry,
-    proposals_waiting: Gauge,
-    term: Gauge,
-    is_leader: Gauge,
-    has_leader: Gauge,
-    leader_changes: Counter,
-    last: Gauge,
-    durable: Gauge,
-    commit: Gauge,
-    applied: Gauge,
-    log_start: Gauge,
-    snapshot: Gauge,
-    write_duration: Histogram,
-    write_batches: Histogram,
-    appended_bytes: Counter,
-    unapplied_bytes: Gauge,
+    pub(crate) node: NodeSeries,
     snapshots: [Counter; SNAPSHOT_EVENTS.len()],
-    snapshot_duration: Histogram,
-    tolerance: Gauge,
-    tolerance_possible: Gauge,
-    voters: Gauge,
-    learners: Gauge,
     changes: [Counter; CHANGE_OUTCOMES.len()],
-    tls_left: Gauge,
-    /// Only with TLS.
+    /// `None` without TLS, so that the series is absent.
     tls_expiry: Option<Gauge>,
     tls_loaded: Counter,
     tls_failed: Counter,
@@ -75,36 +57,13 @@ pub(crate) struct NodeMetrics {
 
 impl NodeMetrics {
     pub(crate) fn new(registry: &Registry) -> Self {
-        let gauge = |name| registry.gauge(name, &[]);
-        let count = |name| registry.counter(name, &[]);
         let outcome = |name, outcome| registry.counter(name, &[("outcome", outcome)]);
-        let snapshots = SNAPSHOT_EVENTS
-            .map(|event| registry.counter("raft_snapshots_total", &[("event", event)]));
+        let event = |event| registry.counter("raft_snapshots_total", &[("event", event)]);
         Self {
             registry: registry.clone(),
-            proposals_waiting: gauge("raft_proposals_waiting"),
-            term: gauge("raft_term"),
-            is_leader: gauge("raft_is_leader"),
-            has_leader: gauge("raft_has_leader"),
-            leader_changes: count("raft_leader_changes_total"),
-            last: gauge("raft_last_index"),
-            durable: gauge("raft_durable_index"),
-            commit: gauge("raft_commit_index"),
-            applied: gauge("raft_applied_index"),
-            log_start: gauge("raft_log_start_index"),
-            snapshot: gauge("raft_snapshot_index"),
-            write_duration: registry.histogram("raft_write_duration_seconds"),
-            write_batches: registry.histogram("raft_write_batch_size"),
-            appended_bytes: count("raft_log_appended_bytes_total"),
-            unapplied_bytes: gauge("raft_unapplied_bytes"),
-            snapshots,
-            snapshot_duration: registry.histogram("raft_snapshot_duration_seconds"),
-            tolerance: gauge("raft_failure_tolerance"),
-            tolerance_possible: gauge("raft_failure_tolerance_possible"),
-            voters: gauge("raft_voters"),
-            learners: gauge("raft_learners"),
+            node: NodeSeries::new(registry),
+            snapshots: SNAPSHOT_EVENTS.map(event),
             changes: CHANGE_OUTCOMES.map(|label| outcome("raft_changes_total", label)),
-            tls_left: gauge("raft_tls_certificate_left_seconds"),
             tls_expiry: None,
             tls_loaded: outcome("raft_tls_reloads_total", "loaded"),
             tls_failed: outcome("raft_tls_reloads_total", "failed"),
@@ -112,29 +71,8 @@ impl NodeMetrics {
         }
     }
 
-    /// Counts that the node has learned of another leader than the last one.
-    pub(crate) fn leader_changed(&self) {
-        self.leader_changes.increment(1);
-    }
-
-    /// Counts the bytes of entries that are passed to the storage.
-    pub(crate) fn appended(&self, bytes: u64) {
-        self.appended_bytes.increment(bytes);
-    }
-
-    /// Records writes that were synced together, and the time since the first of them was passed to the storage.
-    pub(crate) fn written(&self, writes: u32, took: Duration) {
-        self.write_batches.record_size(writes);
-        self.write_duration.record(took);
-    }
-
     pub(crate) fn snapshot_event(&self, event: SnapshotEvent) {
         self.snapshots[event as usize].increment(1);
-    }
-
-    /// Records how long it took to write a snapshot.
-    pub(crate) fn snapshot_written(&self, took: Duration) {
-        self.snapshot_duration.record(took);
     }
 
     /// Counts a membership change that was requested from this node as the leader.
@@ -149,59 +87,50 @@ impl NodeMetrics {
         leads: bool,
         tolerance: Option<&FailureTolerance>,
     ) {
-        let voters = configuration.voters.len();
-        self.voters.set(exact(voters as u64));
+        let (node, voters) = (&self.node, configuration.voters.len());
+        node.voters.set_count(voters as u64);
         // In a joint configuration, the outgoing voters are not learners yet, even if they will be.
-        self.learners
-            .set(exact(configuration.learners.len() as u64));
-        let now = tolerance.map_or(f64::NAN, |tolerance| exact(tolerance.now as u64));
-        self.tolerance.set(now);
-        let possible = voters.saturating_sub(1) / 2;
-        let possible = if leads {
-            exact(possible as u64)
-        } else {
-            f64::NAN
-        };
-        self.tolerance_possible.set(possible);
+        node.learners.set_count(configuration.learners.len() as u64);
+        let or_nan = |count: Option<usize>| count.map_or(f64::NAN, |count| count as f64);
+        let possible = leads.then_some(voters.saturating_sub(1) / 2);
+        node.tolerance.set(or_nan(tolerance.map(|it| it.now)));
+        node.tolerance_possible.set(or_nan(possible));
     }
 
-    /// Updates the bytes of committed entries that wait to be applied.
-    pub(crate) fn sample_unapplied(&self, bytes: usize) {
-        self.unapplied_bytes.set(exact(bytes as u64));
-    }
-
-    /// Updates the gauges of the protocol. Without a status the node takes no part.
+    /// Updates the gauges of the protocol. `status` is `None` while the protocol is not running.
     pub(crate) fn sample(&self, status: Option<&Status>, applied: u64, waiting: usize) {
-        self.proposals_waiting.set(exact(waiting as u64));
-        self.applied.set(exact(applied));
+        let node = &self.node;
+        node.proposals_waiting.set_count(waiting as u64);
+        node.applied_index.set_count(applied);
         let Some(status) = status else {
-            return self.takes_no_part();
+            return self.clear_leadership();
         };
-        self.is_leader.set(flag(status.role == Role::Leader));
-        self.has_leader.set(flag(status.leader.is_some()));
-        self.term.set(exact(status.term.0));
-        self.last.set(exact(status.last.index.0));
-        self.durable.set(exact(status.durable.0));
-        self.commit.set(exact(status.commit.0));
-        self.log_start.set(exact(status.log_start.index.0));
-        self.snapshot.set(exact(status.snapshot.index.0));
+        node.is_leader.set((status.role == Role::Leader).into());
+        node.has_leader.set(status.leader.is_some().into());
+        node.term.set_count(status.term.0);
+        node.last_index.set_count(status.last.index.0);
+        node.durable_index.set_count(status.durable.0);
+        node.commit_index.set_count(status.commit.0);
+        node.log_start_index.set_count(status.log_start.index.0);
+        node.snapshot_index.set_count(status.snapshot.index.0);
     }
 
-    /// Shows that the node neither leads nor follows.
-    fn takes_no_part(&self) {
-        self.is_leader.set(0.0);
-        self.has_leader.set(0.0);
-        self.tolerance.set(f64::NAN);
-        self.tolerance_possible.set(f64::NAN);
+    /// Sets the gauges to those of a node that neither leads nor follows.
+    fn clear_leadership(&self) {
+        self.node.is_leader.set(0.0);
+        self.node.has_leader.set(0.0);
+        self.node.tolerance.set(f64::NAN);
+        self.node.tolerance_possible.set(f64::NAN);
     }
 
     /// Updates the metrics of the TLS files, if there are any.
     pub(crate) fn sample_tls(&mut self, tls: Option<TlsStats>) {
         let Some(tls) = tls else {
-            return self.tls_left.set(f64::INFINITY);
+            return self.node.tls_left.set(f64::INFINITY);
         };
         let left = tls.not_after.duration_since(SystemTime::now());
-        self.tls_left.set(left.unwrap_or_default().as_secs_f64());
+        let left = left.unwrap_or_default();
+        self.node.tls_left.set(left.as_secs_f64());
         let expiry = tls.not_after.duration_since(UNIX_EPOCH);
         let registry = &self.registry;
         self.tls_expiry
@@ -213,23 +142,13 @@ impl NodeMetrics {
         self.tls_failed.absolute(tls.reloads_failed);
     }
 
-    /// Updates the metrics of a peer, which may be new.
-    pub(crate) fn sample_peer(
-        &mut self,
-        peer: NodeId,
-        stats: &PeerStats,
-        lag: u64,
-        healthy: Option<bool>,
-    ) {
-        self.peer(peer).sample(stats, lag, healthy);
-    }
-
     /// Counts a message of a peer that the protocol has accepted.
     pub(crate) fn message_accepted(&mut self, from: NodeId) {
-        self.peer(from).messages.increment(1);
+        self.peer(from).series.messages.increment(1);
     }
 
-    fn peer(&mut self, peer: NodeId) -> &PeerMetrics {
+    /// Returns the metrics of a peer, and creates them if it is new.
+    pub(crate) fn peer(&mut self, peer: NodeId) -> &PeerMetrics {
         let new = || PeerMetrics::new(&self.registry, peer);
         self.peers.entry(peer).or_insert_with(new)
     }
@@ -237,7 +156,7 @@ impl NodeMetrics {
     /// Removes the series of a node that is no longer a peer, so that alerts about it end.
     pub(crate) fn forget_peer(&mut self, peer: NodeId) {
         if let Some(metrics) = self.peers.remove(&peer) {
-            metrics.clear();
+            metrics.series.clear();
             self.registry.remove("peer", &peer.to_string());
         }
     }
@@ -245,16 +164,63 @@ impl NodeMetrics {
 
 impl Drop for NodeMetrics {
     fn drop(&mut self) {
-        self.takes_no_part();
-        self.proposals_waiting.set(0.0);
+        self.clear_leadership();
+        self.node.proposals_waiting.set(0.0);
         for peer in self.peers.values() {
             peer.sample(&PeerStats::default(), 0, None);
         }
     }
 }
 
+/// The metrics of the connections to one peer.
+pub(crate) struct PeerMetrics {
+    pub(crate) series: PeerSeries,
+    dropped: [Counter; DROP_REASONS.len()],
+}
+
+impl PeerMetrics {
+    fn new(registry: &Registry, peer: NodeId) -> Self {
+        let peer = &*peer.to_string();
+        let dropped = DROP_REASONS.map(|reason| {
+            let labels = [("peer", peer), ("reason", reason)];
+            registry.counter("raft_peer_dropped_frames_total", &labels)
+        });
+        let series = PeerSeries::new(registry, peer);
+        Self { series, dropped }
+    }
+
+    /// Updates all metrics of the peer. `healthy` is unknown on a node that is not the leader.
+    pub(crate) fn sample(&self, stats: &PeerStats, lag: u64, healthy: Option<bool>) {
+        let peer = &self.series;
+        peer.healthy.set(healthy.map_or(f64::NAN, f64::from));
+        peer.connected.set(stats.connected.into());
+        peer.urgent_connected.set(stats.urgent_connected.into());
+        let times = stats.round_trip.map(|trip| (trip.last, trip.smoothed));
+        let (last, smoothed) = times.unwrap_or_default();
+        peer.round_trip.set(last.as_secs_f64());
+        peer.round_trip_smoothed.set(smoothed.as_secs_f64());
+        peer.lag.set_count(lag);
+        peer.queue_frames.set(stats.queued_frames as f64);
+        peer.queue_bytes.set(stats.queued_bytes as f64);
+        peer.queue_frames_max.set(stats.queued_frames_max as f64);
+        peer.queue_bytes_max.set(stats.queued_bytes_max as f64);
+        peer.sent_bytes.absolute(stats.bytes);
+        peer.sent_frames.absolute(stats.frames);
+        peer.dials.absolute(stats.dials);
+        peer.connects.absolute(stats.connects);
+        peer.refusals.absolute(stats.refusals);
+        let [full, not_connected, too_large, lost] = &self.dropped;
+        full.absolute(stats.dropped_full);
+        not_connected.absolute(stats.dropped_not_connected);
+        too_large.absolute(stats.dropped_too_large);
+        lost.absolute(stats.dropped_lost);
+    }
+}
+
 #[cfg(test)]
 mod tests {
+    use std::time::Duration;
+
     use super::*;
 
     fn value(registry: &Registry, name: &str) -> Option<String> {
@@ -282,7 +248,7 @@ mod tests {
     }
 
     #[test]
-    fn the_expiry_is_shown_only_with_tls() {
+    fn the_certificate_expiry_is_exported_only_with_tls() {
         let registry = Registry::new(NodeId(1));
         let mut metrics = NodeMetrics::new(&registry);
         let [left, expiry] =
@@ -307,8 +273,8 @@ mod tests {
             connected: true,
             ..PeerStats::default()
         };
-        metrics.sample_peer(NodeId(2), &stats, 7, Some(true));
-        metrics.is_leader.set(1.0);
+        metrics.peer(NodeId(2)).sample(&stats, 7, Some(true));
+        metrics.node.is_leader.set(1.0);
         let connected = "raft_peer_connected{node=\"1\",peer=\"2\"} ";
         assert!(registry.render().contains(&format!("{connected}1\n")));
         drop(metrics);

@@ -9,13 +9,13 @@ use crate::ProposeError;
 use crate::ledger::Settlement;
 use crate::proposals::ProposalOutcome;
 
-/// See the [module](self).
+/// The number of proposals with each result, and the latency of the committed ones.
 pub(crate) struct Proposals {
-    results: [Counter; RESULTS.len()],
+    results: [Counter; RESULT_LABELS.len()],
     duration: Histogram,
 }
 
-/// The result of a proposal, as far as it is counted.
+/// The result of a proposal, as the label `outcome` distinguishes it.
 #[derive(Clone, Copy)]
 enum ProposalResult {
     Committed,
@@ -35,7 +35,7 @@ enum ProposalResult {
 }
 
 /// The labels of [`ProposalResult`]s, in the same order.
-const RESULTS: [&str; 14] = [
+const RESULT_LABELS: [&str; 14] = [
     "committed",
     "refused",
     "cancelled",
@@ -54,14 +54,14 @@ const RESULTS: [&str; 14] = [
 
 impl Proposals {
     pub(crate) fn new(registry: &Registry) -> Self {
-        let results = RESULTS.map(|result| ("outcome", result));
+        let results = RESULT_LABELS.map(|result| ("outcome", result));
         Self {
             results: results.map(|label| registry.counter("raft_proposals_total", &[label])),
-            duration: registry.histogram("raft_proposal_duration_seconds"),
+            duration: registry.histogram("raft_proposal_duration_seconds", &[]),
         }
     }
 
-    /// Counts a proposal that is answered after this time.
+    /// Counts an answered proposal. `took` is the time since the node received it.
     pub(crate) fn answered(&self, outcome: &ProposalOutcome, took: Duration) {
         let settled = match outcome {
             Ok(settled) => settled,
@@ -131,7 +131,7 @@ mod tests {
         proposals.count(ProposalResult::Committed);
         proposals.count(ProposalResult::Unknown);
         let text = registry.render();
-        for (at, label) in RESULTS.iter().enumerate() {
+        for (at, label) in RESULT_LABELS.iter().enumerate() {
             let is_counted =
                 ["busy", "shutting_down", "invalid", "committed", "unknown"].contains(label);
             let count = u64::from(is_counted);

@@ -1,7 +1,7 @@
 //! The values of a node's metrics.
 //!
 //! Invariants:
-//! - An update changes atomic numbers and never waits. Only creating, removing and reading metrics take a lock.
+//! - An update changes atomic integers and never waits. Only creating, removing and reading metrics take a lock.
 //! - Every metric is in [`ALL`], and has the label `node`.
 
 use std::collections::BTreeMap;
@@ -17,103 +17,128 @@ use super::{ALL, recorders, text};
 
 /// The metrics of one node. Clones share them.
 #[derive(Clone)]
-pub(crate) struct Registry(Arc<Inner>);
+pub(crate) struct Registry(Arc<RegistryState>);
 
-struct Inner {
+struct RegistryState {
     node: String,
-    numbers: Mutex<Numbers>,
+    values: Mutex<Values>,
 }
 
-/// All numbers, by name and labels. Clones share them.
+/// The current values of all series, by name and labels. Clones share them.
 #[derive(Clone, Default)]
-pub(super) struct Numbers {
+pub(super) struct Values {
     pub(super) counters: Families<AtomicU64>,
-    /// The bits of floats.
+    /// Each value is an `f64`, stored with [`f64::to_bits`].
     pub(super) gauges: Families<AtomicU64>,
     pub(super) histograms: Families<Buckets>,
 }
 
-/// Metrics of one kind: for each name, the numbers by their labels as [`text`] writes them.
+/// Metrics of one kind: for each name, the values by their labels in the form that [`text::labels`] returns.
 pub(super) type Families<T> = BTreeMap<&'static str, BTreeMap<Arc<str>, Arc<T>>>;
 
 /// A number that only increases.
 pub(crate) struct Counter {
     count: Arc<AtomicU64>,
-    recorded: recorders::Counter,
+    recorder: recorders::Counter,
 }
 
-/// The current value of something.
+/// A value that can go up and down.
 pub(crate) struct Gauge {
     bits: Arc<AtomicU64>,
-    recorded: recorders::Gauge,
+    recorder: recorders::Gauge,
 }
 
 /// A distribution of values.
 pub(crate) struct Histogram {
     buckets: Arc<Buckets>,
-    recorded: recorders::Histogram,
+    recorder: recorders::Histogram,
+}
+
+/// The names and values of the labels of a series, without `node`.
+type Labels<'a> = [(&'static str, &'a str)];
+
+/// The operations that the table of metrics needs for every kind of series.
+pub(super) trait Series {
+    fn register(registry: &Registry, name: &'static str, labels: &Labels) -> Self;
+
+    /// Marks the value as unknown, if this kind of series can express that.
+    fn clear(&self) {}
+}
+
+impl Series for Counter {
+    fn register(registry: &Registry, name: &'static str, labels: &Labels) -> Self {
+        registry.counter(name, labels)
+    }
+}
+
+impl Series for Gauge {
+    fn register(registry: &Registry, name: &'static str, labels: &Labels) -> Self {
+        registry.gauge(name, labels)
+    }
+
+    fn clear(&self) {
+        self.set(f64::NAN);
+    }
+}
+
+impl Series for Histogram {
+    fn register(registry: &Registry, name: &'static str, labels: &Labels) -> Self {
+        registry.histogram(name, labels)
+    }
 }
 
 impl Registry {
     /// Creates an empty registry, and passes the descriptions of the metrics to the installed recorders.
     pub(crate) fn new(node: NodeId) -> Self {
         ALL.iter().for_each(recorders::describe);
-        let (node, numbers) = (node.to_string(), Mutex::default());
-        Self(Arc::new(Inner { node, numbers }))
+        let (node, values) = (node.to_string(), Mutex::default());
+        Self(Arc::new(RegistryState { node, values }))
     }
 
     /// All metrics as Prometheus text.
     pub(crate) fn render(&self) -> String {
-        // Clones share the values, so recorders do not wait while the text is written.
-        let numbers = self.numbers().clone();
-        numbers.to_string()
+        // Clones share the values, so the lock is not held while the text is written.
+        let values = self.values().clone();
+        values.to_string()
     }
 
     /// Returns the counter with this name and these labels. It starts at 0 if it is new.
-    pub(crate) fn counter(&self, name: &'static str, labels: &[(&'static str, &str)]) -> Counter {
+    pub(crate) fn counter(&self, name: &'static str, labels: &Labels) -> Counter {
         let labels = self.labels(labels);
-        let count = share(
-            &mut self.numbers().counters,
-            name,
-            &labels,
-            AtomicU64::default,
-        );
-        let recorded = recorders::Counter::new(name, &labels);
-        let counter = Counter { count, recorded };
+        let new = AtomicU64::default;
+        let count = get_or_create(&mut self.values().counters, name, &labels, new);
+        let recorder = recorders::Counter::new(name, &labels);
+        let counter = Counter { count, recorder };
         // Some recorders show a counter only after its first update.
         counter.increment(0);
         counter
     }
 
     /// Returns the gauge with this name and these labels. It starts at 0 if it is new.
-    pub(crate) fn gauge(&self, name: &'static str, labels: &[(&'static str, &str)]) -> Gauge {
+    pub(crate) fn gauge(&self, name: &'static str, labels: &Labels) -> Gauge {
         let labels = self.labels(labels);
-        let bits = share(
-            &mut self.numbers().gauges,
-            name,
-            &labels,
-            AtomicU64::default,
-        );
-        let recorded = recorders::Gauge::new(name, &labels);
-        Gauge { bits, recorded }
+        let new = AtomicU64::default;
+        let bits = get_or_create(&mut self.values().gauges, name, &labels, new);
+        let recorder = recorders::Gauge::new(name, &labels);
+        Gauge { bits, recorder }
     }
 
-    /// Returns the histogram with this name.
-    pub(crate) fn histogram(&self, name: &'static str) -> Histogram {
-        let labels = self.labels(&[]);
+    /// Returns the histogram with this name and these labels. It is empty if it is new.
+    pub(crate) fn histogram(&self, name: &'static str, labels: &Labels) -> Histogram {
+        let labels = self.labels(labels);
         let metric = ALL.iter().find(|metric| metric.name == name);
         let unit = metric.map_or(Unit::Count, |metric| metric.unit);
         let new = || Buckets::new(unit);
-        let buckets = share(&mut self.numbers().histograms, name, &labels, new);
-        let recorded = recorders::Histogram::new(name, &labels);
-        Histogram { buckets, recorded }
+        let buckets = get_or_create(&mut self.values().histograms, name, &labels, new);
+        let recorder = recorders::Histogram::new(name, &labels);
+        Histogram { buckets, recorder }
     }
 
     /// Removes the counters and gauges that have this label from the text. Recorders keep them.
     pub(crate) fn remove(&self, key: &'static str, value: &str) {
         let label = text::labels(&[(key, value.to_owned())]);
-        let numbers = &mut *self.numbers();
-        for families in [&mut numbers.counters, &mut numbers.gauges] {
+        let values = &mut *self.values();
+        for families in [&mut values.counters, &mut values.gauges] {
             families.retain(|_, family| {
                 family.retain(|labels, _| !labels.split(',').any(|other| other == label));
                 !family.is_empty()
@@ -121,7 +146,7 @@ impl Registry {
         }
     }
 
-    fn labels(&self, labels: &[(&'static str, &str)]) -> Vec<(&'static str, String)> {
+    fn labels(&self, labels: &Labels) -> Vec<(&'static str, String)> {
         let node = [("node", self.0.node.clone())].into_iter();
         let others = labels
             .iter()
@@ -129,17 +154,14 @@ impl Registry {
         node.chain(others).collect()
     }
 
-    fn numbers(&self) -> MutexGuard<'_, Numbers> {
+    fn values(&self) -> MutexGuard<'_, Values> {
         // Nothing panics while it holds the lock.
-        self.0
-            .numbers
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
+        self.0.values.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-/// Returns the number with this name and these labels, which is created if it does not exist.
-fn share<T>(
+/// Returns the value of the series with this name and these labels, and creates it if necessary.
+fn get_or_create<T>(
     families: &mut Families<T>,
     name: &'static str,
     labels: &[(&'static str, String)],
@@ -157,20 +179,25 @@ fn share<T>(
 impl Counter {
     pub(crate) fn increment(&self, by: u64) {
         self.count.fetch_add(by, Ordering::Relaxed);
-        self.recorded.increment(by);
+        self.recorder.increment(by);
     }
 
     /// Raises the counter to a number that was counted elsewhere.
     pub(crate) fn absolute(&self, to: u64) {
         self.count.fetch_max(to, Ordering::Relaxed);
-        self.recorded.absolute(to);
+        self.recorder.absolute(to);
     }
 }
 
 impl Gauge {
     pub(crate) fn set(&self, to: f64) {
         self.bits.store(to.to_bits(), Ordering::Relaxed);
-        self.recorded.set(to);
+        self.recorder.set(to);
+    }
+
+    /// Sets an integer. It is exact up to 2^53, which no log index reaches.
+    pub(crate) fn set_count(&self, to: u64) {
+        self.set(to as f64);
     }
 }
 
@@ -178,12 +205,12 @@ impl Histogram {
     /// Adds a duration to a histogram in seconds.
     pub(crate) fn record(&self, duration: Duration) {
         self.buckets.add_duration(duration);
-        self.recorded.record(duration.as_secs_f64());
+        self.recorder.record(duration.as_secs_f64());
     }
 
     /// Adds a number of things to a histogram without a unit.
     pub(crate) fn record_size(&self, size: u32) {
         self.buckets.add_size(size);
-        self.recorded.record(size.into());
+        self.recorder.record(size.into());
     }
 }

@@ -1,6 +1,6 @@
 //! The [text format] of Prometheus, version 0.0.4.
 //!
-//! Invariants: each metric has its description once, followed by all of its numbers. Metrics without numbers are left
+//! Invariants: each metric has its description once, followed by all of its values. Metrics without values are left
 //! out.
 //!
 //! [text format]: https://prometheus.io/docs/instrumenting/exposition_formats/
@@ -9,7 +9,7 @@ use std::fmt::{self, Display, Formatter, Write};
 use std::sync::atomic::Ordering;
 
 use super::histogram::{Buckets, Totals};
-use super::registry::Numbers;
+use super::registry::Values;
 use super::{ALL, Kind, Metric};
 
 /// Labels as they are written between the braces, separated by commas.
@@ -21,25 +21,25 @@ pub(super) fn labels(labels: &[(&'static str, String)]) -> String {
     labels.iter().map(label).collect::<Vec<_>>().join(",")
 }
 
-impl Display for Numbers {
+impl Display for Values {
     fn fmt(&self, f: &mut Formatter<'_>) -> fmt::Result {
         for metric in ALL {
             let name = metric.name;
             match metric.kind {
                 Kind::Counter => {
-                    for (labels, count) in description(f, metric, self.counters.get(name))? {
+                    for (labels, count) in write_header(f, metric, self.counters.get(name))? {
                         writeln!(f, "{name}{{{labels}}} {}", count.load(Ordering::Relaxed))?;
                     }
                 }
                 Kind::Gauge => {
-                    for (labels, bits) in description(f, metric, self.gauges.get(name))? {
+                    for (labels, bits) in write_header(f, metric, self.gauges.get(name))? {
                         let value = f64::from_bits(bits.load(Ordering::Relaxed));
-                        writeln!(f, "{name}{{{labels}}} {}", Number(value))?;
+                        writeln!(f, "{name}{{{labels}}} {}", Float(value))?;
                     }
                 }
                 Kind::Histogram => {
-                    for (labels, buckets) in description(f, metric, self.histograms.get(name))? {
-                        histogram(f, name, labels, buckets)?;
+                    for (labels, buckets) in write_header(f, metric, self.histograms.get(name))? {
+                        write_histogram(f, name, labels, buckets)?;
                     }
                 }
             }
@@ -48,13 +48,13 @@ impl Display for Numbers {
     }
 }
 
-/// Writes the description of a metric that has numbers, and returns them.
-fn description<T: IntoIterator>(
+/// Writes the `HELP` and `TYPE` lines if the metric has values, and returns the values.
+fn write_header<T: IntoIterator>(
     f: &mut Formatter<'_>,
     metric: &Metric,
-    numbers: Option<T>,
+    values: Option<T>,
 ) -> Result<impl Iterator<Item = T::Item> + use<T>, fmt::Error> {
-    if numbers.is_some() {
+    if values.is_some() {
         let Metric { name, meaning, .. } = metric;
         let meaning = meaning.replace('\\', r"\\").replace('\n', r"\n");
         let kind = match metric.kind {
@@ -64,24 +64,24 @@ fn description<T: IntoIterator>(
         };
         writeln!(f, "# HELP {name} {meaning}\n# TYPE {name} {kind}")?;
     }
-    Ok(numbers.into_iter().flatten())
+    Ok(values.into_iter().flatten())
 }
 
-fn histogram(f: &mut impl Write, name: &str, labels: &str, buckets: &Buckets) -> fmt::Result {
+fn write_histogram(f: &mut impl Write, name: &str, labels: &str, buckets: &Buckets) -> fmt::Result {
     let Totals { buckets, sum } = buckets.totals();
     for (limit, count) in &buckets {
-        let limit = Number(*limit);
+        let limit = Float(*limit);
         writeln!(f, "{name}_bucket{{{labels},le=\"{limit}\"}} {count}")?;
     }
     let count = buckets.last().map_or(0, |(_, count)| *count);
-    writeln!(f, "{name}_sum{{{labels}}} {}", Number(sum))?;
+    writeln!(f, "{name}_sum{{{labels}}} {}", Float(sum))?;
     writeln!(f, "{name}_count{{{labels}}} {count}")
 }
 
 /// A float as Prometheus writes it.
-struct Number(f64);
+struct Float(f64);
 
-impl Display for Number {
+impl Display for Float {
     fn fmt(&self, f: &mut Formatter<'_>) -> fmt::Result {
         match self.0 {
             f64::INFINITY => f.write_str("+Inf"),
@@ -102,7 +102,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_kind_has_its_form() {
+    fn counters_and_gauges_are_written_in_the_text_format() {
         let registry = Registry::new(NodeId(7));
         let voters = registry.gauge("raft_voters", &[]);
         voters.set(3.0);
@@ -132,7 +132,7 @@ raft_voters{node="7"} 3
         let text = registry.render();
         assert_eq!(text.lines().count(), expected.lines().count(), "{text}");
         for (line, expected) in text.lines().zip(expected.lines()) {
-            // The descriptions are long.
+            // Only the beginning of each description is compared.
             let is_equal = match line.starts_with("# HELP") {
                 true => line.starts_with(expected),
                 false => line == expected,
@@ -144,7 +144,7 @@ raft_voters{node="7"} 3
     #[test]
     fn a_histogram_has_cumulative_buckets() {
         let registry = Registry::new(NodeId(1));
-        let durations = registry.histogram("raft_apply_duration_seconds");
+        let durations = registry.histogram("raft_apply_duration_seconds", &[]);
         for millis in [1, 30, 60_000] {
             durations.record(Duration::from_millis(millis));
         }
