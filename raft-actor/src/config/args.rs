@@ -15,9 +15,40 @@ use clap::{Arg, ArgMatches, Command};
 use toml::de::{DeTable, DeValue};
 
 use super::check::words::{PREFIX, Words};
-use super::settings::{SETTINGS, SWITCH, Setting, flag, similar, variable};
+use super::settings::SETTINGS;
 use super::{Config, Store, text};
+use crate::deprecated::old_name_of;
 use crate::{ConfigError, NodeId};
+
+/// A setting that can come from a flag, an environment variable or a file.
+pub(super) struct Setting {
+    pub(super) name: &'static str,
+    pub(super) value_name: &'static str,
+    /// The default in the form that users write, or empty if there is none.
+    pub(super) default: &'static str,
+    pub(super) help: &'static str,
+    pub(super) set: fn(&mut Config, &str) -> Result<(), String>,
+}
+
+impl Setting {
+    /// The name of the setting, and its old name if it was renamed.
+    fn names(&self) -> impl Iterator<Item = &'static str> {
+        std::iter::once(self.name).chain(old_name_of(self.name))
+    }
+}
+
+/// The value name of a setting that a flag without a value turns on.
+pub(super) const SWITCH: &str = "on|off";
+
+/// Parses `text`, and assigns the result to `field`.
+pub(super) fn parse_into<'a, T, V: Into<T>>(
+    field: &mut T,
+    text: &'a str,
+    parse: impl FnOnce(&'a str) -> Result<V, String>,
+) -> Result<(), String> {
+    *field = parse(text)?.into();
+    Ok(())
+}
 
 /// The configuration of a node from the command line, the environment and a file. Add it to the [`clap`] arguments of
 /// your program.
@@ -171,7 +202,7 @@ pub enum ConfigArgsError {
     /// A required setting is missing.
     #[error(
         "{setting} is not set: give --{}, {}, or {setting} in the file that --{} names{}",
-        flag(.setting), variable(.setting), flag(FILE), instead_of(.setting)
+        flag(.setting), variable(.setting), flag(FILE_SETTING), missing_setting_hint(.setting)
     )]
     Missing {
         /// The name that the setting has in a configuration file: `id`, `peers` or `data`.
@@ -196,7 +227,7 @@ pub enum ConfigArgsError {
         problem: String,
     },
     /// The configuration file has a key that is not a setting.
-    #[error("{origin}: there is no setting {key:?}: {}", instead_of_key(.key))]
+    #[error("{origin}: there is no setting {key:?}: {}", unknown_key_hint(.key))]
     Unknown {
         /// The file and the line.
         origin: SettingSource,
@@ -206,7 +237,7 @@ pub enum ConfigArgsError {
 }
 
 /// What can be given instead of a missing setting, as a sentence for the error.
-fn instead_of(setting: &str) -> String {
+fn missing_setting_hint(setting: &str) -> String {
     match setting {
         "id" => format!(
             ". To create or join a cluster without a list of peers, give --{} instead",
@@ -217,8 +248,8 @@ fn instead_of(setting: &str) -> String {
 }
 
 /// What to write instead of an unknown key.
-fn instead_of_key(key: &str) -> String {
-    match similar(key) {
+fn unknown_key_hint(key: &str) -> String {
+    match similar_setting(key) {
         Some(name) => format!("did you mean {name}?"),
         None => {
             "--help lists the settings. Write them as name = value, above any [table]".to_owned()
@@ -227,7 +258,7 @@ fn instead_of_key(key: &str) -> String {
 }
 
 /// The name of the flag and the variable for the path of the file. A file cannot contain it as a setting.
-const FILE: &str = "config";
+const FILE_SETTING: &str = "config";
 
 impl ConfigArgs {
     /// Returns the configuration from all sources.
@@ -259,19 +290,19 @@ impl ConfigArgs {
         mut config: Config,
         environment: impl Fn(&str) -> Option<OsString>,
     ) -> Result<Config, ConfigArgsError> {
-        Words::are_flags();
+        Words::use_flags();
         if !self.prefix.is_empty() {
-            Words::are_prefixed_flags();
+            Words::use_prefixed_flags();
         }
-        let flag = |name: &str| SettingSource::Flag(flag_of(self.prefix, name));
+        let flag = |name: &str| SettingSource::Flag(prefixed_flag(self.prefix, name));
         let variable_of = |name: &str| {
             let variable = variable(name);
             let value = environment(&variable).filter(|value| !value.is_empty())?;
             Some((SettingSource::Variable(variable), value))
         };
         let named = match &self.file {
-            Some(path) => Some((flag(FILE), path.clone())),
-            None => variable_of(FILE).map(|(origin, path)| (origin, PathBuf::from(path))),
+            Some(path) => Some((flag(FILE_SETTING), path.clone())),
+            None => variable_of(FILE_SETTING).map(|(origin, path)| (origin, PathBuf::from(path))),
         };
         let mut file = named.map_or_else(
             || Ok(BTreeMap::new()),
@@ -281,9 +312,9 @@ impl ConfigArgs {
         for setting in SETTINGS {
             let name = setting.name;
             let by_flag = |name| Some((flag(name), self.flags.get(name)?.clone()));
-            let given = if let Some(given) = one_of(setting, by_flag)? {
+            let given = if let Some(given) = find_value(setting, by_flag)? {
                 Some(given)
-            } else if let Some((origin, value)) = one_of(setting, variable_of)? {
+            } else if let Some((origin, value)) = find_value(setting, variable_of)? {
                 let value = value
                     .into_string()
                     .map_err(|value| ConfigArgsError::Value {
@@ -292,7 +323,7 @@ impl ConfigArgs {
                     })?;
                 Some((origin, value))
             } else {
-                one_of(setting, |name| file.remove(name))?
+                find_value(setting, |name| file.remove(name))?
             };
             let Some((origin, value)) = given else {
                 continue;
@@ -332,7 +363,7 @@ impl ConfigArgs {
 ///
 /// # Errors
 /// The source contains both names.
-fn one_of<T>(
+fn find_value<T>(
     setting: &Setting,
     mut find: impl FnMut(&'static str) -> Option<(SettingSource, T)>,
 ) -> Result<Option<(SettingSource, T)>, ConfigArgsError> {
@@ -350,8 +381,38 @@ fn one_of<T>(
     Ok(found)
 }
 
-/// The flag of a setting, without the dashes in front.
-fn flag_of(prefix: &str, name: &str) -> String {
+/// Returns the setting whose name is most similar to `key`, if any is similar enough.
+fn similar_setting(key: &str) -> Option<&'static str> {
+    let key = key.to_lowercase().replace('-', "_");
+    let key = key.trim_start_matches('_').trim_start_matches("raft_");
+    let mut best = (0.85, None);
+    for setting in SETTINGS {
+        for name in setting.names() {
+            // Prefer a name whose words are all in the key (`node_id`), or with the same first word (`lease_reads`).
+            let has_word = |word| key.split('_').any(|own| own == word);
+            let is_related =
+                name.split('_').all(has_word) || name.split('_').next() == key.split('_').next();
+            let score = strsim::jaro_winkler(key, name) + if is_related { 1.0 } else { 0.0 };
+            if score > best.0 {
+                best = (score, Some(setting.name));
+            }
+        }
+    }
+    best.1
+}
+
+/// The environment variable of a setting.
+fn variable(name: &str) -> String {
+    format!("RAFT_{}", name.to_uppercase())
+}
+
+/// The flag of a setting with the prefix that this program uses, without the leading dashes.
+fn flag(name: &str) -> String {
+    prefixed_flag(Words::flag_prefix(), name)
+}
+
+/// The flag of a setting, without the leading dashes.
+fn prefixed_flag(prefix: &str, name: &str) -> String {
     format!("{prefix}{}", name.replace('_', "-"))
 }
 
@@ -361,7 +422,9 @@ fn read_file(
     path: &Path,
 ) -> Result<BTreeMap<&'static str, (SettingSource, String)>, ConfigArgsError> {
     let expanded = text::path(path).map_err(std::io::Error::other);
-    let content = expanded.and_then(std::fs::read).and_then(text::utf_8);
+    let content = expanded
+        .and_then(std::fs::read)
+        .and_then(text::decode_utf_8);
     let content = content.map_err(|error| ConfigArgsError::Unreadable {
         origin: named,
         path: path.to_owned(),
@@ -394,7 +457,7 @@ fn read_file(
                 let mut list = Vec::new();
                 for (id, value) in nodes {
                     let (origin, id) = (at(id.span().start), id.get_ref());
-                    let problem = match (similar(id), value.get_ref()) {
+                    let problem = match (similar_setting(id), value.get_ref()) {
                         (Some(setting), _) => format!(
                             "{id} is below [{name}], which contains only nodes: set {setting} above that line"
                         ),
@@ -427,13 +490,13 @@ fn read_file(
 }
 
 /// Adds the flags, which begin with `prefix`, to a command.
-fn augment(command: Command, prefix: &str) -> Command {
+fn add_flags(command: Command, prefix: &str) -> Command {
     let id = |name: &str| format!("{prefix}{name}");
-    let file = Arg::new(id(FILE))
-        .long(flag_of(prefix, FILE))
+    let file = Arg::new(id(FILE_SETTING))
+        .long(prefixed_flag(prefix, FILE_SETTING))
         .value_name("FILE")
         .value_parser(clap::value_parser!(PathBuf))
-        .help(format!("A TOML file with these settings. Flags and environment variables override it [env: {}]", variable(FILE)));
+        .help(format!("A TOML file with these settings. Flags and environment variables override it [env: {}]", variable(FILE_SETTING)));
     let settings = SETTINGS.iter().flat_map(|setting| {
         setting.names().map(move |name| {
             let mut help = format!("{} [env: {}]", setting.help, variable(name));
@@ -441,7 +504,7 @@ fn augment(command: Command, prefix: &str) -> Command {
                 help += &format!(" [default: {}]", setting.default);
             }
             let arg = Arg::new(id(name))
-                .long(flag_of(prefix, name))
+                .long(prefixed_flag(prefix, name))
                 .value_name(setting.value_name)
                 .hide(name != setting.name)
                 .hide_short_help(!setting.default.is_empty())
@@ -467,7 +530,7 @@ impl ConfigArgs {
                 self.flags.insert(name, value.clone());
             }
         }
-        if let Some(path) = matches.get_one::<PathBuf>(&format!("{}{FILE}", self.prefix)) {
+        if let Some(path) = matches.get_one::<PathBuf>(&format!("{}{FILE_SETTING}", self.prefix)) {
             self.file = Some(path.clone());
         }
     }
@@ -475,7 +538,7 @@ impl ConfigArgs {
 
 impl clap::Args for ConfigArgs {
     fn augment_args(command: Command) -> Command {
-        augment(command, "")
+        add_flags(command, "")
     }
 
     fn augment_args_for_update(command: Command) -> Command {
@@ -498,7 +561,7 @@ impl clap::FromArgMatches for ConfigArgs {
 
 impl clap::Args for PrefixedConfigArgs {
     fn augment_args(command: Command) -> Command {
-        augment(command, PREFIX)
+        add_flags(command, PREFIX)
     }
 
     fn augment_args_for_update(command: Command) -> Command {

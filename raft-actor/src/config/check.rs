@@ -1,7 +1,7 @@
-//! The range of each setting, and the reason for it.
+//! Validates a configuration.
 //!
-//! Invariant: only [`Config::ranges`] defines ranges. The error for a value outside its range contains the name of the
-//! setting, the value, the range and the reason.
+//! Invariant: the error for a value outside its range contains the name of the setting, the value, the range and the
+//! reason for the range.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -10,195 +10,86 @@ use std::time::Duration;
 use raft_core::NodeId;
 use raft_net::{AddressProblem, TlsName, is_within_process};
 
-use super::{Config, TICK};
+use super::Config;
 
 pub(crate) mod words;
 
 use words::Words;
 
 /// A setting with its value and its range.
-struct Range {
-    setting: &'static str,
-    value: SettingValue,
-    min: SettingValue,
-    max: SettingValue,
+pub(super) struct Range {
+    pub(super) setting: &'static str,
+    /// `None` if the setting is off.
+    value: Option<SettingValue>,
+    pub(super) min: SettingValue,
+    pub(super) max: SettingValue,
     why: &'static str,
 }
 
 impl Range {
-    fn of(
+    pub(super) fn new<T>(
         setting: &'static str,
-        value: impl Into<SettingValue>,
-        (min, max): (impl Into<SettingValue>, impl Into<SettingValue>),
+        value: impl Numeric<T>,
+        unit: fn(T) -> SettingValue,
+        min: T,
+        max: T,
         why: &'static str,
     ) -> Self {
         Self {
             setting,
-            value: value.into(),
-            min: min.into(),
-            max: max.into(),
+            value: value.get().map(unit),
+            min: unit(min),
+            max: unit(max),
             why,
         }
     }
 
     fn check(self) -> Result<(), ConfigError> {
-        let Self {
-            setting,
-            value,
-            min,
-            max,
-            why,
-        } = self;
-        if (min..=max).contains(&value) {
-            return Ok(());
+        match self.value {
+            Some(value) if value < self.min || value > self.max => Err(ConfigError::OutOfRange {
+                setting: self.setting,
+                value,
+                min: self.min,
+                max: self.max,
+                why: self.why,
+            }),
+            _ => Ok(()),
         }
-        Err(ConfigError::OutOfRange {
-            setting,
-            value,
-            min,
-            max,
-            why,
-        })
     }
 }
 
-const DAY: Duration = Duration::from_secs(24 * 60 * 60);
-/// A larger number of entries is certainly a mistake, for example a wrong unit.
-const ENTRIES_MAX: u64 = 1 << 40;
-/// The same for bytes of memory, and for bytes per second.
-const BYTES_MAX: u64 = 1 << 40;
+/// The type of a field that can be compared with limits of type `T`.
+pub(super) trait Numeric<T> {
+    /// Returns the value, or `None` if the setting is off.
+    fn get(self) -> Option<T>;
+}
+
+impl<T> Numeric<T> for T {
+    fn get(self) -> Option<T> {
+        Some(self)
+    }
+}
+
+impl<T> Numeric<T> for Option<T> {
+    fn get(self) -> Self {
+        self
+    }
+}
+
+impl Numeric<u64> for usize {
+    fn get(self) -> Option<u64> {
+        Some(self as u64)
+    }
+}
 
 impl Config {
-    /// The ranges of all numeric settings. If a limit depends on another setting, that setting comes first, so that the
-    /// first error is the cause of the others.
-    fn ranges(&self) -> Vec<Range> {
-        let longest = self.max_command_bytes as u64;
-        let (heartbeat, election) = (self.heartbeat_interval, self.election_timeout_min);
-        let mut ranges = vec![
-            Range::of(
-                "heartbeat_interval",
-                heartbeat,
-                (TICK, DAY),
-                "nodes measure time in steps of 10 ms",
-            ),
-            Range::of(
-                "election_timeout_min",
-                election,
-                (heartbeat.saturating_add(TICK), DAY),
-                "a follower must be able to receive a heartbeat before it starts an election",
-            ),
-            Range::of(
-                "election_timeout_max",
-                self.election_timeout_max,
-                (election.saturating_add(TICK), DAY),
-                "if all nodes waited equally long, they would start elections at the same time and split the votes",
-            ),
-            Range::of(
-                "max_command_bytes",
-                bytes(longest),
-                (bytes(1), bytes(4 << 20)),
-                "a longer command would delay heartbeats",
-            ),
-            Range::of(
-                "max_pending_proposals",
-                self.max_pending_proposals as u64,
-                (1, 1 << 24),
-                "each waiting proposal needs memory",
-            ),
-            Range::of(
-                "max_pending_proposal_bytes",
-                bytes(self.max_pending_proposal_bytes as u64),
-                (bytes(longest), bytes(BYTES_MAX)),
-                "the longest command must fit",
-            ),
-            Range::of(
-                "propose_timeout",
-                self.propose_timeout,
-                (Duration::from_millis(1), DAY),
-                "every proposal must end at some time, and none can be committed in less than a millisecond",
-            ),
-            Range::of(
-                "session_timeout",
-                self.session_timeout,
-                (Duration::from_secs(10), 30 * DAY),
-                "a session must survive a change of the leader, and must expire at some time",
-            ),
-            Range::of(
-                "snapshot_every_entries",
-                self.snapshots.every_entries,
-                (0, ENTRIES_MAX),
-                OR_NONE,
-            ),
-            Range::of(
-                "snapshot_every_bytes",
-                bytes(self.snapshots.every_bytes),
-                (bytes(0), bytes(BYTES_MAX)),
-                OR_NONE,
-            ),
-            Range::of(
-                "snapshot_margin_entries",
-                self.snapshots.margin_entries,
-                (0, ENTRIES_MAX),
-                "with more, the log would never be compacted",
-            ),
-            Range::of(
-                "max_unapplied_bytes",
-                bytes(self.max_unapplied_bytes as u64),
-                (bytes(longest), bytes(BYTES_MAX)),
-                "the longest command must fit",
-            ),
-        ];
-        ranges.extend(self.retention.map(|entries| {
-            let why =
-                "the log always keeps its last entry; without this setting, it keeps all entries";
-            Range::of("retention_entries", entries, (1, ENTRIES_MAX), why)
-        }));
-        ranges.extend(self.lease_reads.map(|drift| {
-            // `raft-core` counts in ticks. One tick is lost to the resolution of its clock, and the lease needs at
-            // least one.
-            let lease = u64::from(Self::ticks(election)).saturating_sub(2);
-            let most = Duration::from_millis(lease * TICK.as_millis() as u64);
-            let why = "no two clocks run equally fast, and a lease lasts for the minimum election timeout minus this drift \
-                       and 10 ms, which must leave some time";
-            Range::of("lease_clock_drift", drift, (Duration::from_millis(1), most), why)
-        }));
-        ranges.push(Range::of(
-            "join_timeout",
-            self.join_timeout,
-            (Duration::from_secs(1), DAY),
-            "a node needs time to find a member and be admitted, and must give up at some time",
-        ));
-        ranges.push(Range::of(
-            "pending_member_timeout",
-            self.pending_member_timeout,
-            (Duration::from_secs(1), 30 * DAY),
-            "an admitted node needs time to connect, and is removed at some time if it does not",
-        ));
-        ranges.extend(self.max_snapshot_bytes_per_second.map(|rate| {
-            let why = "at a lower rate, a node might never catch up with the log";
-            let (least, most) = (bytes(64 << 10), bytes(BYTES_MAX));
-            Range::of(
-                "max_snapshot_bytes_per_second",
-                bytes(rate),
-                (least, most),
-                why,
-            )
-        }));
-        ranges
-    }
-
-    #[cfg(all(test, feature = "cli"))]
-    pub(crate) fn range_names(&self) -> impl Iterator<Item = &'static str> {
-        self.ranges().into_iter().map(|range| range.setting)
-    }
-
     /// Checks every setting. Returns the addresses of the peers by their ids.
     pub(crate) fn validate(&self) -> Result<BTreeMap<NodeId, String>, ConfigError> {
         let peers = self.checked_peers()?;
-        let said = [("advertise", &self.advertise), ("at", &self.at)];
-        for (setting, address) in said {
+        let own = [("advertise", &self.advertise), ("at", &self.at)];
+        for (setting, address) in own {
             if let Some(address) = address
-                && !self.is_address(address, setting == "at")
+                && !self.is_valid_address(address, setting == "at")
             {
                 let address = address.clone();
                 return Err(ConfigError::OwnAddress { setting, address });
@@ -214,14 +105,14 @@ impl Config {
             range.check()?;
         }
         if self.checked_tls()?.is_some() {
-            self.checked_reach()?;
+            self.check_tls_addresses()?;
         }
         Ok(peers)
     }
 
-    /// Whether other nodes can connect to `address`. If this node `listens` on it and advertises another address, it
-    /// can also stand for all interfaces.
-    fn is_address(&self, address: &str, listens: bool) -> bool {
+    /// Whether other nodes can connect to `address`. An address such as `0.0.0.0:7001` is valid only if this node
+    /// `listens` on it and advertises another one.
+    fn is_valid_address(&self, address: &str, listens: bool) -> bool {
         match AddressProblem::of(address) {
             None => true,
             Some(AddressProblem::Unspecified) => listens && self.advertise.is_some(),
@@ -230,7 +121,7 @@ impl Config {
     }
 
     /// Checks that no address is inside this process, where TLS is not available.
-    fn checked_reach(&self) -> Result<(), ConfigError> {
+    fn check_tls_addresses(&self) -> Result<(), ConfigError> {
         let peers = self.peers.iter().map(|(_, address)| address);
         let own = [&self.listen, &self.at].into_iter().flatten();
         let mut inside = peers.chain(own).filter(|at| is_within_process(at));
@@ -246,7 +137,7 @@ impl Config {
             if id.0 == 0 {
                 return Err(ConfigError::NodeIdZero);
             }
-            if !self.is_address(address, Some(*id) == self.id) {
+            if !self.is_valid_address(address, Some(*id) == self.id) {
                 return Err(ConfigError::Address {
                     id: *id,
                     address: address.clone(),
@@ -281,9 +172,6 @@ impl Config {
     }
 }
 
-/// The reason for the range of a threshold.
-const OR_NONE: &str = "0 turns the threshold off, and a higher one would never be reached";
-
 /// The value or a limit of a numeric setting, as in [`ConfigError::OutOfRange`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum SettingValue {
@@ -293,10 +181,6 @@ pub enum SettingValue {
     Bytes(u64),
     /// A duration, such as a timeout or an interval.
     Time(Duration),
-}
-
-fn bytes(bytes: u64) -> SettingValue {
-    SettingValue::Bytes(bytes)
 }
 
 impl From<u64> for SettingValue {

@@ -9,9 +9,10 @@ use std::time::Duration;
 
 use bytesize::ByteSize;
 use raft_core::NodeId;
+use raft_storage::StoreKind;
 
 /// Decodes the text of a file. Editors on Windows may save it with a byte order mark, or as UTF-16, which is refused.
-pub(super) fn utf_8(bytes: Vec<u8>) -> io::Result<String> {
+pub(super) fn decode_utf_8(bytes: Vec<u8>) -> io::Result<String> {
     let wrong = |what: String| io::Error::new(io::ErrorKind::InvalidData, what);
     let bytes = match bytes.strip_prefix(b"\xef\xbb\xbf") {
         Some(rest) => rest.to_vec(),
@@ -49,6 +50,18 @@ pub(super) fn number(text: &str) -> Result<u64, String> {
     text.parse().map_err(|_| wrong("is too large"))
 }
 
+pub(super) fn string(text: &str) -> Result<String, String> {
+    Ok(text.to_owned())
+}
+
+pub(super) fn node_id(text: &str) -> Result<NodeId, String> {
+    number(text).map(NodeId)
+}
+
+pub(super) fn store_kind(text: &str) -> Result<StoreKind, String> {
+    text.parse::<StoreKind>().map_err(|error| error.to_string())
+}
+
 pub(super) fn count(text: &str) -> Result<usize, String> {
     usize::try_from(number(text)?).map_err(|_| format!("{text:?} is too large"))
 }
@@ -65,7 +78,7 @@ pub(super) fn bytes(text: &str) -> Result<u64, String> {
     Ok(size.as_u64())
 }
 
-pub(super) fn bytes_here(text: &str) -> Result<usize, String> {
+pub(super) fn usize_bytes(text: &str) -> Result<usize, String> {
     usize::try_from(bytes(text)?).map_err(|_| format!("{text:?} is too large"))
 }
 
@@ -93,20 +106,19 @@ pub(super) fn on_or_off(text: &str) -> Result<bool, String> {
     }
 }
 
-/// Parses a setting that the word `off` turns off.
+/// Returns a parser that accepts the word `off` in addition to the values of `parse`.
 pub(super) fn or_off<T>(
-    text: &str,
-    read: impl FnOnce(&str) -> Result<T, String>,
-) -> Result<Option<T>, String> {
-    match text {
+    parse: fn(&str) -> Result<T, String>,
+) -> impl Fn(&str) -> Result<Option<T>, String> {
+    move |text| match text {
         "off" => Ok(None),
-        text => read(text)
+        text => parse(text)
             .map(Some)
             .map_err(|error| format!("{error} (\"off\" is allowed too)")),
     }
 }
 
-/// `ID=HOST:PORT`, separated by commas. [`Config`](super::Config) checks the list as a whole.
+/// Parses items of the form `ID=HOST:PORT`, separated by commas. [`Config`](super::Config) checks the list as a whole.
 pub(super) fn peers(list: &str) -> Result<Vec<(NodeId, String)>, String> {
     list.split(',')
         .enumerate()
@@ -135,8 +147,8 @@ pub(super) fn peers(list: &str) -> Result<Vec<(NodeId, String)>, String> {
         .collect()
 }
 
-/// `ID=NAME`, separated by commas.
-pub(super) fn names(list: &str) -> Result<BTreeMap<NodeId, String>, String> {
+/// Parses items of the form `ID=NAME`, separated by commas.
+pub(super) fn tls_names(list: &str) -> Result<BTreeMap<NodeId, String>, String> {
     let mut names = BTreeMap::new();
     for (at, item) in list.split(',').enumerate() {
         let wrong = |what: &str| format!("item {} ({item:?}): {what}", at + 1);
@@ -158,7 +170,7 @@ mod tests {
     #[test]
     fn files_must_be_utf_8() {
         let text = "at = \"h\u{f6}st:1\"\n";
-        let read = |bytes: &[u8]| utf_8(bytes.to_vec()).map_err(|error| error.to_string());
+        let read = |bytes: &[u8]| decode_utf_8(bytes.to_vec()).map_err(|error| error.to_string());
         assert_eq!(read(text.as_bytes()).as_deref(), Ok(text));
         assert_eq!(
             read(format!("\u{feff}{text}").as_bytes()).as_deref(),
@@ -189,7 +201,7 @@ mod tests {
     }
 
     #[test]
-    fn duplicates_are_reported_by_the_node() {
+    fn the_parser_leaves_duplicate_ids_to_validation() {
         assert_eq!(peers("1=a:1,1=b:2").unwrap().len(), 2);
     }
 
@@ -244,8 +256,8 @@ mod tests {
     }
 
     #[test]
-    fn names_of_nodes_are_parsed() {
-        let read = names("1=a.example, 2 = b.example").unwrap();
+    fn tls_names_are_parsed() {
+        let read = tls_names("1=a.example, 2 = b.example").unwrap();
         let expected = [(1, "a.example"), (2, "b.example")];
         assert!(
             read.into_iter()
@@ -256,16 +268,16 @@ mod tests {
             ("1=a,x=b", "item 2 (\"x=b\"): its id, \"x\" is not a number"),
             ("1=a,1=b", "item 2 (\"1=b\"): this node already has a name"),
         ] {
-            let error = names(list).unwrap_err();
+            let error = tls_names(list).unwrap_err();
             assert!(error.contains(expected), "{error}");
         }
     }
 
     #[test]
-    fn settings_that_can_be_off_accept_it() {
-        assert_eq!(or_off("off", number), Ok(None));
-        assert_eq!(or_off("7", number), Ok(Some(7)));
-        let error = or_off("none", number).unwrap_err();
+    fn optional_settings_accept_off() {
+        assert_eq!(or_off(number)("off"), Ok(None));
+        assert_eq!(or_off(number)("7"), Ok(Some(7)));
+        let error = or_off(number)("none").unwrap_err();
         assert!(error.ends_with("(\"off\" is allowed too)"), "{error}");
     }
 }

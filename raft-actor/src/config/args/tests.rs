@@ -6,7 +6,7 @@ use raft_core::NodeId;
 
 use super::*;
 
-const REQUIRED: [&str; 3] = ["--id=1", "--peers=1=h:1,2=h:2", "--data=d"];
+const REQUIRED_FLAGS: [&str; 3] = ["--id=1", "--peers=1=h:1,2=h:2", "--data=d"];
 
 fn args(flags: &[&str]) -> ConfigArgs {
     let command = ConfigArgs::augment_args(Command::new("program").no_binary_name(true));
@@ -20,7 +20,7 @@ fn read(
     file: Option<&Path>,
 ) -> Result<Config, ConfigArgsError> {
     let mut all = flags.to_vec();
-    all.extend(REQUIRED);
+    all.extend(REQUIRED_FLAGS);
     let path = file.map(|path| format!("--config={}", path.display()));
     all.extend(path.as_deref());
     args(&all).read(Config::without_id(), |name| {
@@ -62,7 +62,11 @@ fn flags_override_variables_which_override_the_file_and_the_defaults() {
     assert_eq!(timeout(&flags, &variables, path), (13, 5));
     assert_eq!(timeout(&flags, &[], None), (13, 65_536));
     let empty = [("RAFT_SESSION_TIMEOUT", "")];
-    assert_eq!(timeout(&[], &empty, path), (11, 5), "an empty one is none");
+    assert_eq!(
+        timeout(&[], &empty, path),
+        (11, 5),
+        "an empty variable counts as not set"
+    );
 }
 
 #[test]
@@ -72,7 +76,7 @@ fn every_source_overrides_the_defaults_of_the_program() {
             .max_pending_proposals(7, 8 << 20)
             .max_command_bytes(9)
     };
-    let mut flags = REQUIRED.to_vec();
+    let mut flags = REQUIRED_FLAGS.to_vec();
     flags.push("--max-command-bytes=10");
     let config = args(&flags).config_over(own).unwrap();
     assert_eq!(
@@ -138,20 +142,30 @@ fn the_help_contains_the_defaults() {
     ConfigArgs::augment_args(Command::new("program")).debug_assert();
 }
 
-/// Every setting with a range can be given under the name that its error contains.
 #[test]
-fn every_range_belongs_to_a_setting() {
-    let mut config = Config::new(NodeId(1));
-    config = config
-        .retention(1)
-        .max_snapshot_bytes_per_second(1)
-        .lease_reads(Duration::ZERO);
-    for name in config.range_names() {
-        assert!(
-            SETTINGS.iter().any(|setting| setting.name == name),
-            "{name}"
-        );
+fn the_manual_lists_all_settings() {
+    // The manual can format any word as code.
+    let manual = include_str!("../../../fixtures/operations.md").replace('`', "");
+    let table = manual
+        .lines()
+        .skip_while(|line| !line.starts_with("| setting | default |"));
+    let mut rows = table.skip(2).take_while(|line| line.starts_with('|'));
+    let ranges = Config::without_id().ranges();
+    for Setting {
+        name,
+        default,
+        help,
+        ..
+    } in SETTINGS
+    {
+        let range = ranges.iter().find(|range| range.setting == *name);
+        let range = range.map_or(String::new(), |range| {
+            format!("{}–{}", range.min, range.max)
+        });
+        let row = format!("| {name} | {default} | {range} | {help}. |");
+        assert_eq!(rows.next(), Some(&*row), "update docs/operations.md");
     }
+    assert_eq!(rows.next(), None, "this setting does not exist");
 }
 
 #[test]
@@ -183,7 +197,7 @@ fn an_error_names_the_source_of_the_value() {
 }
 
 #[test]
-fn an_unreadable_value_is_shown_with_the_expected_form() {
+fn the_error_for_an_invalid_value_names_the_expected_form() {
     for (flag, expected) in [
         (
             "--propose-timeout=10",
@@ -265,14 +279,14 @@ fn tls_needs_three_files_and_the_error_names_the_missing_one() {
         error(&flags[..2], &[], None),
         format!("--tls-ca: {incomplete}")
     );
-    let said = error(&[], &[("RAFT_TLS_KEY", "1.key")], None);
+    let message = error(&[], &[("RAFT_TLS_KEY", "1.key")], None);
     assert!(
-        said.starts_with("RAFT_TLS_KEY: tls_key is given, but tls_ca is not"),
-        "{said}"
+        message.starts_with("RAFT_TLS_KEY: tls_key is given, but tls_ca is not"),
+        "{message}"
     );
-    let said = error(&["--tls-names=1=10.0.0.1"], &[], None);
+    let message = error(&["--tls-names=1=10.0.0.1"], &[], None);
     assert_eq!(
-        said,
+        message,
         "--tls-names: the TLS name of node 1, \"10.0.0.1\", is not a valid DNS name"
     );
 }
@@ -313,26 +327,30 @@ fn insecure_is_a_switch_in_every_source() {
 #[test]
 fn the_error_for_an_unknown_key_names_file_and_line() {
     let unknown = file("id = 1\n\nsesion_timeout = \"10s\"\n");
-    let said = error(&[], &[], Some(unknown.path()));
+    let message = error(&[], &[], Some(unknown.path()));
     assert!(
-        said.ends_with(":3: there is no setting \"sesion_timeout\": did you mean session_timeout?"),
-        "{said}"
+        message
+            .ends_with(":3: there is no setting \"sesion_timeout\": did you mean session_timeout?"),
+        "{message}"
     );
     // The path of the file is not a setting either.
     let nested = file("config = \"other.toml\"");
-    let said = error(&[], &[], Some(nested.path()));
+    let message = error(&[], &[], Some(nested.path()));
     assert!(
-        said.contains(":1: there is no setting \"config\": --help lists the settings"),
-        "{said}"
+        message.contains(":1: there is no setting \"config\": --help lists the settings"),
+        "{message}"
     );
     let broken = file("id = 1\nid = 2\n");
-    let said = error(&[], &[], Some(broken.path()));
+    let message = error(&[], &[], Some(broken.path()));
     assert!(
-        said.contains(":2: ") && said.contains("duplicate"),
-        "{said}"
+        message.contains(":2: ") && message.contains("duplicate"),
+        "{message}"
     );
     let broken = file("id = 1\n\ndata = [\n");
-    assert!(error(&[], &[], Some(broken.path())).contains(":"), "{said}");
+    assert!(
+        error(&[], &[], Some(broken.path())).contains(":"),
+        "{message}"
+    );
 }
 
 #[test]
@@ -344,10 +362,12 @@ fn the_error_for_a_missing_setting_names_all_three_sources() {
     let expected = "id is not set: give --id, RAFT_ID, or id in the file that --config names. To create or join a cluster \
                     without a list of peers, give --at instead";
     assert_eq!(missing(&[]), expected);
-    assert!(missing(&REQUIRED[..1]).starts_with("peers is not set: give --peers, RAFT_PEERS"));
-    assert!(missing(&REQUIRED[..2]).starts_with("data is not set: give --data, RAFT_DATA"));
+    assert!(
+        missing(&REQUIRED_FLAGS[..1]).starts_with("peers is not set: give --peers, RAFT_PEERS")
+    );
+    assert!(missing(&REQUIRED_FLAGS[..2]).starts_with("data is not set: give --data, RAFT_DATA"));
     assert_eq!(
-        missing(&["--id=0", REQUIRED[1], REQUIRED[2]]),
+        missing(&["--id=0", REQUIRED_FLAGS[1], REQUIRED_FLAGS[2]]),
         "--id: node 0 is not in its own list of peers (1, 2)"
     );
 }
@@ -366,16 +386,16 @@ fn the_error_for_an_unreadable_file_names_the_setting_with_its_path() {
 }
 
 #[test]
-fn the_error_for_another_encoding_names_the_right_one() {
+fn the_error_for_utf_16_asks_for_utf_8() {
     let text = "session_timeout = \"11s\"\n";
     let other = file("");
     let bytes: Vec<u8> = text.encode_utf16().flat_map(u16::to_le_bytes).collect();
     std::fs::write(other.path(), bytes).unwrap();
-    let said = error(&[], &[], Some(other.path()));
+    let message = error(&[], &[], Some(other.path()));
     let path = other.path().display();
     let expected =
         format!("--config: cannot read {path}: it is encoded as UTF-16: save it as UTF-8");
-    assert_eq!(said, expected);
+    assert_eq!(message, expected);
     std::fs::write(other.path(), text).unwrap();
     assert!(read(&[], &[], Some(other.path())).is_ok());
 }
@@ -384,11 +404,11 @@ fn the_error_for_another_encoding_names_the_right_one() {
 #[test]
 fn the_error_for_an_address_of_all_interfaces_names_the_flags() {
     let started = |flags: &[&str]| args(flags).read(Config::without_id(), |_| None);
-    let said = started(&["--at=0.0.0.0:7001", "--data=d"])
+    let message = started(&["--at=0.0.0.0:7001", "--data=d"])
         .unwrap_err()
         .to_string();
     assert_eq!(
-        said,
+        message,
         "--at: the address of this node, \"0.0.0.0:7001\", means all interfaces of a host, so other nodes cannot connect to it: \
          give the address at which they reach this host, for example --at 10.0.0.2:7001, and add --listen 0.0.0.0:7001 to \
          listen on all interfaces"
@@ -450,8 +470,11 @@ fn the_old_and_the_new_name_together_are_an_error_that_names_both() {
         (&[], &variables, None, "RAFT_COMMAND_BYTES_MAX: "),
         (&[], &[], Some(both.path()), ":2: "),
     ] {
-        let said = error(flags, variables, file);
-        assert!(said.ends_with(&format!("{origin}{expected}")), "{said}");
+        let message = error(flags, variables, file);
+        assert!(
+            message.ends_with(&format!("{origin}{expected}")),
+            "{message}"
+        );
     }
 }
 
@@ -473,9 +496,9 @@ fn the_error_for_a_similar_key_names_the_setting() {
         ("[peer]", "peers"),
         ("[tls]", "tls_ca"),
     ] {
-        let said = error(&[], &[], Some(file(line).path()));
+        let message = error(&[], &[], Some(file(line).path()));
         let expected = format!(": did you mean {setting}?");
-        assert!(said.ends_with(&expected), "{line}: {said}");
+        assert!(message.ends_with(&expected), "{line}: {message}");
     }
 }
 
@@ -489,11 +512,11 @@ fn the_error_for_a_setting_below_a_table_says_where_it_belongs() {
         ("tls_names", "id", "1", "id"),
     ] {
         let file = file(&format!("[{table}]\n1 = 'h:1'\n{key} = {value}"));
-        let said = error(&[], &[], Some(file.path()));
+        let message = error(&[], &[], Some(file.path()));
         let expected = format!(
             ":3: {key} is below [{table}], which contains only nodes: set {setting} above that line"
         );
-        assert!(said.ends_with(&expected), "{said}");
+        assert!(message.ends_with(&expected), "{message}");
     }
 }
 
@@ -507,14 +530,17 @@ fn a_tilde_is_the_home_folder_in_every_path() {
     let config = config.unwrap();
     assert!(matches!(&config.store, Store::Folder(dir) if *dir == home.join("chat")));
     assert_eq!(
-        [config.tls.ca, config.tls.cert, config.tls.key],
+        [config.tls_ca, config.tls_cert, config.tls_key],
         ["ca", "cert", "key"].map(|name| Some(home.join(name)))
     );
-    let said = error(&[], &[], Some(Path::new("~")));
-    assert!(said.contains("Is a directory"), "{said}");
+    let message = error(&[], &[], Some(Path::new("~")));
+    assert!(message.contains("Is a directory"), "{message}");
     for path in ["~ada/chat", "$HOME/chat", "${HOME}/chat"] {
-        let said = error(&[], &[("RAFT_TLS_CA", path)], None);
-        assert!(said.starts_with("RAFT_TLS_CA: cannot expand"), "{said}");
+        let message = error(&[], &[("RAFT_TLS_CA", path)], None);
+        assert!(
+            message.starts_with("RAFT_TLS_CA: cannot expand"),
+            "{message}"
+        );
     }
     for path in ["./~/chat", "a/~", "/data/$1"] {
         assert_eq!(text::path(path), Ok(path.into()));

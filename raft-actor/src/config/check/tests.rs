@@ -2,13 +2,14 @@ use raft_net::{AddressProblem, ListenError, LookupError};
 
 use super::*;
 use crate::SnapshotPolicy;
+use crate::config::TICK;
 
-fn valid() -> Config {
+fn valid_config() -> Config {
     Config::new(NodeId(1)).peers([(NodeId(1), "h:1"), (NodeId(2), "h:2")])
 }
 
-/// The setting that is refused, if one is.
-fn refused(config: &Config) -> Option<&'static str> {
+/// Returns the first setting whose value is outside its range.
+fn setting_out_of_range(config: &Config) -> Option<&'static str> {
     match config.validate() {
         Ok(_) => None,
         Err(ConfigError::OutOfRange { setting, why, .. }) => {
@@ -20,12 +21,13 @@ fn refused(config: &Config) -> Option<&'static str> {
 }
 
 const MS: Duration = Duration::from_millis(1);
-const GRAIN: Duration = Duration::from_nanos(1);
+const DAY: Duration = Duration::from_secs(24 * 60 * 60);
+const NS: Duration = Duration::from_nanos(1);
 
 #[test]
 fn the_defaults_are_safe_for_production() {
-    let config = valid();
-    assert_eq!(refused(&config), None);
+    let config = valid_config();
+    assert_eq!(setting_out_of_range(&config), None);
     assert_eq!(config.session_timeout, Duration::from_secs(3600));
     assert_eq!(
         config.snapshots,
@@ -51,7 +53,7 @@ fn the_defaults_are_safe_for_production() {
 #[test]
 fn every_range_includes_its_limits_and_nothing_beyond() {
     type Set<T> = fn(Config, T) -> Config;
-    fn borders<T: Copy + std::fmt::Debug>(
+    fn check_limits<T: Copy + std::fmt::Debug>(
         name: &str,
         set: Set<T>,
         below: Option<T>,
@@ -59,14 +61,21 @@ fn every_range_includes_its_limits_and_nothing_beyond() {
         max: T,
         above: T,
     ) {
-        for border in [min, max] {
-            assert_eq!(refused(&set(valid(), border)), None, "{name} {border:?}");
+        for limit in [min, max] {
+            assert_eq!(
+                setting_out_of_range(&set(valid_config(), limit)),
+                None,
+                "{name} {limit:?}"
+            );
         }
         for beyond in below.into_iter().chain([above]) {
-            assert_eq!(refused(&set(valid(), beyond)), Some(name), "{beyond:?}");
+            assert_eq!(
+                setting_out_of_range(&set(valid_config(), beyond)),
+                Some(name),
+                "{beyond:?}"
+            );
         }
     }
-    let day = 24 * 3600 * 1000 * MS;
     // The heartbeat interval must stay below the election timeout, so both are set together.
     let beat: Set<Duration> = |config, beat| {
         let wait = (beat + 10 * MS).min(DAY - TICK);
@@ -74,34 +83,34 @@ fn every_range_includes_its_limits_and_nothing_beyond() {
             .heartbeat_interval(beat)
             .election_timeout(wait, wait + TICK)
     };
-    borders(
+    check_limits(
         "heartbeat_interval",
         beat,
-        Some(10 * MS - GRAIN),
+        Some(10 * MS - NS),
         10 * MS,
-        day - 20 * MS,
-        day + GRAIN,
+        DAY - 20 * MS,
+        DAY + NS,
     );
     let shortest: Set<Duration> = |config, min| config.election_timeout(min, (min + TICK).min(DAY));
-    borders(
+    check_limits(
         "election_timeout_min",
         shortest,
-        Some(110 * MS - GRAIN),
+        Some(110 * MS - NS),
         110 * MS,
-        day - 10 * MS,
-        day + GRAIN,
+        DAY - 10 * MS,
+        DAY + NS,
     );
     let longest: Set<Duration> = |config, max| config.election_timeout(500 * MS, max);
-    borders(
+    check_limits(
         "election_timeout_max",
         longest,
-        Some(510 * MS - GRAIN),
+        Some(510 * MS - NS),
         510 * MS,
-        day,
-        day + GRAIN,
+        DAY,
+        DAY + NS,
     );
     let command: Set<usize> = Config::max_command_bytes;
-    borders(
+    check_limits(
         "max_command_bytes",
         command,
         Some(0),
@@ -110,7 +119,7 @@ fn every_range_includes_its_limits_and_nothing_beyond() {
         (4 << 20) + 1,
     );
     let count: Set<usize> = |config, count| config.max_pending_proposals(count, 64 << 20);
-    borders(
+    check_limits(
         "max_pending_proposals",
         count,
         Some(0),
@@ -119,7 +128,7 @@ fn every_range_includes_its_limits_and_nothing_beyond() {
         (1 << 24) + 1,
     );
     let bytes: Set<usize> = |config, bytes| config.max_pending_proposals(1, bytes);
-    borders(
+    check_limits(
         "max_pending_proposal_bytes",
         bytes,
         Some((1 << 20) - 1),
@@ -128,23 +137,16 @@ fn every_range_includes_its_limits_and_nothing_beyond() {
         (1 << 40) + 1,
     );
     let wait: Set<Duration> = Config::propose_timeout;
-    borders(
-        "propose_timeout",
-        wait,
-        Some(MS - GRAIN),
-        MS,
-        day,
-        day + GRAIN,
-    );
+    check_limits("propose_timeout", wait, Some(MS - NS), MS, DAY, DAY + NS);
     let session: Set<Duration> = Config::session_timeout;
-    let (least, most) = (10_000 * MS, 30 * day);
-    borders(
+    let (least, most) = (10_000 * MS, 30 * DAY);
+    check_limits(
         "session_timeout",
         session,
-        Some(least - GRAIN),
+        Some(least - NS),
         least,
         most,
-        most + GRAIN,
+        most + NS,
     );
     let entries: Set<u64> = |config, every_entries| {
         config.snapshots(SnapshotPolicy {
@@ -152,7 +154,7 @@ fn every_range_includes_its_limits_and_nothing_beyond() {
             ..SnapshotPolicy::default()
         })
     };
-    borders(
+    check_limits(
         "snapshot_every_entries",
         entries,
         None,
@@ -166,7 +168,7 @@ fn every_range_includes_its_limits_and_nothing_beyond() {
             ..SnapshotPolicy::default()
         })
     };
-    borders(
+    check_limits(
         "snapshot_every_bytes",
         size,
         None,
@@ -180,7 +182,7 @@ fn every_range_includes_its_limits_and_nothing_beyond() {
             ..SnapshotPolicy::default()
         })
     };
-    borders(
+    check_limits(
         "snapshot_margin_entries",
         margin,
         None,
@@ -189,7 +191,7 @@ fn every_range_includes_its_limits_and_nothing_beyond() {
         (1 << 40) + 1,
     );
     let kept: Set<u64> = |config, entries| config.retention(entries);
-    borders(
+    check_limits(
         "retention_entries",
         kept,
         Some(0),
@@ -198,7 +200,7 @@ fn every_range_includes_its_limits_and_nothing_beyond() {
         (1 << 40) + 1,
     );
     let behind: Set<usize> = Config::max_unapplied_bytes;
-    borders(
+    check_limits(
         "max_unapplied_bytes",
         behind,
         Some((1 << 20) - 1),
@@ -207,7 +209,7 @@ fn every_range_includes_its_limits_and_nothing_beyond() {
         (1 << 40) + 1,
     );
     let rate: Set<u64> = |config, rate| config.max_snapshot_bytes_per_second(rate);
-    borders(
+    check_limits(
         "max_snapshot_bytes_per_second",
         rate,
         Some((64 << 10) - 1),
@@ -216,13 +218,13 @@ fn every_range_includes_its_limits_and_nothing_beyond() {
         (1 << 40) + 1,
     );
     let drift: Set<Duration> = |config, drift| config.lease_reads(drift);
-    borders(
+    check_limits(
         "lease_clock_drift",
         drift,
-        Some(MS - GRAIN),
+        Some(MS - NS),
         MS,
         480 * MS,
-        480 * MS + GRAIN,
+        480 * MS + NS,
     );
 }
 
@@ -230,7 +232,7 @@ fn every_range_includes_its_limits_and_nothing_beyond() {
 #[test]
 fn the_limit_for_the_drift_agrees_with_raft_core() {
     for ms in [1, 10, 11, 480, 481, 490, 500] {
-        let config = valid().lease_reads(ms * MS);
+        let config = valid_config().lease_reads(ms * MS);
         let core = raft_core::Raft::new(
             config.core(NodeId(1), [NodeId(1)]),
             raft_core::Recovered::default(),
@@ -238,14 +240,14 @@ fn the_limit_for_the_drift_agrees_with_raft_core() {
         assert_eq!(config.validate().is_ok(), core.is_ok(), "{ms} ms");
     }
     let ticks = |drift| {
-        valid()
+        valid_config()
             .lease_reads(drift)
             .core(NodeId(1), [NodeId(1)])
             .lease_drift_ticks
     };
     assert_eq!(ticks(10 * MS), Some(1));
     assert_eq!(
-        ticks(10 * MS + GRAIN),
+        ticks(10 * MS + NS),
         Some(2),
         "rounded up: no lease is longer than was meant"
     );
@@ -253,16 +255,19 @@ fn the_limit_for_the_drift_agrees_with_raft_core() {
 
 #[test]
 fn an_election_timeout_too_short_for_leases_is_an_error_of_the_drift() {
-    let config = valid()
+    let config = valid_config()
         .heartbeat_interval(10 * MS)
         .election_timeout(20 * MS, 30 * MS);
-    assert_eq!(refused(&config), None);
-    assert_eq!(refused(&config.lease_reads(MS)), Some("lease_clock_drift"));
+    assert_eq!(setting_out_of_range(&config), None);
+    assert_eq!(
+        setting_out_of_range(&config.lease_reads(MS)),
+        Some("lease_clock_drift")
+    );
 }
 
 #[test]
 fn an_error_names_the_value_the_range_and_the_reason() {
-    let error = valid()
+    let error = valid_config()
         .session_timeout(Duration::from_secs(5))
         .validate()
         .unwrap_err();
@@ -271,7 +276,7 @@ fn an_error_names_the_value_the_range_and_the_reason() {
         "session_timeout is 5s, but must be from 10s to 30d: a session must survive a change of the leader, \
          and must expire at some time"
     );
-    let error = valid()
+    let error = valid_config()
         .max_snapshot_bytes_per_second(1000)
         .validate()
         .unwrap_err()
@@ -305,8 +310,8 @@ fn an_address_has_a_host_and_a_port() {
 
 #[test]
 fn tls_needs_addresses_outside_the_process() {
-    let inside = valid().listen("memory/test:1");
-    assert_eq!(refused(&inside), None);
+    let inside = valid_config().listen("memory/test:1");
+    assert_eq!(setting_out_of_range(&inside), None);
     let secured = |config: Config| config.tls("ca", "cert", "key").validate();
     let expected = ConfigError::TlsWithinProcess {
         address: "memory/test:1".into(),
@@ -314,27 +319,27 @@ fn tls_needs_addresses_outside_the_process() {
     assert_eq!(secured(inside), Err(expected.clone()));
     let peers = [(NodeId(1), "memory/test:1")];
     assert_eq!(secured(Config::new(NodeId(1)).peers(peers)), Err(expected));
-    assert!(secured(valid()).is_ok());
+    assert!(secured(valid_config()).is_ok());
 }
 
 /// An address that other nodes cannot connect to is refused in every setting that announces an address.
 #[test]
 fn an_address_of_all_interfaces_is_refused_for_nodes() {
     for address in ["0.0.0.0:7001", "[::]:7001"] {
-        let said = Config::at(address).validate();
+        let result = Config::at(address).validate();
         assert!(
-            matches!(said, Err(ConfigError::OwnAddress { setting: "at", .. })),
-            "{said:?}"
+            matches!(result, Err(ConfigError::OwnAddress { setting: "at", .. })),
+            "{result:?}"
         );
-        let said = valid().advertise(address).validate();
+        let result = valid_config().advertise(address).validate();
         let is_advertised = matches!(
-            said,
+            result,
             Err(ConfigError::OwnAddress {
                 setting: "advertise",
                 ..
             })
         );
-        assert!(is_advertised, "{said:?}");
+        assert!(is_advertised, "{result:?}");
         for listed in [NodeId(1), NodeId(2)] {
             let other = NodeId(3 - listed.0);
             let config = Config::new(NodeId(1)).peers([(listed, address), (other, "h:1")]);
@@ -354,7 +359,7 @@ fn an_address_of_all_interfaces_is_refused_for_nodes() {
 
 /// The configuration that the error suggests must be valid.
 #[test]
-fn the_error_for_such_an_address_suggests_another() {
+fn the_error_for_an_unspecified_address_suggests_a_valid_one() {
     let methods = Words::Methods.own_address("at", "0.0.0.0:7001");
     assert!(
         methods.contains(
@@ -387,7 +392,7 @@ fn the_error_for_such_an_address_suggests_another() {
 }
 
 #[test]
-fn texts_name_flags_only_in_programs_with_flags() {
+fn messages_name_flags_only_in_programs_with_flags() {
     let address = ([0, 0, 0, 0], 7001).into();
     let methods = Words::Methods.insecure(address);
     assert!(
@@ -403,7 +408,7 @@ fn texts_name_flags_only_in_programs_with_flags() {
 
 /// A node cannot look up its own name if the name is published only after the node has started.
 #[test]
-fn a_node_that_cannot_resolve_its_own_name_is_told_to_listen_on_all_interfaces() {
+fn the_error_for_an_unresolved_own_name_suggests_listening_on_all_interfaces() {
     let error = |lookup: LookupError| ListenError::Bind {
         address: "pod-0.raft:7001".into(),
         source: lookup.into(),
@@ -418,6 +423,6 @@ fn a_node_that_cannot_resolve_its_own_name_is_told_to_listen_on_all_interfaces()
          published only after the node has started, as in Kubernetes, add --listen 0.0.0.0:7001"
     );
     let template = || error(LookupError::Address(AddressProblem::Placeholder));
-    let said = Words::Flags.cannot_listen(template()).to_string();
-    assert_eq!(said, template().to_string());
+    let result = Words::Flags.cannot_listen(template()).to_string();
+    assert_eq!(result, template().to_string());
 }

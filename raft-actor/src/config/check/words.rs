@@ -8,10 +8,10 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use raft_net::{AddressProblem, ListenError, LookupError};
 
 /// Whether [`ConfigArgs`](crate::ConfigArgs) has read the settings of a node in this process.
-static FROM_FLAGS: AtomicBool = AtomicBool::new(false);
+static USES_FLAGS: AtomicBool = AtomicBool::new(false);
 
-/// Whether those flags have the [`PREFIX`].
-static ARE_PREFIXED: AtomicBool = AtomicBool::new(false);
+/// Whether the flags of this program have the [`PREFIX`].
+static USES_PREFIX: AtomicBool = AtomicBool::new(false);
 
 /// The prefix of the flags of [`PrefixedConfigArgs`](crate::PrefixedConfigArgs).
 pub(crate) const PREFIX: &str = "raft-";
@@ -26,7 +26,7 @@ pub(crate) enum Words {
 impl Words {
     /// Returns how messages of this program must name settings.
     pub(crate) fn of_program() -> Self {
-        match FROM_FLAGS.load(Ordering::Relaxed) {
+        match USES_FLAGS.load(Ordering::Relaxed) {
             true => Self::Flags,
             false => Self::Methods,
         }
@@ -34,26 +34,26 @@ impl Words {
 
     /// Makes all later messages name flags.
     #[cfg(feature = "cli")]
-    pub(crate) fn are_flags() {
-        FROM_FLAGS.store(true, Ordering::Relaxed);
+    pub(crate) fn use_flags() {
+        USES_FLAGS.store(true, Ordering::Relaxed);
     }
 
     /// Makes the flags in all later messages begin with [`PREFIX`].
     #[cfg(feature = "cli")]
-    pub(crate) fn are_prefixed_flags() {
-        ARE_PREFIXED.store(true, Ordering::Relaxed);
+    pub(crate) fn use_prefixed_flags() {
+        USES_PREFIX.store(true, Ordering::Relaxed);
     }
 
     /// The prefix of this program's flags, which can be empty.
     pub(crate) fn flag_prefix() -> &'static str {
-        match ARE_PREFIXED.load(Ordering::Relaxed) {
+        match USES_PREFIX.load(Ordering::Relaxed) {
             true => PREFIX,
             false => "",
         }
     }
 
     /// The method call or the flag that sets `setting` to `value`.
-    fn set(self, setting: &str, value: &str) -> String {
+    fn assignment(self, setting: &str, value: &str) -> String {
         match self {
             Self::Methods => format!("Config::{setting}({value:?})"),
             Self::Flags => {
@@ -64,27 +64,27 @@ impl Words {
     }
 
     /// The method call or the flag that makes a node listen on all interfaces, at the port of `address`.
-    fn listen_everywhere(self, address: &str) -> String {
+    fn listen_on_all_interfaces(self, address: &str) -> String {
         let ip = match address.parse() {
             Ok(SocketAddr::V6(_)) => "[::]",
             _ => "0.0.0.0",
         };
-        self.set("listen", &format!("{ip}:{}", port(address)))
+        self.assignment("listen", &format!("{ip}:{}", port(address)))
     }
 
     /// Why `address` cannot be the address of this node in `setting`, and what to write instead.
     pub(super) fn own_address(self, setting: &str, address: &str) -> String {
-        let whose = match setting {
+        let subject = match setting {
             "at" => "address of this node",
             _ => "address to advertise",
         };
         let problem = AddressProblem::of(address).unwrap_or(AddressProblem::Form);
-        let text = format!("the {whose}, {address:?}, {problem}");
+        let text = format!("the {subject}, {address:?}, {problem}");
         if problem != AddressProblem::Unspecified {
             return text;
         }
-        let example = self.set(setting, &format!("10.0.0.2:{}", port(address)));
-        let listen = self.listen_everywhere(address);
+        let example = self.assignment(setting, &format!("10.0.0.2:{}", port(address)));
+        let listen = self.listen_on_all_interfaces(address);
         format!(
             "{text}: give the address at which they reach this host, for example {example}, and add {listen} to listen on \
              all interfaces"
@@ -98,7 +98,7 @@ impl Words {
         if problem != AddressProblem::Unspecified {
             return text;
         }
-        let (port, listen) = (port(address), self.listen_everywhere(address));
+        let (port, listen) = (port(address), self.listen_on_all_interfaces(address));
         format!(
             "{text}: list the address at which they reach it, for example 10.0.0.2:{port}, and start node {id} with {listen} \
              to listen on all interfaces"
@@ -130,7 +130,7 @@ impl Words {
         let lookup = inner.and_then(|inner| inner.downcast_ref::<LookupError>());
         let source = match lookup {
             Some(LookupError::Unknown { .. }) => {
-                let listen = self.listen_everywhere(&address);
+                let listen = self.listen_on_all_interfaces(&address);
                 let text = format!(
                     "{source}. If the name is published only after the node has started, as in Kubernetes, add {listen}"
                 );
