@@ -72,6 +72,7 @@ mod node;
 mod proposals;
 mod reads;
 mod serialized;
+mod serving;
 #[cfg(feature = "simulation")]
 #[doc(hidden)]
 pub mod simulation;

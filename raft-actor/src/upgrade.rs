@@ -13,11 +13,14 @@
 //! - Programs of the first release would misread what follows a switch. So a switch is never sent to them, even before
 //!   it is applied here. Without it, their logs accept no later entries.
 
-use raft_core::{Entry, EntryKind, Message, NodeId, OpenMessage, Term};
+use raft_core::{Entry, EntryKind, Input, Message, NodeId, OpenMessage, Term};
 use raft_net::Abilities;
 
+use crate::group::Group;
+use crate::group::ports::Ports;
 use crate::ledger::{ApplyProgress, Versions};
 use crate::machine::codec::NESTED;
+use crate::proposals::Proposed;
 use crate::view::GroupView;
 
 /// Asks which versions the cluster uses, and which members prevent a switch to newer ones. Each node responds for
@@ -162,13 +165,65 @@ impl Upgrade {
         let is_final = progress.term == term && !switches && self.next(view, progress).is_none();
         is_final.then_some(applied)
     }
+}
 
-    /// The switch is in this leader's log.
-    pub(crate) fn written(&mut self, term: Term, to: Versions) {
-        self.written = Some((term, to));
+impl<P: Ports> Group<P> {
+    /// Checks whether the cluster can switch to newer versions. Called with every tick, and after an election.
+    pub(crate) fn check_versions(&mut self) {
+        let progress = self.ports.applied();
+        if self.upgrade.uses(progress.versions) {
+            self.disconnect_old_peers();
+        }
+        let Some(to) = self.upgrade.next(&self.view, &progress) else {
+            return;
+        };
+        let switch = to.switch(self.log_time_ms());
+        if let Some(Proposed::Appended { first, term, .. }) =
+            self.step(Input::Propose(vec![switch]))
+        {
+            self.upgrade.written = Some((term, to));
+            tracing::info!(index = %first, "all members support {to}: switching the cluster to it");
+        }
     }
 
-    pub(crate) fn status<L>(&self, view: &GroupView<L>, progress: &ApplyProgress) -> VersionStatus {
+    /// See [`Upgrade::library_of_new_entries`].
+    pub(crate) fn library_of_new_entries(&self) -> Option<u32> {
+        let progress = &self.view.serving.progress;
+        self.upgrade.library_of_new_entries(&self.view, progress)
+    }
+
+    /// Sends nothing more to peers whose program is of the first release, once the cluster has switched.
+    pub(crate) fn disconnect_old_peers(&mut self) {
+        if !self.upgrade.has_switched() {
+            return;
+        }
+        let peers = self.view.peers.iter();
+        let old = peers.filter(|(_, peer)| peer.connected && peer.is_first_release);
+        let old: Vec<NodeId> = old.map(|(id, _)| *id).collect();
+        for id in old {
+            self.disconnect_old_peer(id);
+        }
+    }
+
+    /// Whether a peer's program is of the first release, and this node's state is of a later version.
+    pub(crate) fn is_too_old(&self, id: NodeId) -> bool {
+        let peer = self.view.peers.get(&id);
+        peer.is_some_and(|peer| peer.is_first_release)
+            && self.ports.applied().versions != Versions::default()
+    }
+
+    /// Sends nothing more to a peer whose program is of the first release, until it connects again.
+    pub(crate) fn disconnect_old_peer(&mut self, id: NodeId) {
+        let why = "its program is too old for the version that the cluster uses: start it with the newer program";
+        tracing::error!(peer = %id, "sending nothing more to node {id}: {why}");
+        if let Some(peer) = self.view.peers.get_mut(&id) {
+            (peer.connected, peer.trouble) = (false, Some(why.to_owned()));
+        }
+        self.observer.event();
+    }
+
+    pub(crate) fn version_status(&self) -> VersionStatus {
+        let (view, progress) = (&self.view, self.ports.applied());
         let members = view.raft().map(|raft| raft.configuration().members());
         let others = members.into_iter().flatten().filter(|id| *id != view.id);
         let is_missing = |id: &NodeId| !supported_by(*id, view, false).support(progress.supported);
@@ -178,7 +233,7 @@ impl Upgrade {
             supported_machine: progress.supported.machine,
             supported_library: progress.supported.library,
             missing: others.filter(is_missing).collect(),
-            automatic: self.automatic,
+            automatic: self.upgrade.automatic,
             waits_for_program: progress.waits_for_program,
         }
     }
@@ -213,7 +268,7 @@ impl Versions {
     }
 
     /// Adds these versions, and the features of this program, to the abilities that this node sends to its peers.
-    pub(crate) fn tell(self, abilities: &mut Abilities) {
+    pub(crate) fn announce_in(self, abilities: &mut Abilities) {
         abilities.features |= Abilities::VERSION_SWITCH | Abilities::PROGRESS_REPORTS;
         (abilities.library_version, abilities.machine_version) = (self.library, self.machine);
     }
@@ -223,7 +278,7 @@ impl Versions {
 mod tests {
     use bytes::Bytes;
     use raft_core::membership::{Change, MemberChange};
-    use raft_core::{AppendEntries, Input, LogId, LogIndex};
+    use raft_core::{AppendEntries, LogId, LogIndex};
 
     use super::*;
     use crate::view::log_clock::LogClock;
@@ -239,7 +294,7 @@ mod tests {
     fn ready_to_switch() -> (View, ApplyProgress, Upgrade) {
         let [mut leader, ..] = crate::view::tests::cluster();
         for peer in leader.peers.values_mut() {
-            NEWER.tell(&mut peer.abilities);
+            NEWER.announce_in(&mut peer.abilities);
         }
         connect(&mut leader, true);
         let progress = ApplyProgress {
@@ -283,12 +338,12 @@ mod tests {
         let (mut leader, mut progress, mut upgrade) = ready_to_switch();
         assert_eq!(upgrade.library_of_new_entries(&leader, &progress), None);
         // A switch that this node wrote in an earlier term was lost, and now a member is missing.
-        upgrade.written(Term(0), NEWER);
+        upgrade.written = Some((Term(0), NEWER));
         connect(&mut leader, false);
         assert_eq!(upgrade.library_of_new_entries(&leader, &progress), Some(0));
 
         connect(&mut leader, true);
-        upgrade.written(progress.term, NEWER);
+        upgrade.written = Some((progress.term, NEWER));
         assert_eq!(upgrade.next(&leader, &progress), None);
         assert_eq!(upgrade.library_of_new_entries(&leader, &progress), None);
         progress.versions = NEWER;
@@ -310,7 +365,7 @@ mod tests {
             machine: 5,
         };
         for peer in leader.peers.values_mut() {
-            supported.tell(&mut peer.abilities);
+            supported.announce_in(&mut peer.abilities);
         }
         let mut progress = ApplyProgress {
             supported,

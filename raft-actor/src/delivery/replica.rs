@@ -175,11 +175,6 @@ impl Replica {
         }
     }
 
-    /// The versions that the program supports.
-    pub(crate) fn supported(&self) -> Versions {
-        self.supported
-    }
-
     /// Whether there is a state machine, so that a snapshot can replace earlier commands.
     pub(crate) fn has_machine(&self) -> bool {
         self.machine.is_some()

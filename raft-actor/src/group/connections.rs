@@ -208,11 +208,11 @@ impl<P: Ports> Group<P> {
         if !changed && members().map(|(id, _)| id).eq(&wanted) {
             return;
         }
-        self.meet(&wanted);
+        self.update_connections(&wanted);
     }
 
     /// Connects to these nodes only, and to provisional peers.
-    fn meet(&mut self, wanted: &BTreeSet<NodeId>) {
+    fn update_connections(&mut self, wanted: &BTreeSet<NodeId>) {
         let Some(raft) = self.view.raft() else {
             return;
         };
@@ -227,12 +227,7 @@ impl<P: Ports> Group<P> {
                 known.address = peer.link.address();
             }
         }
-        let voters = &raft.configuration().voters;
-        let voters = voters
-            .union(&raft.configuration().voters_outgoing)
-            .copied()
-            .collect();
-        self.ports.set_members(known, highest);
+        self.ports.local().set_members(known, highest);
         let gone: Vec<_> = self
             .view
             .peers
@@ -250,7 +245,7 @@ impl<P: Ports> Group<P> {
                 None => self.connect_to(*id, false),
             }
         }
-        self.share_members(voters);
+        self.share_members();
     }
 
     /// Starts to connect to a node.
@@ -273,8 +268,12 @@ impl<P: Ports> Group<P> {
         self.observer.metrics.forget_peer(id);
     }
 
-    /// Tells the applier to which nodes it can send answers, and whose digests count.
-    fn share_members(&mut self, voters: BTreeSet<NodeId>) {
+    /// Passes to the applier the nodes to which it can send answers, and the voters, whose digests count.
+    fn share_members(&mut self) {
+        let Some(members) = self.view.raft().map(Raft::configuration) else {
+            return;
+        };
+        let voters = &members.voters | &members.voters_outgoing;
         let links = self.view.peers.iter();
         let links = links.map(|(id, peer)| (*id, peer.link.clone())).collect();
         self.ports.deliver_peers(links, voters);
@@ -289,27 +288,14 @@ impl<P: Ports> Group<P> {
             tracing::debug!(peer = %id, suppressed, "node {id} of this cluster is not in this node's log yet");
         }
         self.connect_to(id, true);
-        self.share_members_again();
+        self.share_members();
     }
 
     /// The connection that a node had opened is gone. If it was a provisional peer, it is forgotten.
     pub(crate) fn closed(&mut self, id: NodeId) {
-        if self
-            .view
-            .peers
-            .get(&id)
-            .is_some_and(|peer| peer.is_provisional)
-        {
+        if self.view.peers.get(&id).is_some_and(|p| p.is_provisional) {
             self.disconnect_from(id);
-            self.share_members_again();
-        }
-    }
-
-    fn share_members_again(&mut self) {
-        if let Some(raft) = self.view.raft() {
-            let configuration = raft.configuration();
-            let voters = configuration.voters.union(&configuration.voters_outgoing);
-            self.share_members(voters.copied().collect());
+            self.share_members();
         }
     }
 }

@@ -73,13 +73,10 @@ impl DiskInquiry {
 impl<P: Ports> Group<P> {
     /// Notes what `frames` claim about their sender's disk. Returns whether the protocol may receive them.
     pub(super) fn accepts_messages(&mut self, from: NodeId, starts: u64, frames: &[Frame]) -> bool {
-        let claim = match &self.view.life {
-            Lifecycle::Running(raft)
-            | Lifecycle::Draining {
-                raft: Some(raft), ..
-            } => greatest_claim(raft, from, frames),
-            _ => None,
-        };
+        let claim = self
+            .view
+            .raft()
+            .and_then(|raft| greatest_claim(raft, from, frames));
         let believed = self.ports.witness(from, starts, claim);
         if !believed {
             tracing::debug!(peer = %from, starts, "ignored messages of an earlier process of node {from}");
@@ -92,14 +89,14 @@ impl<P: Ports> Group<P> {
         if let Lifecycle::Running(raft) = &self.view.life
             && raft.role() == Role::Leader
         {
-            self.ports.committed(raft.term(), raft.commit());
+            self.ports.local().committed(raft.term(), raft.commit());
         }
     }
 
     /// Acknowledgements of a disk that has lost data no longer count. This comes before anything that could advance the
     /// commit index.
     pub(super) fn forget_lost(&mut self) {
-        for peer in self.ports.take_lost() {
+        for peer in self.ports.local().take_lost() {
             tracing::error!(%peer, "node {peer} has lost entries that it had acknowledged to this node: do not trust its disk");
             self.step(Input::PeerForgot(peer));
         }
@@ -107,23 +104,21 @@ impl<P: Ports> Group<P> {
 
     /// Ends this node if `peer` refuses it because its disk has lost what it had acknowledged.
     pub(super) fn end_if_disk_lost(&mut self, peer: NodeId, refusal: &Refusal) {
-        let held = self.ports.held();
+        let held = self.ports.local().disk_state();
         // Any host that knows the cluster id can connect as a provisional peer, so the refusal of one must not end this
         // node.
-        if self
+        let is_member = self
             .view
             .peers
             .get(&peer)
-            .is_none_or(|peer| peer.is_provisional)
-        {
-            return;
-        }
+            .is_some_and(|p| !p.is_provisional);
         if let Refusal::LostAcknowledged {
             node,
             found_term,
             found,
             ..
         } = refusal
+            && is_member
             && (*node, *found_term, *found) == (self.view.id, held.term, held.last)
         {
             if self.inquiry.satisfied.contains(&peer) {

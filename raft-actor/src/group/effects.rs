@@ -10,22 +10,21 @@ use std::sync::Arc;
 
 use raft_core::{
     AppendEntries, Commit, Effect, Envelope, Input, LogIndex, Message, NodeId, OpenMessage,
-    Persist, Raft, Role, StepDownReason, Term,
+    Persist, Role, StepDownReason, Term,
 };
 use raft_net::Frame;
 use raft_storage::ReadEntries;
-use tokio::sync::Semaphore;
 
 use crate::NodeFailure;
 use crate::delivery::{Apply, LeadershipChanged, PeerDigest};
 use crate::group::Group;
 use crate::group::ports::{Ports, Task, ToDelivery, Wake};
 use crate::proposals::Proposed;
+use crate::serving::Report;
 use crate::upgrade::has_switch;
 use crate::view::Lifecycle;
 use crate::view::Urgency;
 use crate::view::log_clock::LogTime;
-use crate::view::serving::Report;
 
 impl<P: Ports> Group<P> {
     /// Passes an input to the protocol, and carries out the effects. Returns the answer to a proposal, a change of the
@@ -54,7 +53,7 @@ impl<P: Ports> Group<P> {
             match effect {
                 Effect::Persist(persist) => {
                     self.snapshots
-                        .is_named_by(&persist, self.backlog.applied_bytes());
+                        .track_write(&persist, self.backlog.applied_bytes());
                     self.follow_write(&persist);
                     self.turn.writes.push(persist);
                 }
@@ -161,16 +160,10 @@ impl<P: Ports> Group<P> {
     /// Passes the digest of a peer's state to the applier. An announced digest asks all nodes for theirs, so only the
     /// leader may send it. If too many digests are waiting, this one is dropped, and a later one takes its place.
     fn forward_digest(&mut self, from: NodeId, index: LogIndex, digest: u128, announced: bool) {
-        let leader = self.view.raft().and_then(Raft::leader);
-        if announced && leader != Some(from) {
-            return;
-        }
-        let digests = self
-            .view
-            .peers
-            .get(&from)
-            .map(|peer| Arc::clone(&peer.digests));
-        if let Some(Ok(permit)) = digests.map(Semaphore::try_acquire_owned) {
+        if (!announced || self.view.leader() == Some(from))
+            && let Some(peer) = self.view.peers.get(&from)
+            && let Ok(permit) = Arc::clone(&peer.digests).try_acquire_owned()
+        {
             self.ports.deliver(ToDelivery::Digest(PeerDigest {
                 from,
                 index,
@@ -199,28 +192,24 @@ impl<P: Ports> Group<P> {
     }
 
     /// Whether this node leads and is not about to leave.
-    pub(super) fn stays_leader(&self) -> bool {
-        let leads =
-            matches!(&self.view.life, Lifecycle::Running(raft) if raft.role() == Role::Leader);
-        leads && !self.leaving.is_wanted()
+    pub(crate) fn stays_leader(&self) -> bool {
+        self.view.leads() && !self.leaving.is_wanted()
     }
 
     /// Sends a message of the protocol. It may be lost, which the protocol expects.
     pub(crate) fn send(&mut self, to: NodeId, message: Message) {
-        let Some(peer) = self.view.peers.get_mut(&to) else {
+        let Some(peer) = self.view.peers.get(&to).filter(|peer| peer.connected) else {
             return;
         };
-        if !peer.connected {
-            return;
-        }
         if peer.is_first_release && has_switch(&message) {
-            return self.leave_old_peer(to);
+            return self.disconnect_old_peer(to);
         }
         // A follower has more to do with the entries than this node's own disk, so it gets the first ones at once. What
         // follows in the same turn is sent together.
         let is_first = matches!(message, Message::Open(OpenMessage::AppendEntries(_)))
-            && std::mem::replace(&mut peer.last_fed_turn, self.turn.number) != self.turn.number;
+            && !self.turn.sent_entries_to.contains(&to);
         let urgency = if is_first {
+            self.turn.sent_entries_to.push(to);
             Urgency::Now
         } else {
             Urgency::Gathered
@@ -230,10 +219,8 @@ impl<P: Ports> Group<P> {
     }
 
     /// Whether this node leads, and too many committed entries wait to be applied.
-    pub(super) fn is_lagging(&self) -> bool {
-        let leads =
-            matches!(&self.view.life, Lifecycle::Running(raft) if raft.role() == Role::Leader);
-        leads && self.backlog.is_full(self.ports.applied().index)
+    pub(crate) fn is_lagging(&self) -> bool {
+        self.view.leads() && self.backlog.is_full(self.ports.applied().index)
     }
 
     /// The log time for new entries.
@@ -265,7 +252,9 @@ impl<P: Ports> Group<P> {
     fn committed(&mut self, mut commit: Commit) {
         if self.view.cluster.is_none() {
             match commit.entries.first() {
-                Some(entry) if entry.id.index == LogIndex(1) => self.born(&entry.clone()),
+                Some(entry) if entry.id.index == LogIndex(1) => {
+                    self.first_entry_committed(&entry.clone())
+                }
                 _ => self.read_first_entry(),
             }
         }

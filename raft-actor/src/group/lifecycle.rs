@@ -16,7 +16,7 @@ const DRAIN: Duration = Duration::from_secs(1);
 const HAND_OVER: Duration = Duration::from_secs(1);
 /// How long [`WaitForEnd`](crate::WaitForEnd) waits for a failed node to close its store. Programs usually exit when
 /// they learn of the end, and RocksDB's threads must end before that. But a disk that hangs must not prevent it.
-const LET_GO_BEFORE_TOLD: Duration = Duration::from_millis(500);
+const STORE_CLOSE_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// The callers that wait for the end of the node.
 #[derive(Default)]
@@ -26,6 +26,12 @@ pub(crate) struct EndCallers {
     pub(super) parts: Vec<Reply<NodeEnding>>,
 }
 
+fn answer_all(callers: &mut Vec<Reply<NodeEnding>>, result: &NodeEnding) {
+    for caller in callers.drain(..) {
+        caller.give(result.clone());
+    }
+}
+
 impl<P: Ports> Group<P> {
     /// Ends the node if one of its parts has stopped by itself, for example because of a panic.
     pub(super) fn watch_parts(&mut self) {
@@ -33,17 +39,13 @@ impl<P: Ports> Group<P> {
         if let Lifecycle::Failed {
             since, told: false, ..
         } = self.view.life
-            && self.view.now.instant >= since + LET_GO_BEFORE_TOLD
+            && self.view.now.instant >= since + STORE_CLOSE_TIMEOUT
         {
-            self.tell_ended();
+            self.report_failure();
         }
-        if matches!(
-            self.view.life,
-            Lifecycle::Closing | Lifecycle::Failed { .. }
-        ) {
-            return;
-        }
-        if let Some(part) = self.ports.stopped_part() {
+        if !self.view.life.has_ended()
+            && let Some(part) = self.ports.stopped_part()
+        {
             self.fail(NodeFailure::PartStopped(part));
         }
     }
@@ -77,10 +79,7 @@ impl<P: Ports> Group<P> {
 
     /// The node cannot continue. All callers are answered, and all parts end. The actor remains, to report the reason.
     pub(crate) fn fail(&mut self, why: NodeFailure) {
-        if matches!(
-            self.view.life,
-            Lifecycle::Closing | Lifecycle::Failed { .. }
-        ) {
+        if self.view.life.has_ended() {
             return;
         }
         tracing::error!("the node has failed: {why}");
@@ -100,12 +99,10 @@ impl<P: Ports> Group<P> {
     }
 
     /// Answers the callers that wait for the end of a failed node, now and from now on.
-    fn tell_ended(&mut self) {
+    fn report_failure(&mut self) {
         if let Lifecycle::Failed { why, told, .. } = &mut self.view.life {
             *told = true;
-            for answer in self.end_callers.node.drain(..) {
-                answer.give(Err(why.clone()));
-            }
+            answer_all(&mut self.end_callers.node, &Err(why.clone()));
         }
     }
 
@@ -118,41 +115,24 @@ impl<P: Ports> Group<P> {
         self.queue.shut();
         self.leaving.tell(&Err(MembershipError::NodeEnded));
         let now = self.view.now.instant;
-        match std::mem::replace(&mut self.view.life, Lifecycle::Closing) {
-            Lifecycle::Running(raft) => {
-                self.view.life = Lifecycle::Draining {
-                    raft: Some(raft),
-                    until: now + DRAIN,
-                    hands_over: false,
-                };
-            }
-            Lifecycle::Forming { .. } => {
-                self.view.life = Lifecycle::Draining {
-                    raft: None,
-                    until: now,
-                    hands_over: false,
-                }
-            }
-            Lifecycle::Failed {
-                why,
-                since,
-                released,
-                told,
-            } => {
-                if released {
-                    for answer in self.end_callers.parts.drain(..) {
-                        answer.give(Err(why.clone()));
-                    }
-                }
-                self.view.life = Lifecycle::Failed {
-                    why,
-                    since,
-                    released,
-                    told,
-                };
-            }
-            other => self.view.life = other,
+        if let Lifecycle::Failed {
+            why,
+            released: true,
+            ..
+        } = &self.view.life
+        {
+            answer_all(&mut self.end_callers.parts, &Err(why.clone()));
         }
+        let draining = |raft, until| Lifecycle::Draining {
+            raft,
+            until,
+            hands_over: false,
+        };
+        self.view.life = match std::mem::replace(&mut self.view.life, Lifecycle::Closing) {
+            Lifecycle::Running(raft) => draining(Some(raft), now + DRAIN),
+            Lifecycle::Forming { .. } => draining(None, now),
+            other => other,
+        };
         self.router.refuse_waiting(now);
         self.watch_parts();
     }
@@ -173,21 +153,13 @@ impl<P: Ports> Group<P> {
         }
         if let Lifecycle::Failed { why, released, .. } = &mut self.view.life {
             *released = true;
-            for answer in self.end_callers.parts.drain(..) {
-                answer.give(Err(why.clone()));
-            }
-            return self.tell_ended();
+            answer_all(&mut self.end_callers.parts, &Err(why.clone()));
+            return self.report_failure();
         }
         self.leaving
             .tell(&result.clone().map_err(MembershipError::Failed));
-        for answer in self
-            .end_callers
-            .node
-            .drain(..)
-            .chain(self.end_callers.parts.drain(..))
-        {
-            answer.give(result.clone());
-        }
+        answer_all(&mut self.end_callers.node, &result);
+        answer_all(&mut self.end_callers.parts, &result);
         self.ports.start(Task::Stop);
     }
 
@@ -224,11 +196,6 @@ impl<P: Ports> Group<P> {
 
     /// Whether another node leads now.
     fn has_transferred(&self) -> bool {
-        match &self.view.life {
-            Lifecycle::Draining {
-                raft: Some(raft), ..
-            } => raft.leader().is_some_and(|leader| leader != self.view.id),
-            _ => true,
-        }
+        self.view.raft().is_none() || self.view.leader().is_some_and(|id| id != self.view.id)
     }
 }

@@ -123,7 +123,7 @@ impl<P: Ports> Group<P> {
     }
 
     /// Sends a frame to a peer. Returns `false` if this is not possible at the moment.
-    pub(super) fn tell(
+    pub(crate) fn tell(
         &mut self,
         to: NodeId,
         frame: impl FnOnce(Bytes) -> Frame,

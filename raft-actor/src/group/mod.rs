@@ -34,11 +34,8 @@ pub(crate) mod ports;
 mod proposals;
 mod reads;
 pub(crate) mod refused;
-mod serving;
-mod snapshots;
 pub(crate) mod start;
 pub(crate) mod turn;
-mod upgrade;
 
 use std::rc::Rc;
 use std::sync::{Arc, Mutex};
@@ -55,7 +52,6 @@ use crate::group::lifecycle::EndCallers;
 use crate::group::observer::Observer;
 use crate::group::ports::Ports;
 use crate::group::refused::Refused;
-use crate::group::serving::Handover;
 use crate::group::turn::Turn;
 use crate::membership::changes::Changes;
 use crate::membership::joining::{Admissions, Invitations, Search};
@@ -65,6 +61,7 @@ use crate::message::change::TIMEOUT;
 use crate::proposals::queue::ProposalQueue;
 use crate::proposals::router::ProposalRouter;
 use crate::reads::PendingReads;
+use crate::serving::handover::Handover;
 use crate::snapshots::SnapshotSchedule;
 use crate::snapshots::file::Expected;
 use crate::upgrade::Upgrade;
@@ -117,7 +114,7 @@ impl<P: Ports> Group<P> {
             Event::Peer(event) => {
                 self.observer.event();
                 self.peer_event(event);
-                self.leave_old_peers();
+                self.disconnect_old_peers();
             }
             Event::SnapshotArrived(arrived, answer) => answer.give(self.snapshot_arrived(arrived)),
             Event::SnapshotSent(sent) => self.snapshot_sent(sent),

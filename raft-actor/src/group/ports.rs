@@ -13,10 +13,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
 use raft_core::{
-    ClusterId, InstallSnapshot, LogId, LogIndex, NodeId, Persist, RequestId, SnapshotMeta, Term,
-    WriteId,
+    ClusterId, InstallSnapshot, LogId, NodeId, Persist, RequestId, SnapshotMeta, WriteId,
 };
-use raft_net::{Abilities, Claim, DiskState, Frame, KnownMember, PeerCertificate, TlsStats};
+use raft_net::{Abilities, Claim, Frame, LocalNode, PeerCertificate};
 use raft_storage::{MetadataUpdate, ReadEntries, StorageError};
 
 pub(crate) use crate::delivery::ToDelivery;
@@ -38,27 +37,27 @@ pub(crate) trait Ports: Sized + 'static {
     /// Puts a frame into the queue of a connection.
     fn send(&mut self, to: &Self::Link, frame: Frame, urgency: Urgency) -> Result<(), NotSent>;
 
-    /// The members that handshakes accept from now on, and the highest node id that was ever assigned.
-    fn set_members(&mut self, members: BTreeMap<NodeId, KnownMember>, highest_id: NodeId);
-    /// The cluster that handshakes accept from now on.
-    fn set_cluster(&mut self, cluster: ClusterId);
-    /// Sets the address at which a peer is dialled first.
-    fn list(&mut self, peer: NodeId, address: String);
-    /// The addresses of a peer, in the order in which they are tried.
-    fn addresses(&self, peer: NodeId) -> Vec<String>;
+    /// The state against which handshakes are validated.
+    fn local(&self) -> &LocalNode;
+    fn list(&mut self, peer: NodeId, address: String) {
+        self.local().list(peer, address);
+    }
+    fn addresses(&self, peer: NodeId) -> Vec<String> {
+        self.local().addresses(peer)
+    }
+    fn tls_stats(&self) -> Option<raft_net::TlsStats> {
+        self.local().tls_stats()
+    }
     /// What a peer supports, according to its last handshake.
-    fn abilities_of(&self, peer: NodeId) -> Option<Abilities>;
+    fn abilities_of(&self, peer: NodeId) -> Option<Abilities> {
+        self.local().abilities_of(peer)
+    }
     /// Records what a message claims about the disk of a peer. `starts` is the number of the start in which the peer
     /// has sent it. Returns `false` if the message must be ignored, because a later start of the peer has connected
     /// since.
-    fn witness(&mut self, peer: NodeId, starts: u64, claim: Option<Claim>) -> bool;
-    /// Records that this node leads `term`, and up to which entry its log is committed.
-    fn committed(&self, term: Term, commit: LogIndex);
-    /// The peers that were refused since the last call, because they have lost data that they had acknowledged.
-    fn take_lost(&mut self) -> BTreeSet<NodeId>;
-    /// What this node's disk contained when its process started.
-    fn held(&self) -> DiskState;
-    fn tls_stats(&self) -> Option<TlsStats>;
+    fn witness(&mut self, peer: NodeId, starts: u64, claim: Option<Claim>) -> bool {
+        self.local().witness(peer, starts, claim)
+    }
 
     /// Hands writes to the disk.
     fn write(&mut self, writes: Vec<Persist>);

@@ -2,13 +2,13 @@
 
 use std::collections::BTreeMap;
 use std::rc::Rc;
-use std::sync::{Arc, Mutex};
-use std::time::Duration;
+use std::sync::Arc;
+use std::time::Instant;
 
 use raft_core::membership::Configuration;
 use raft_core::{ClusterId, LogId, LogIndex, NodeId, Raft, Recovered, Term};
-use raft_net::{DiskState, TlsName};
-use raft_storage::{Identity, LogStore, OpenedStore};
+use raft_net::{Abilities, DiskState, LocalNode, Tls};
+use raft_storage::{LogStore, OpenedStore};
 
 use crate::config::TICK;
 use crate::delivery::lag::{Backlog, Lag};
@@ -20,7 +20,6 @@ use crate::group::lifecycle::EndCallers;
 use crate::group::observer::{Observed, Observer};
 use crate::group::ports::Ports;
 use crate::group::refused::Refused;
-use crate::group::serving::Handover;
 use crate::group::{Group, Turn};
 use crate::machine::Machine;
 use crate::membership::changes::Changes;
@@ -31,91 +30,65 @@ use crate::metrics::Registry;
 use crate::proposals::queue::ProposalQueue;
 use crate::proposals::router::ProposalRouter;
 use crate::reads::PendingReads;
+use crate::serving::Serving;
+use crate::serving::handover::Handover;
 use crate::snapshots::SnapshotSchedule;
-use crate::snapshots::file::Expected;
+use crate::snapshots::file::Incoming;
 use crate::snapshots::retention::Retention;
 use crate::upgrade::Upgrade;
-use crate::view::Now;
 use crate::view::formation::Forming;
 use crate::view::log_clock::LogClock;
 use crate::view::members::KnownMembers;
-use crate::view::serving::Serving;
-use crate::view::{GroupView, Lifecycle};
+use crate::view::{GroupView, Lifecycle, Link, Now};
 use crate::{Config, NodeFailure, StartError};
 
-/// A group that is recovered and does not run yet.
-pub(crate) struct GroupStart {
-    pub(crate) id: NodeId,
+/// A group that is recovered and does not run yet. `L` is the connection to a peer.
+pub(crate) struct GroupStart<L> {
+    pub(crate) view: GroupView<L>,
     pub(crate) config: Config,
-    pub(crate) core_config: raft_core::Config,
-    pub(crate) identity: Identity,
-    pub(crate) known_members: KnownMembers,
-    /// What the disk contained.
-    pub(crate) held: DiskState,
+    /// The term and the last entry that the disk contained.
+    disk_state: DiskState,
     /// The first entry of the log, and the snapshot before it.
     pub(crate) first: LogIndex,
     pub(crate) snapshot: LogId,
-    /// Where the log ended.
+    /// The last entry of the log.
     pub(crate) last: LogIndex,
-    pub(crate) own_address: String,
-    pub(crate) uses_tls: bool,
     has_machine: bool,
-    log_clock: LogClock,
-    serving: Serving,
-    life: Lifecycle,
-    clock_began: Duration,
 }
 
 /// What a group shares with the other parts of its node.
-pub(crate) struct Shared {
+pub(crate) struct GroupHandles {
     pub(crate) queue: Rc<ProposalQueue>,
     pub(crate) metrics: Registry,
     pub(crate) observed: Rc<Observed>,
     pub(crate) lag: Arc<Lag>,
-    pub(crate) expected: Arc<Mutex<Expected>>,
-}
-
-/// What the recovery of a group needs, besides its disk.
-pub(crate) struct Given {
-    pub(crate) id: NodeId,
-    pub(crate) config: Config,
-    /// The configured nodes, with their addresses.
-    pub(crate) addresses: BTreeMap<NodeId, String>,
-    pub(crate) tls_names: BTreeMap<NodeId, TlsName>,
-    pub(crate) uses_tls: bool,
-    /// A random id, which the cluster gets if it is new and this node becomes its first leader.
-    pub(crate) cluster: ClusterId,
-    /// As [`Now::boot`].
-    pub(crate) boot: Duration,
+    /// Receives snapshots from the leader.
+    pub(crate) incoming: Arc<Incoming>,
 }
 
 /// The group, the replica of the state, the log, and the positions of the subscribers with a cursor.
-pub(crate) type Recovery = (
-    GroupStart,
+pub(crate) type Recovery<L> = (
+    GroupStart<L>,
     Replica,
     Box<dyn LogStore>,
     BTreeMap<String, LogIndex>,
 );
 
-impl GroupStart {
-    /// Recovers the replica and the protocol from the disk.
+impl<L: Link> GroupStart<L> {
+    /// Recovers the replica and the protocol from the disk. `addresses` are the configured peers. `cluster` is a random
+    /// id, which the cluster gets if it is new and this node becomes its first leader.
     ///
     /// # Errors
     /// The state cannot be restored, or the configuration contradicts the disk.
     pub(crate) fn recover(
-        given: Given,
+        config: Config,
+        addresses: BTreeMap<NodeId, String>,
         machine: Option<Box<dyn Machine>>,
         opened: OpenedStore,
-    ) -> Result<Recovery, StartError> {
-        let Given {
-            id,
-            config,
-            addresses,
-            tls_names,
-            uses_tls,
-            cluster,
-            boot,
-        } = given;
+        cluster: ClusterId,
+        now: Now,
+    ) -> Result<Recovery<L>, StartError> {
+        let id = opened.identity.node.unwrap_or_default();
         let mut core_config = config.core(id, []);
         if machine.is_none() {
             core_config.compaction_margin_entries = config.retention.unwrap_or(u64::MAX);
@@ -123,7 +96,7 @@ impl GroupStart {
         let OpenedStore {
             store,
             mut recovered,
-            mut identity,
+            identity,
             cursors,
         } = opened;
         let mut replica = Replica::new(machine);
@@ -142,12 +115,11 @@ impl GroupStart {
             )));
         }
         recovered.applied = applied.index;
-        identity.cluster = identity.cluster.or(replica.cluster);
         replica.log_begins_at(recovered.log_start.index.next());
         // Each start has another seed for election timeouts, so that nodes do not repeatedly campaign at the same time.
         core_config.seed = (identity.incarnation.0 as u64) ^ identity.starts.rotate_left(32);
         core_config.start = identity.starts;
-        let held = DiskState {
+        let disk_state = DiskState {
             term: recovered.hard_state.term,
             last: recovered.last,
         };
@@ -167,106 +139,149 @@ impl GroupStart {
             }
             Some(known) => {
                 let raft = take_part(&mut core_config, known, recovered, cluster)?;
-                same_nodes(&raft, known, &addresses)?;
+                check_peers(&raft, known, &addresses)?;
                 Lifecycle::Running(Box::new(raft))
             }
         };
-        let known = identity.known.clone().unwrap_or_default();
+        let known = identity.known.unwrap_or_default();
         let recorded = known.about.get(&id).map(|about| about.address.clone());
-        let start = Self {
+        let view = GroupView {
+            now,
             id,
+            incarnation: identity.incarnation,
+            cluster: identity.cluster.or(replica.cluster),
             own_address: config.own_address().or(recorded).unwrap_or_default(),
-            config,
             core_config,
-            identity,
+            life,
+            peers: BTreeMap::new(),
             known_members: KnownMembers {
                 known,
                 listed: addresses,
-                tls_names,
-                changed: false,
-                seen: None,
+                ..KnownMembers::default()
             },
-            held,
+            leads_since: None,
+            log_clock,
+            serving: Serving::new(progress, last),
+            took_part: false,
+            is_reading_first_entry: false,
+            early_campaign: config.early_campaign,
+            steps: config.steps,
+        };
+        let start = Self {
+            view,
+            config,
+            disk_state,
             first,
             snapshot: snapshot.unwrap_or(LogId::ZERO),
             last,
-            uses_tls,
             has_machine: replica.has_machine(),
-            log_clock,
-            serving: Serving::new(progress, last),
-            life,
-            clock_began: boot,
         };
         Ok((start, replica, store, cursors))
     }
 
+    /// Creates what the group shares. At most `max_unapplied_bytes` of committed entries wait in memory.
+    pub(crate) fn handles(
+        &self,
+        store: &dyn LogStore,
+        max_unapplied_bytes: usize,
+        now: Instant,
+    ) -> GroupHandles {
+        let metrics = Registry::new(self.view.id);
+        GroupHandles {
+            queue: Rc::new(ProposalQueue::new(&self.config, &metrics, now)),
+            metrics,
+            observed: Observed::new(),
+            lag: Arc::new(Lag::new(max_unapplied_bytes)),
+            incoming: Arc::new(Incoming {
+                snapshots: store.snapshots(),
+                has_machine: self.has_machine,
+                expected: Arc::default(),
+            }),
+        }
+    }
+
+    /// The features, limits and versions that this node announces in handshakes.
+    pub(crate) fn abilities(&self) -> Abilities {
+        let mut abilities = Abilities::default();
+        abilities.max_command_bytes = self.config.max_command_bytes as u64;
+        let supported = self.view.serving.progress.supported;
+        supported.announce_in(&mut abilities);
+        abilities
+    }
+
+    /// Creates the state against which handshakes are validated. `found` are addresses that other nodes have reported.
+    pub(crate) fn local_node(
+        &self,
+        tls: Option<Tls>,
+        found: &BTreeMap<NodeId, String>,
+    ) -> LocalNode {
+        let view = &self.view;
+        let mut members = view.known_members.first();
+        if let Some(own) = members.get_mut(&view.id) {
+            own.incarnation = Some(view.incarnation);
+        }
+        let (starts, disk) = (view.core_config.start, self.disk_state);
+        let mut local = LocalNode::new(
+            view.id,
+            view.incarnation,
+            starts,
+            view.cluster,
+            members,
+            disk,
+        );
+        if let Some(tls) = tls {
+            local = local.with_tls(tls);
+        }
+        for (id, address) in found.iter().chain(&view.known_members.listed) {
+            local.list(*id, address);
+        }
+        local.advertise(&view.own_address);
+        local.set_abilities(self.abilities());
+        local
+    }
+
     /// Creates the group. Its first event must be [`Started`](crate::group::event::Event::Started).
-    pub(crate) fn group<P: Ports>(self, ports: P, shared: Shared, now: Now) -> Group<P> {
-        let Self {
-            id,
-            config,
-            core_config,
-            identity,
-            known_members,
-            snapshot,
-            own_address,
-            uses_tls,
-            has_machine,
-            log_clock,
-            serving,
-            life,
-            clock_began,
-            ..
-        } = self;
+    pub(crate) fn group<P: Ports<Link = L>>(
+        self,
+        ports: P,
+        shared: &GroupHandles,
+        now: Now,
+    ) -> Group<P> {
+        let (mut view, config) = (self.view, &self.config);
+        let recovered_at = std::mem::replace(&mut view.now, now).boot;
         // With leases on, no tick may count time that passed before a message that was handed over earlier.
-        let ticks_max = match core_config.lease_drift_ticks {
+        let max_ticks = match view.core_config.lease_drift_ticks {
             Some(_) => 1,
-            None => core_config.heartbeat_ticks,
+            None => view.core_config.heartbeat_ticks,
         };
-        let retention = config.retention.filter(|_| !has_machine);
+        let retention = config.retention.filter(|_| !self.has_machine);
+        let (starts, uses_tls) = (view.core_config.start, ports.local().tls_stats().is_some());
         Group {
             ports,
-            view: GroupView {
-                now,
-                id,
-                incarnation: identity.incarnation,
-                cluster: identity.cluster,
-                own_address,
-                core_config,
-                life,
-                peers: BTreeMap::new(),
-                known_members,
-                leads_since: None,
-                log_clock,
-                serving,
-                took_part: false,
-                is_reading_first_entry: false,
-                early_campaign: config.early_campaign,
-                steps: config.steps,
-            },
-            clock: Clock::new(TICK, ticks_max, clock_began, now.boot),
-            router: ProposalRouter::new(&config, identity.starts),
-            queue: shared.queue,
-            backlog: Backlog::new(shared.lag),
-            admissions: Admissions::new(&config, uses_tls, now.instant),
+            clock: Clock::new(TICK, max_ticks, recovered_at, now.boot),
+            router: ProposalRouter::new(config, starts),
+            queue: Rc::clone(&shared.queue),
+            backlog: Backlog::new(Arc::clone(&shared.lag)),
+            admissions: Admissions::new(config, uses_tls, now.instant),
             invitations: Invitations::default(),
-            search: Search::new(&config),
+            search: Search::new(config),
             snapshots: SnapshotSchedule::new(
                 &config.snapshots,
                 retention.map(Retention::new),
-                snapshot.index,
+                self.snapshot.index,
             ),
             pending_reads: PendingReads::default(),
-            requests: Requests::new(identity.starts),
+            requests: Requests::new(starts),
             changes: Changes::default(),
             leaving: Leaving::default(),
-            upgrade: Upgrade::new(&config),
+            upgrade: Upgrade::new(config),
             handover: Handover::new(now.instant),
             inquiry: DiskInquiry::new(config.election_timeout_min, now.instant),
-            turn: Turn::new(),
-            observer: Observer::new(id, &shared.metrics, shared.observed),
-            expected: shared.expected,
+            turn: Turn::default(),
+            observer: Observer::new(view.id, &shared.metrics, Rc::clone(&shared.observed)),
+            expected: Arc::clone(&shared.incoming.expected),
             refused: Refused::new(&shared.metrics),
+            view,
             end_callers: EndCallers::default(),
         }
     }
@@ -283,14 +298,14 @@ fn term_at(recovered: &Recovered, index: LogIndex) -> Option<Term> {
 
 /// Fails if the configured peers differ from the members of a cluster that still has its first members. After a change
 /// of the members, the configured peers only provide addresses, and a peer that is not a member is logged.
-fn same_nodes(
+fn check_peers(
     raft: &Raft,
     known: &Configuration,
     addresses: &BTreeMap<NodeId, String>,
 ) -> Result<(), StartError> {
     let members = raft.configuration().members();
-    let is_as_born = known.votes(raft.id()) && members == known.members();
-    if is_as_born && !addresses.is_empty() && !members.iter().eq(addresses.keys()) {
+    let has_first_members = known.votes(raft.id()) && members == known.members();
+    if has_first_members && !addresses.is_empty() && !members.iter().eq(addresses.keys()) {
         return Err(StartError::OtherPeers {
             stored: members.into_iter().collect(),
             listed: addresses.keys().copied().collect(),

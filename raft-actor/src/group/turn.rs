@@ -14,8 +14,10 @@ use crate::snapshots::file::Expected;
 use crate::view::Now;
 
 /// What the current turn has gathered for its end.
+#[derive(Default)]
 pub(crate) struct Turn {
-    pub(crate) number: u64,
+    /// The peers to which this turn has sent entries.
+    pub(super) sent_entries_to: Vec<NodeId>,
     pub(crate) writes: Vec<Persist>,
     pub(crate) applies: Vec<Apply>,
     /// Messages that wait for the end of the turn, or for the next entries if those are expected soon.
@@ -25,16 +27,6 @@ pub(crate) struct Turn {
 }
 
 impl Turn {
-    pub(crate) fn new() -> Self {
-        Self {
-            number: 1,
-            writes: Vec::new(),
-            applies: Vec::new(),
-            held_back: Vec::new(),
-            written_through: None,
-        }
-    }
-
     /// Discards what was gathered for the disk and the applier.
     pub(crate) fn clear(&mut self) {
         self.writes.clear();
@@ -76,7 +68,7 @@ impl<P: Ports> Group<P> {
 
     /// Ends a turn: passes the ticks of the clock to the protocol, and hands over what the turn has gathered.
     fn end_turn(&mut self) {
-        self.turn.number += 1;
+        self.turn.sent_entries_to.clear();
         let Passed {
             ticks,
             paused_ticks,
@@ -91,11 +83,8 @@ impl<P: Ports> Group<P> {
         self.continue_membership();
         self.follow_members();
         self.remember_committed();
-        self.expect();
-        if matches!(
-            self.view.life,
-            Lifecycle::Closing | Lifecycle::Failed { .. }
-        ) {
+        self.publish_snapshot_filter();
+        if self.view.life.has_ended() {
             self.turn.clear();
         }
         if !self.turn.writes.is_empty() {
@@ -123,7 +112,7 @@ impl<P: Ports> Group<P> {
     /// Updates [`Expected`], which the threads that receive snapshots read. If they have refused a snapshot because
     /// this node has committed more, checks that its log has the last entry of the snapshot. If not, committed entries
     /// differ, and this node fails.
-    fn expect(&mut self) {
+    fn publish_snapshot_filter(&mut self) {
         let Lifecycle::Running(raft) = &self.view.life else {
             return;
         };
@@ -174,7 +163,8 @@ impl<P: Ports> Group<P> {
         if let Some(through) = self.turn.written_through.take() {
             self.snapshots_recorded(through);
         }
-        let awaited = self.snapshots.is_naming() || self.view.raft().is_some_and(Raft::awaits_disk);
+        let awaited =
+            self.snapshots.awaits_write() || self.view.raft().is_some_and(Raft::awaits_disk);
         self.ports.await_write(awaited);
     }
 }

@@ -12,11 +12,10 @@ use std::time::{Duration, Instant};
 use actix::prelude::*;
 use raft_core::{
     ClusterId, Incarnation, InstallSnapshot, LogIndex, NodeId, Persist, ReadFailure, SnapshotMeta,
-    Term,
 };
 use raft_net::{
-    Abilities, Claim, DiskState, Frame, FrameEncoder, GetListenerStats, KnownMember, Limits,
-    LocalNode, PeerCertificate, PeerConnection, PeerEvent, PeerSender, Tls, TlsStats, inquire,
+    Frame, FrameEncoder, GetListenerStats, Limits, LocalNode, PeerCertificate, PeerConnection,
+    PeerSender, Tls, inquire,
 };
 use raft_storage::{LogReads, ReadEntries, Snapshots, StorageError, Write};
 use tokio::sync::watch;
@@ -55,7 +54,6 @@ pub(crate) struct Shell {
     pub(crate) progress: watch::Receiver<ApplyProgress>,
     pub(crate) local: LocalNode,
     pub(crate) limits: Limits,
-    pub(crate) events: Recipient<PeerEvent>,
     pub(crate) tls: Option<Tls>,
     pub(crate) encoder: FrameEncoder,
     pub(crate) next: ForContext,
@@ -76,8 +74,8 @@ impl Ports for Shell {
     type Link = PeerSender;
 
     fn connect(&mut self, peer: NodeId) -> PeerSender {
-        let (local, limits, events) = (&self.local, &self.limits, &self.events);
-        let sender = PeerConnection::start(peer, local.clone(), limits.clone(), events.clone());
+        let events = self.node.clone().recipient();
+        let sender = PeerConnection::start(peer, self.local.clone(), self.limits.clone(), events);
         self.parts.senders.insert(peer, sender.clone());
         sender
     }
@@ -93,44 +91,8 @@ impl Ports for Shell {
         send_frame(&mut self.encoder, to, frame, urgency)
     }
 
-    fn set_members(&mut self, members: BTreeMap<NodeId, KnownMember>, highest_id: NodeId) {
-        self.local.set_members(members, highest_id);
-    }
-
-    fn set_cluster(&mut self, cluster: ClusterId) {
-        self.local.set_cluster(cluster);
-    }
-
-    fn list(&mut self, peer: NodeId, address: String) {
-        self.local.list(peer, address);
-    }
-
-    fn addresses(&self, peer: NodeId) -> Vec<String> {
-        self.local.addresses(peer)
-    }
-
-    fn abilities_of(&self, peer: NodeId) -> Option<Abilities> {
-        self.local.abilities_of(peer)
-    }
-
-    fn witness(&mut self, peer: NodeId, starts: u64, claim: Option<Claim>) -> bool {
-        self.local.witness(peer, starts, claim)
-    }
-
-    fn committed(&self, term: Term, commit: LogIndex) {
-        self.local.committed(term, commit);
-    }
-
-    fn take_lost(&mut self) -> BTreeSet<NodeId> {
-        self.local.take_lost()
-    }
-
-    fn held(&self) -> DiskState {
-        self.local.disk_state()
-    }
-
-    fn tls_stats(&self) -> Option<TlsStats> {
-        self.local.tls_stats()
+    fn local(&self) -> &LocalNode {
+        &self.local
     }
 
     fn write(&mut self, writes: Vec<Persist>) {
@@ -138,7 +100,7 @@ impl Ports for Shell {
     }
 
     fn written(&mut self) -> Written {
-        self.report.news()
+        self.report.take()
     }
 
     fn await_write(&mut self, awaited: bool) {
@@ -222,7 +184,7 @@ impl Ports for Shell {
                 self.report(sent, Event::ListenerStats);
             }
             Task::Close => {
-                self.report.silence();
+                self.report.mute();
                 self.parts.snapshots.stop();
                 let (closing, node) = (self.parts.clone().release(), self.node.clone());
                 actix_rt::spawn(async move { node.do_send(Event::Closed(closing.await)) });

@@ -1,38 +1,29 @@
 //! Starts a node: opens its data folder, binds its address, and creates its actors.
 
 use std::collections::BTreeMap;
-use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Instant;
 
 use actix::prelude::*;
 use raft_core::{ClusterId, LogIndex, NodeId, Raft, Recovered};
 use raft_net::{
-    Abilities, BoundListener, FrameEncoder, Limits, Listener, LocalNode, PeerEvent, Recipients,
+    BoundListener, FrameEncoder, Limits, Listener, LocalNode, PeerSender, Recipients,
     SnapshotSender, Tls, TlsFiles, TlsName,
 };
-use raft_storage::{
-    LogReads, LogStorage, LogStore, MetadataUpdate, OpenedStore, offline, open_folder,
-};
+use raft_storage::{LogReads, LogStorage, MetadataUpdate, OpenedStore, offline, open_folder};
 use tokio::sync::watch;
 
 use crate::api::actor::RaftActor;
 use crate::api::unconfirmed::Unconfirmed;
-use crate::clocks::boot_time;
 use crate::config::Store;
-use crate::delivery::lag::Lag;
-use crate::delivery::{Delivery, DeliveryParts, Replica, Thread};
-use crate::group::observer::Observed;
-use crate::group::start::{Given, GroupStart, Shared};
+use crate::delivery::{Delivery, DeliveryParts, Thread};
+use crate::group::start::{GroupStart, Recovery};
 use crate::machine::{BytesStateMachine, Machine};
-use crate::metrics::Registry;
 use crate::node::Node;
 use crate::node::parts::{Parts, Senders};
 use crate::node::shell::{ForContext, Shell};
 use crate::node::write_report::WriteReport;
-use crate::proposals::queue::ProposalQueue;
 use crate::reads::Reading;
-use crate::snapshots::file::Incoming;
 use crate::view::Now;
 use crate::view::members::add_listed_addresses;
 use crate::{Config, ConfigError, NodeFailure, StartError};
@@ -196,65 +187,37 @@ impl Prepared {
         own.or_else(listed).unwrap_or_else(|| TlsName::of(id))
     }
 
-    /// Starts the node with this id.
+    /// Starts the node. `id` is the one that its data folder records.
     pub(crate) fn go(self, id: NodeId) -> Result<Addr<RaftActor>, StartError> {
         let own_name = self.own_tls_name(id);
-        let Self {
-            config,
-            machine,
-            addresses,
-            found,
-            tls: _,
-            files,
-            tls_names,
-            opened,
-            bound,
-        } = self;
-        let tls = files.map(|files| Tls::load(files, Some(own_name)));
+        let tls = self.files.map(|files| Tls::load(files, Some(own_name)));
         let tls = tls.transpose()?;
-        let Some(bound) = bound else {
+        let Some(bound) = self.bound else {
             unreachable!("the address is bound before the node starts")
         };
         let mut random = [0; 16];
         let failed = |error: getrandom::Error| NodeFailure::Random(error.to_string());
         getrandom::fill(&mut random).map_err(failed)?;
-        let given = Given {
-            id,
+        let (cluster, now) = (ClusterId(u128::from_be_bytes(random)), Now::read());
+        let (config, is_current_thread) = (self.config.clone(), self.config.current_thread);
+        let mut recovery = GroupStart::recover(
             config,
-            addresses,
-            tls_names,
-            uses_tls: tls.is_some(),
-            cluster: ClusterId(u128::from_be_bytes(random)),
-            boot: boot_time(),
-        };
-        let (group, replica, store, cursors) = GroupStart::recover(given, machine, opened)?;
-        let start = Start {
-            group,
-            replica,
-            store,
-            cursors,
-            found,
-            bound,
-            tls,
-        };
-        Ok(if start.group.config.current_thread {
-            RaftActor::create(|ctx| assemble(ctx, start))
+            self.addresses,
+            self.machine,
+            self.opened,
+            cluster,
+            now,
+        )?;
+        recovery.0.view.known_members.tls_names = self.tls_names;
+        let local = recovery.0.local_node(tls.clone(), &self.found);
+        let create = move |ctx: &mut _| assemble(ctx, recovery, local, bound, tls);
+        Ok(if is_current_thread {
+            RaftActor::create(create)
         } else {
             let arbiter = Arbiter::try_new().map_err(StartError::System)?;
-            RaftActor::start_in_arbiter(&arbiter.handle(), |ctx| assemble(ctx, start))
+            RaftActor::start_in_arbiter(&arbiter.handle(), create)
         })
     }
-}
-
-/// Everything that is passed to the node's own thread to create its actors.
-struct Start {
-    group: GroupStart,
-    replica: Replica,
-    store: Box<dyn LogStore>,
-    cursors: BTreeMap<String, LogIndex>,
-    found: BTreeMap<NodeId, String>,
-    bound: BoundListener,
-    tls: Option<Tls>,
 }
 
 fn open(config: &Config) -> Result<OpenedStore, StartError> {
@@ -280,34 +243,23 @@ fn open(config: &Config) -> Result<OpenedStore, StartError> {
 }
 
 /// Creates the actors and the other parts of the node. Called on the node's own thread.
-fn assemble(ctx: &mut Context<RaftActor>, start: Start) -> RaftActor {
-    let Start {
-        group: start,
-        replica,
-        store,
-        cursors,
-        found,
-        bound,
-        tls,
-    } = start;
-    let (id, config) = (start.id, start.config.clone());
-    let front = ctx.address();
-    let metrics = Registry::new(id);
-    let shared = Shared {
-        queue: Rc::new(ProposalQueue::new(&config, &metrics, Instant::now())),
-        metrics: metrics.clone(),
-        observed: Observed::new(),
-        lag: Arc::new(Lag::new(config.max_unapplied_bytes)),
-        expected: Arc::default(),
-    };
-    if replica.has_machine() {
+fn assemble(
+    ctx: &mut Context<RaftActor>,
+    (start, replica, store, cursors): Recovery<PeerSender>,
+    local: LocalNode,
+    bound: BoundListener,
+    tls: Option<Tls>,
+) -> RaftActor {
+    let (id, config) = (start.view.id, start.config.clone());
+    let shared = start.handles(store.as_ref(), config.max_unapplied_bytes, Instant::now());
+    let has_machine = replica.has_machine();
+    if has_machine {
         // These entries are not applied again, but can be part of the margin of the next snapshot.
         let last = replica.applied().index;
         let first = LogIndex(last.0.saturating_sub(config.snapshots.margin_entries));
         let (sizes, log) = (&shared.lag.sizes, store.reader());
         sizes.measure(log.as_ref(), first.max(start.first), last);
     }
-    let (queue, observed) = (Rc::clone(&shared.queue), Rc::clone(&shared.observed));
 
     // The longest frame is the same on every node, whatever its settings: an entry of the log must reach all members.
     let limits = Limits {
@@ -316,137 +268,99 @@ fn assemble(ctx: &mut Context<RaftActor>, start: Start) -> RaftActor {
     };
     // A member that runs the first release, with the same settings, accepts responses only up to this length.
     let answer_limits = Limits {
-        frame_len_max: config.frame_len_max(start.core_config.append_bytes_max),
+        frame_len_max: config.frame_len_max(start.view.core_config.append_bytes_max),
         ..Limits::default()
     };
 
-    let mut parts = None;
-    let mut last_status = None;
-    let node = Node::create(|ctx| {
-        let address = ctx.address();
-        let events: Recipient<PeerEvent> = address.clone().recipient();
-        let (identity, following) = (&start.identity, &start.known_members);
-        let mut first = following.first();
-        if let Some(own) = first.get_mut(&id) {
-            own.incarnation = Some(identity.incarnation);
-        }
-        let (incarnation, starts) = (identity.incarnation, identity.starts);
-        let mut local =
-            LocalNode::new(id, incarnation, starts, identity.cluster, first, start.held);
-        if let Some(tls) = &tls {
-            local = local.with_tls(tls.clone());
-        }
-        for (id, address) in found.iter().chain(&following.listed) {
-            local.list(*id, address);
-        }
-        local.advertise(&start.own_address);
-        let mut abilities = Abilities::default();
-        abilities.max_command_bytes = config.max_command_bytes as u64;
-        replica.supported().tell(&mut abilities);
-        local.set_abilities(abilities);
-        let snapshots = store.snapshots();
-        let listener = bound.start(
-            local.clone(),
-            limits.clone(),
-            Recipients {
-                inbound: address.clone().recipient(),
-                events: events.clone(),
-                arrived: address.clone().recipient(),
-                visits: address.clone().recipient(),
-            },
-            Arc::new(Incoming {
-                snapshots: Arc::clone(&snapshots),
-                has_machine: replica.has_machine(),
-                expected: Arc::clone(&shared.expected),
-            }),
-        );
-        let reads = LogReads::start(store.reader());
-        let (report, senders) = (WriteReport::default(), Senders::default());
-        let told = address.clone().recipient();
-        let reporter = report.reporter(id, told, senders.clone(), &limits);
-        let inline =
-            config.sync_inline || config.current_thread && matches!(config.store, Store::Memory(_));
-        let storage = match inline {
-            true => LogStorage::start_on_current_thread(store, reporter),
-            false => LogStorage::start(store, reporter),
-        };
-        let storage = storage.addr;
-        let (progress, progress_seen) = watch::channel(replica.progress());
-        let has_machine = replica.has_machine();
-        let making = DeliveryParts {
-            id,
-            metrics: metrics.clone(),
-            replica,
-            progress,
-            lag: Arc::clone(&shared.lag),
-            reads: reads.clone(),
-            storage: storage.clone(),
-            snapshots: Arc::clone(&snapshots),
-            node: address.clone().recipient(),
-            failed: address.clone().recipient(),
-            encoder: FrameEncoder::new(&answer_limits),
-            first: start.first,
-            snapshot: start.snapshot,
-            last: start.last,
-            cursors,
-        };
-        // The program's code may be slow, and must not delay the protocol.
-        let delivery = match &config.delivery_arbiter {
-            Some(thread) => {
-                Delivery::start_in_arbiter(thread, |_| Delivery::new(making, Thread::Given))
-            }
-            None if has_machine => {
-                let arbiter = Arbiter::new().handle();
-                Delivery::start_in_arbiter(&arbiter, |_| Delivery::new(making, Thread::Own))
-            }
-            None => Delivery::new(making, Thread::Nodes).start(),
-        };
-        let snapshot_sender = SnapshotSender::new(local.clone(), &limits);
-        let shell = Shell {
-            node: address,
-            front,
-            parts: Parts {
-                storage,
-                delivery,
-                listener,
-                senders,
-                snapshots: snapshot_sender,
-            },
-            reads,
-            snapshots,
-            report,
-            progress: progress_seen,
-            local,
-            limits: limits.clone(),
-            events,
-            tls: tls.clone(),
-            encoder: FrameEncoder::new(&limits),
-            next: ForContext::default(),
-        };
-        parts = Some(shell.parts.clone());
-        let now = Now::read();
-        #[cfg(feature = "simulation")]
-        crate::simulation::tape::created(id, now);
-        let group = start.group(shell, shared, now);
-        last_status = Some(group.status());
-        let timer = None;
-        Node { group, timer }
-    });
-    // The closure above has run by now, and has set all of them.
-    let (Some(parts), Some(last_status)) = (parts, last_status) else {
-        unreachable!("an actor is made before it is started")
+    let node_ctx = Context::<Node>::new();
+    let address = node_ctx.address();
+    let recipients = Recipients {
+        inbound: address.clone().recipient(),
+        events: address.clone().recipient(),
+        arrived: address.clone().recipient(),
+        visits: address.clone().recipient(),
     };
-    let delivery = parts.delivery.clone();
+    let snapshots = store.snapshots();
+    let listener = bound.start(
+        local.clone(),
+        limits.clone(),
+        recipients,
+        shared.incoming.clone(),
+    );
+    let reads = LogReads::start(store.reader());
+    let (report, senders) = (WriteReport::default(), Senders::default());
+    let reporter = report.reporter(id, address.clone().recipient(), senders.clone(), &limits);
+    let inline =
+        config.sync_inline || config.current_thread && matches!(config.store, Store::Memory(_));
+    let storage = match inline {
+        true => LogStorage::start_on_current_thread(store, reporter),
+        false => LogStorage::start(store, reporter),
+    };
+    let storage = storage.addr;
+    let (progress, progress_seen) = watch::channel(replica.progress());
+    let making = DeliveryParts {
+        id,
+        metrics: shared.metrics.clone(),
+        replica,
+        progress,
+        lag: Arc::clone(&shared.lag),
+        reads: reads.clone(),
+        storage: storage.clone(),
+        snapshots: Arc::clone(&snapshots),
+        node: address.clone().recipient(),
+        failed: address.clone().recipient(),
+        encoder: FrameEncoder::new(&answer_limits),
+        first: start.first,
+        snapshot: start.snapshot,
+        last: start.last,
+        cursors,
+    };
+    // The program's code may be slow, and must not delay the protocol.
+    let delivery = match &config.delivery_arbiter {
+        Some(thread) => {
+            Delivery::start_in_arbiter(thread, |_| Delivery::new(making, Thread::Given))
+        }
+        None if has_machine => {
+            let arbiter = Arbiter::new().handle();
+            Delivery::start_in_arbiter(&arbiter, |_| Delivery::new(making, Thread::Own))
+        }
+        None => Delivery::new(making, Thread::Nodes).start(),
+    };
+    let parts = Parts {
+        storage,
+        delivery: delivery.clone(),
+        listener,
+        senders,
+        snapshots: SnapshotSender::new(local.clone(), &limits),
+    };
+    let shell = Shell {
+        node: address,
+        front: ctx.address(),
+        parts: parts.clone(),
+        reads,
+        snapshots,
+        report,
+        progress: progress_seen,
+        local,
+        encoder: FrameEncoder::new(&limits),
+        limits,
+        tls,
+        next: ForContext::default(),
+    };
+    let now = Now::read();
+    #[cfg(feature = "simulation")]
+    crate::simulation::tape::created(id, now);
+    let group = start.group(shell, &shared, now);
     RaftActor {
-        node,
+        last_status: group.status(),
+        node: node_ctx.run(Node { group, timer: None }),
         delivery,
-        queue,
+        queue: shared.queue,
         reading: Reading::new(config.propose_timeout),
         unconfirmed: Unconfirmed::new(config.propose_timeout),
         parts,
-        last_status,
-        observed,
-        metrics,
+        observed: shared.observed,
+        metrics: shared.metrics,
         has_own_thread: !config.current_thread,
     }
 }

@@ -18,48 +18,49 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Instant;
 
 use actix::prelude::*;
-use raft_core::{DurableMessage, NodeId, WriteId};
+use raft_core::{DurableMessage, NodeId};
 use raft_net::{Frame, FrameEncoder, Limits};
-use raft_storage::{DurableWrites, StorageError, WriteListener, WriteResult};
+use raft_storage::{DurableWrites, WriteListener, WriteResult};
+
+use crate::group::ports::Written;
 
 use crate::node::parts::Senders;
 
 /// The node's side of the report.
 #[derive(Default)]
-pub(crate) struct WriteReport(Arc<Shared>);
+pub(crate) struct WriteReport(Arc<SharedReport>);
 
 #[derive(Default)]
-struct Shared {
-    said: Mutex<Said>,
+struct SharedReport {
+    state: Mutex<ReportState>,
     /// Whether there is something that the node has not read.
     is_new: AtomicBool,
 }
 
 #[derive(Default)]
-struct Said {
-    /// For each synced batch, its last write and the time at which it became durable.
-    durable: Vec<(WriteId, Instant)>,
-    failed: Option<StorageError>,
+struct ReportState {
+    written: Written,
     /// Whether the node waits for the next write.
     awaited: bool,
     /// Whether a [`StorageProgress`] is on its way to the node.
-    called: bool,
+    is_wakeup_pending: bool,
     /// Whether the node has failed or is ending, so that nothing is sent.
-    silent: bool,
+    is_muted: bool,
 }
 
-impl Shared {
-    fn said(&self) -> MutexGuard<'_, Said> {
+impl SharedReport {
+    fn state(&self) -> MutexGuard<'_, ReportState> {
         // Nothing panics while it holds the lock.
-        self.said.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-impl Said {
+impl ReportState {
     /// Whether the node must be woken.
-    fn calls(&mut self) -> bool {
-        let wanted = self.failed.is_some() || self.awaited && !self.durable.is_empty();
-        wanted && !std::mem::replace(&mut self.called, true)
+    fn needs_wakeup(&mut self) -> bool {
+        let wanted =
+            self.written.failed.is_some() || self.awaited && !self.written.durable.is_empty();
+        wanted && !std::mem::replace(&mut self.is_wakeup_pending, true)
     }
 }
 
@@ -70,7 +71,7 @@ pub(crate) struct StorageProgress;
 
 /// The writing thread's side of the report.
 pub(crate) struct WriteReporter {
-    shared: Arc<Shared>,
+    shared: Arc<SharedReport>,
     node: Recipient<StorageProgress>,
     own: NodeId,
     senders: Senders,
@@ -97,32 +98,29 @@ impl WriteReport {
 
     /// Sets whether the node waits for the next write. Returns whether there is something to read already.
     pub(crate) fn awaits(&self, awaited: bool) -> bool {
-        let mut said = self.0.said();
-        said.awaited = awaited;
-        said.calls()
+        let mut state = self.0.state();
+        state.awaited = awaited;
+        state.needs_wakeup()
     }
 
     /// Stops sending messages to peers, because the node has failed or is ending.
-    pub(crate) fn silence(&self) {
-        self.0.said().silent = true;
+    pub(crate) fn mute(&self) {
+        self.0.state().is_muted = true;
     }
 
     /// What has been reported since the last call.
-    pub(crate) fn news(&self) -> crate::group::ports::Written {
+    pub(crate) fn take(&self) -> Written {
         if !self.0.is_new.load(Ordering::Acquire) {
-            return crate::group::ports::Written::default();
+            return Written::default();
         }
-        let mut said = self.0.said();
+        let mut state = self.0.state();
         self.0.is_new.store(false, Ordering::Relaxed);
-        crate::group::ports::Written {
-            durable: std::mem::take(&mut said.durable),
-            failed: said.failed.take(),
-        }
+        std::mem::take(&mut state.written)
     }
 
     /// The [`StorageProgress`] has arrived.
     pub(crate) fn looked(&self) {
-        self.0.said().called = false;
+        self.0.state().is_wakeup_pending = false;
     }
 }
 
@@ -130,24 +128,24 @@ impl WriteListener for WriteReporter {
     fn hear(&mut self, WriteResult(result): WriteResult) {
         #[cfg(feature = "simulation")]
         crate::simulation::tape::synced(self.own);
-        let mut said = self.shared.said();
+        let mut state = self.shared.state();
         let messages = match result {
             Ok(DurableWrites { through, messages }) => {
-                said.durable.push((through, Instant::now()));
-                if said.silent { Vec::new() } else { messages }
+                state.written.durable.push((through, Instant::now()));
+                if state.is_muted { Vec::new() } else { messages }
             }
             Err(error) => {
-                said.failed = Some(error);
+                state.written.failed = Some(error);
                 Vec::new()
             }
         };
         self.shared.is_new.store(true, Ordering::Release);
-        let calls = said.calls();
-        drop(said);
+        let needs_wakeup = state.needs_wakeup();
+        drop(state);
         for (to, message) in messages {
-            self.say(to, message);
+            self.send(to, message);
         }
-        if calls {
+        if needs_wakeup {
             self.node.do_send(StorageProgress);
         }
     }
@@ -159,7 +157,7 @@ impl WriteListener for WriteReporter {
 
 impl WriteReporter {
     /// Sends a message of the protocol. It may be lost, which the protocol expects.
-    fn say(&mut self, to: NodeId, message: DurableMessage) {
+    fn send(&mut self, to: NodeId, message: DurableMessage) {
         let Some(sender) = self.senders.of(to) else {
             return;
         };

@@ -18,6 +18,7 @@ mod thread;
 mod work;
 
 use std::cell::{Cell, RefCell};
+use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -32,15 +33,13 @@ use raft_net::{
 use raft_storage::{LogReader, MemoryDisk, Snapshots};
 use tokio::sync::oneshot::{self, Receiver};
 
-use crate::delivery::lag::Lag;
 use crate::delivery::{Applier, ReadJob};
 use crate::group::Group;
 use crate::group::event::Event;
 use crate::group::observer::Observed;
-use crate::group::start::{Given, GroupStart, Shared};
+use crate::group::start::GroupStart;
 use crate::membership::requests::Requester;
 use crate::message::reply::{DeferredReply, Reply, deferred_reply};
-use crate::metrics::Registry;
 use crate::proposals::queue::ProposalQueue;
 use crate::reads::Reading;
 use crate::snapshots::file::Incoming;
@@ -175,7 +174,7 @@ pub struct Node {
     disk: Disk,
     reader: Arc<dyn LogReader>,
     snapshots: Arc<dyn Snapshots>,
-    incoming: Incoming,
+    incoming: Arc<Incoming>,
     observed: Rc<Observed>,
     abilities: Abilities,
     base: Instant,
@@ -222,60 +221,36 @@ impl Node {
         if let Some(known) = &mut opened.identity.known {
             add_listed_addresses(known, &addresses);
         }
-        let given = Given {
-            id,
-            config: config.clone(),
-            addresses,
-            tls_names: Default::default(),
-            uses_tls: false,
-            cluster: ClusterId(cluster),
-            boot: now.boot,
-        };
+        let (machine, cluster) = (Box::new(machine), ClusterId(cluster));
+        let reading = Reading::new(config.propose_timeout);
         let (start, replica, store, _) =
-            GroupStart::recover(given, Some(Box::new(machine)), opened)?;
-        let metrics = Registry::new(id);
-        let shared = Shared {
-            queue: Rc::new(ProposalQueue::new(&config, &metrics, now.instant)),
-            metrics: metrics.clone(),
-            observed: Observed::new(),
-            lag: Arc::new(Lag::new(unapplied_bytes)),
-            expected: Arc::default(),
-        };
-        let (queue, lag) = (Rc::clone(&shared.queue), Arc::clone(&shared.lag));
+            GroupStart::recover(config, addresses, Some(machine), opened, cluster, now)?;
+        let shared = start.handles(store.as_ref(), unapplied_bytes, now.instant);
         let (reader, snapshots) = (store.reader(), store.snapshots());
         let above = AboveGroup::new(replica.progress());
-        let incoming = Incoming {
-            snapshots: Arc::clone(&snapshots),
-            has_machine: true,
-            expected: Arc::clone(&shared.expected),
-        };
-        let mut abilities = Abilities::default();
-        abilities.max_command_bytes = config.max_command_bytes as u64;
-        replica.supported().tell(&mut abilities);
-        let world = World::new(local_node(&start, abilities), Rc::clone(&above));
-        let observed = Rc::clone(&shared.observed);
+        let world = World::new(start.local_node(None, &BTreeMap::new()), Rc::clone(&above));
         let replica = Rc::new(RefCell::new(replica));
         let subscribers = Subscribers::new(&start, store.as_ref(), &replica);
         let of_applier = OfApplier::new(above, now, subscribers);
         Ok(Self {
             applier: Applier::new(
                 id,
-                &metrics,
+                &shared.metrics,
                 replica,
-                lag,
+                Arc::clone(&shared.lag),
                 Arc::clone(&snapshots),
                 false,
                 of_applier,
             ),
-            group: start.group(world, shared, now),
-            queue,
-            reading: Reading::new(config.propose_timeout),
+            abilities: start.abilities(),
+            group: start.group(world, &shared, now),
+            queue: shared.queue,
+            reading,
             disk: Disk::new(store),
             reader,
             snapshots,
-            incoming,
-            observed,
-            abilities,
+            incoming: shared.incoming,
+            observed: shared.observed,
             base: now.instant,
         })
     }
@@ -617,29 +592,6 @@ impl Node {
         self.applier_ports_mut().now = now;
         now
     }
-}
-
-/// What the handshakes of a node are validated against when it starts.
-fn local_node(start: &GroupStart, abilities: Abilities) -> LocalNode {
-    let (identity, mut first) = (&start.identity, start.known_members.first());
-    let (folder, starts) = (identity.incarnation, identity.starts);
-    if let Some(own) = first.get_mut(&start.id) {
-        own.incarnation = Some(folder);
-    }
-    let local = LocalNode::new(
-        start.id,
-        folder,
-        starts,
-        identity.cluster,
-        first,
-        start.held,
-    );
-    for (id, address) in &start.known_members.listed {
-        local.list(*id, address);
-    }
-    local.advertise(&start.own_address);
-    local.set_abilities(abilities);
-    local
 }
 
 /// Returns a receiver for the reply.

@@ -6,8 +6,8 @@ use std::rc::Rc;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
-use raft_core::{ClusterId, LogIndex, NodeId, Persist, Term};
-use raft_net::{Abilities, Claim, DiskState, Frame, KnownMember, LocalNode, PeerStats, TlsStats};
+use raft_core::{LogIndex, NodeId, Persist};
+use raft_net::{Abilities, Claim, Frame, LocalNode, PeerStats};
 use raft_storage::ReadEntries;
 
 use super::subscribers::Subscribers;
@@ -133,20 +133,8 @@ impl Ports for World {
         Ok(())
     }
 
-    fn set_members(&mut self, members: BTreeMap<NodeId, KnownMember>, highest_id: NodeId) {
-        self.local.set_members(members, highest_id);
-    }
-
-    fn set_cluster(&mut self, cluster: ClusterId) {
-        self.local.set_cluster(cluster);
-    }
-
-    fn list(&mut self, peer: NodeId, address: String) {
-        self.local.list(peer, address);
-    }
-
-    fn addresses(&self, peer: NodeId) -> Vec<String> {
-        self.local.addresses(peer)
+    fn local(&self) -> &LocalNode {
+        &self.local
     }
 
     fn abilities_of(&self, peer: NodeId) -> Option<Abilities> {
@@ -155,22 +143,6 @@ impl Ports for World {
 
     fn witness(&mut self, peer: NodeId, starts: u64, claim: Option<Claim>) -> bool {
         self.replayed.is_some() || self.local.witness(peer, starts, claim)
-    }
-
-    fn committed(&self, term: Term, commit: LogIndex) {
-        self.local.committed(term, commit);
-    }
-
-    fn take_lost(&mut self) -> BTreeSet<NodeId> {
-        self.local.take_lost()
-    }
-
-    fn held(&self) -> DiskState {
-        self.local.disk_state()
-    }
-
-    fn tls_stats(&self) -> Option<TlsStats> {
-        None
     }
 
     fn write(&mut self, writes: Vec<Persist>) {

@@ -44,7 +44,7 @@ pub(super) struct Subscribers {
 
 impl Subscribers {
     pub(super) fn new(
-        start: &GroupStart,
+        start: &GroupStart<super::ports::SimLink>,
         store: &dyn LogStore,
         replica: &Rc<RefCell<Replica>>,
     ) -> Self {

@@ -1,4 +1,4 @@
-//! When snapshots are taken, sent and received, and when the log can begin after them.
+//! Takes snapshots, and shortens the log after them.
 //!
 //! To take one, the [`Applier`](crate::delivery::Applier) captures the state between two entries, and a thread of its
 //! own writes it to a file. The next write to the log then records the file, and lets the log begin after it, except
@@ -12,19 +12,25 @@
 pub(crate) mod file;
 pub(crate) mod retention;
 pub(crate) mod sizes;
+mod transfer;
 
 use std::collections::VecDeque;
 use std::time::{Duration, Instant};
 
-use raft_core::{LogId, LogIndex, Persist, SnapshotMeta, WriteId};
+use actix::Message;
+use raft_core::{Input, LogId, LogIndex, Persist, SnapshotMeta, WriteId};
+use raft_storage::SnapshotInfo;
 
 use crate::SnapshotError;
-use crate::ledger::ApplyProgress;
+use crate::delivery::CaptureState;
+use crate::group::Group;
+use crate::group::ports::{Ports, Task, ToDelivery};
 use crate::message::reply::Reply;
+use crate::metrics::SnapshotEvent;
+use crate::snapshots::file::Captured;
 use crate::snapshots::retention::Retention;
-use crate::snapshots::sizes::{LogSizes, MIB};
-use crate::view::{GroupView, Lifecycle};
-use actix::Message;
+use crate::snapshots::sizes::MIB;
+use crate::view::Lifecycle;
 
 /// The log now begins at the entry `first`, after this snapshot.
 #[derive(Message)]
@@ -35,14 +41,14 @@ pub(crate) struct LogBegins {
 }
 
 /// The pause after a snapshot could not be written. It doubles with each failure in a row.
-const AGAIN_AFTER: Duration = Duration::from_secs(10);
+const RETRY_PAUSE: Duration = Duration::from_secs(10);
 /// The longest such pause. It is long because each attempt writes the whole state, and some read it back.
-const AGAIN_AFTER_MAX: Duration = Duration::from_secs(10 * 60);
+const MAX_RETRY_PAUSE: Duration = Duration::from_secs(10 * 60);
 
 /// The margin is limited to a quarter of the bytes between two snapshots, but to no less than this.
-const MARGIN_BYTES_MIN: u64 = 64 * MIB;
+const MIN_MARGIN_BYTES: u64 = 64 * MIB;
 /// A leader keeps up to this many times as much for its followers, or as much as the snapshot that they would need.
-const HELD_MARGINS_MAX: u64 = 16;
+const MAX_HELD_MARGINS: u64 = 16;
 
 const TOO_OLD: &str = "this program does not support the version that the cluster uses";
 
@@ -54,148 +60,82 @@ pub(crate) struct SnapshotSchedule {
     /// Set on a node without a state machine, whose log is kept short.
     retention: Option<Retention>,
     /// The last entry that the latest snapshot covers, and how many bytes had been applied then.
-    newest: LogIndex,
-    newest_bytes: u64,
-    taking: Taking,
+    latest_index: LogIndex,
+    applied_bytes_at_latest: u64,
+    stage: SnapshotStage,
     not_before: Option<Instant>,
     /// The number of failures in a row.
     failures: u32,
-    asked: Vec<Reply<Result<LogId, SnapshotError>>>,
+    callers: Vec<Reply<Result<LogId, SnapshotError>>>,
     /// The writes under way that record a snapshot, and where the log begins after them.
-    naming: VecDeque<(WriteId, LogBegins)>,
+    pending_writes: VecDeque<(WriteId, LogBegins)>,
 }
 
-enum Taking {
-    Nothing,
+enum SnapshotStage {
+    Idle,
     Capturing,
     Writing(LogId),
     /// The write that records it is under way.
-    Naming(LogId),
+    Recording(LogId),
 }
 
 impl SnapshotSchedule {
     pub(crate) fn new(
         policy: &crate::SnapshotPolicy,
         retention: Option<Retention>,
-        newest: LogIndex,
+        latest_index: LogIndex,
     ) -> Self {
         let or_never = |threshold: u64| if threshold == 0 { u64::MAX } else { threshold };
         Self {
             every_entries: or_never(policy.every_entries),
             every_bytes: or_never(policy.every_bytes),
-            margin_bytes: (policy.every_bytes / 4).max(MARGIN_BYTES_MIN),
+            margin_bytes: (policy.every_bytes / 4).max(MIN_MARGIN_BYTES),
             retention,
-            newest,
-            newest_bytes: 0,
-            taking: Taking::Nothing,
+            latest_index,
+            applied_bytes_at_latest: 0,
+            stage: SnapshotStage::Idle,
             not_before: None,
             failures: 0,
-            asked: Vec::new(),
-            naming: VecDeque::new(),
+            callers: Vec::new(),
+            pending_writes: VecDeque::new(),
         }
     }
 
     /// Whether it is time for a snapshot.
     fn is_due(&self, applied: LogIndex, applied_bytes: u64, now: Instant) -> bool {
-        let entries = applied.0.saturating_sub(self.newest.0);
+        let entries = applied.0.saturating_sub(self.latest_index.0);
         let is_log_too_long = |retention: &Retention| retention.is_exceeded(entries, now);
-        matches!(self.taking, Taking::Nothing)
+        matches!(self.stage, SnapshotStage::Idle)
             && self.not_before.is_none_or(|at| now >= at)
             && (entries >= self.every_entries
-                || applied_bytes.saturating_sub(self.newest_bytes) >= self.every_bytes
+                || applied_bytes.saturating_sub(self.applied_bytes_at_latest) >= self.every_bytes
                 || self.retention.as_ref().is_some_and(is_log_too_long))
-            && applied > self.newest
+            && applied > self.latest_index
     }
 
-    /// The protocol makes a write. If it records a snapshot, notes this.
-    pub(crate) fn is_named_by(&mut self, persist: &Persist, applied_bytes: u64) {
+    /// Remembers a write of the protocol if it records a snapshot.
+    pub(crate) fn track_write(&mut self, persist: &Persist, applied_bytes: u64) {
         if let Some(write) = &persist.snapshot {
             let (last, first) = (write.snapshot.last, write.log_start.index.next());
             let begins = LogBegins {
                 first,
                 snapshot: last,
             };
-            self.naming.push_back((persist.write, begins));
-            self.newest = self.newest.max(last.index);
-            self.newest_bytes = applied_bytes;
+            self.pending_writes.push_back((persist.write, begins));
+            self.latest_index = self.latest_index.max(last.index);
+            self.applied_bytes_at_latest = applied_bytes;
         }
-    }
-
-    /// Whether a write records this snapshot, or is about to.
-    fn is_needed(&self, last: LogId) -> bool {
-        matches!(self.taking, Taking::Writing(at) | Taking::Naming(at) if at == last)
-            || self.is_recording(last)
     }
 
     /// Whether a write that records a snapshot is under way.
-    pub(crate) fn is_naming(&self) -> bool {
-        !self.naming.is_empty()
+    pub(crate) fn awaits_write(&self) -> bool {
+        !self.pending_writes.is_empty()
     }
 
     /// Whether a write that records this snapshot is under way.
-    pub(crate) fn is_recording(&self, last: LogId) -> bool {
-        let mut naming = self.naming.iter();
-        naming.any(|(_, begins)| begins.snapshot == last)
-    }
-
-    /// Returns whether a snapshot is due, and notes that its state is about to be captured.
-    pub(crate) fn begin_if_due<L>(
-        &mut self,
-        view: &GroupView<L>,
-        progress: &ApplyProgress,
-        applied_bytes: u64,
-    ) -> bool {
-        let is_due = matches!(view.life, Lifecycle::Running(_))
-            && !progress.waits_for_program
-            && self.is_due(progress.index, applied_bytes, view.now.instant);
-        if is_due {
-            self.taking = Taking::Capturing;
-        }
-        is_due
-    }
-
-    /// The same for a caller that wants a snapshot now.
-    pub(crate) fn begin_for<L>(
-        &mut self,
-        answer: Reply<Result<LogId, SnapshotError>>,
-        view: &GroupView<L>,
-        progress: &ApplyProgress,
-    ) -> bool {
-        let error = if !matches!(view.life, Lifecycle::Running(_)) {
-            SnapshotError::NodeEnded
-        } else if progress.waits_for_program {
-            SnapshotError::Write(TOO_OLD.into())
-        } else if !matches!(self.taking, Taking::Nothing) {
-            SnapshotError::UnderWay
-        } else if progress.index <= self.newest {
-            SnapshotError::NothingNew
-        } else {
-            self.asked.push(answer);
-            self.taking = Taking::Capturing;
-            return true;
-        };
-        answer.give(Err(error));
-        false
-    }
-
-    /// The state is captured. Returns the description of the snapshot that is to be written.
-    pub(crate) fn captured<L>(
-        &mut self,
-        index: LogIndex,
-        view: &GroupView<L>,
-    ) -> Option<SnapshotMeta> {
-        let Lifecycle::Running(raft) = &view.life else {
-            self.finish(&Err(SnapshotError::NodeEnded));
-            return None;
-        };
-        let Some(meta) = raft.snapshot_at(index) else {
-            // A snapshot from another node covers more, or the protocol does not know enough yet.
-            self.not_before = Some(view.now.instant + AGAIN_AFTER);
-            self.finish(&Err(SnapshotError::NothingNew));
-            return None;
-        };
-        self.taking = Taking::Writing(meta.last);
-        Some(meta)
+    fn is_recording(&self, last: LogId) -> bool {
+        let mut writes = self.pending_writes.iter();
+        writes.any(|(_, begins)| begins.snapshot == last)
     }
 
     /// The state belongs to a version that this program does not support.
@@ -204,75 +144,18 @@ impl SnapshotSchedule {
     }
 
     /// The snapshot could not be written.
-    pub(crate) fn failed(&mut self, why: String, now: Instant) {
-        let pause = AGAIN_AFTER * (1 << self.failures.min(6));
-        let pause = pause.min(AGAIN_AFTER_MAX);
+    fn failed(&mut self, why: String, now: Instant) {
+        let pause = RETRY_PAUSE * (1 << self.failures.min(6));
+        let pause = pause.min(MAX_RETRY_PAUSE);
         self.failures += 1;
         tracing::error!("cannot take a snapshot, trying again after {pause:?}: {why}");
         self.not_before = Some(now + pause);
         self.finish(&Err(SnapshotError::Write(why)));
     }
 
-    /// The snapshot is written, and the protocol is about to record it.
-    pub(crate) fn written(&mut self, last: LogId, bytes: u64, took: Duration, now: Instant) {
-        if let Some(retention) = &mut self.retention {
-            retention.snapshot_taken(took, now);
-            tracing::debug!(%last, "compacted the log after a snapshot in {took:?}");
-        } else {
-            tracing::info!(%last, bytes, "took a snapshot in {took:?}");
-        }
-        self.failures = 0;
-        self.taking = Taking::Naming(last);
-    }
-
-    /// Converts the limits in bytes for the log behind a new snapshot into entries, and passes them to the protocol.
-    pub(crate) fn limit_log<L>(
-        &self,
-        last: LogIndex,
-        bytes: u64,
-        sizes: &LogSizes,
-        view: &mut GroupView<L>,
-    ) {
-        let mut margin = view.core_config.compaction_margin_entries;
-        // Without a state machine, the log is the data, and its length is what the program has requested.
-        if self.retention.is_none() && margin != u64::MAX {
-            margin = margin.min(sizes.entries_within(last, self.margin_bytes));
-        }
-        let held_bytes = bytes.max(self.margin_bytes.saturating_mul(HELD_MARGINS_MAX));
-        let held = view.core_config.compaction_hold_entries_max;
-        if let Lifecycle::Running(raft) = &mut view.life {
-            raft.set_compaction_limits(margin, held.min(sizes.entries_within(last, held_bytes)));
-        }
-    }
-
-    /// The protocol does not record the snapshot.
-    pub(crate) fn not_recorded(&mut self) {
-        self.finish(&Err(SnapshotError::NothingNew));
-    }
-
-    /// All writes up to `through` are durable. Returns where the log begins after the next of them that records a
-    /// snapshot.
-    pub(crate) fn next_recorded(&mut self, through: WriteId) -> Option<LogBegins> {
-        self.naming.front().filter(|(write, _)| *write <= through)?;
-        let (_, begins) = self.naming.pop_front()?;
-        if matches!(self.taking, Taking::Naming(at) if at == begins.snapshot) {
-            self.finish(&Ok(begins.snapshot));
-        }
-        Some(begins)
-    }
-
-    /// Whether the file of a snapshot is no longer needed.
-    pub(crate) fn is_useless<L>(&self, last: LogId, view: &GroupView<L>) -> bool {
-        let is_latest = match view.raft() {
-            Some(raft) => raft.snapshot().is_some_and(|latest| latest.last == last),
-            None => true, // The next start removes it.
-        };
-        !is_latest && !self.is_needed(last)
-    }
-
     fn finish(&mut self, result: &Result<LogId, SnapshotError>) {
-        self.taking = Taking::Nothing;
-        for answer in self.asked.drain(..) {
+        self.stage = SnapshotStage::Idle;
+        for answer in self.callers.drain(..) {
             answer.give(result.clone());
         }
     }
@@ -280,6 +163,135 @@ impl SnapshotSchedule {
     /// Answers all callers, because the node ends.
     pub(crate) fn end(&mut self) {
         self.finish(&Err(SnapshotError::NodeEnded));
+    }
+}
+
+impl<P: Ports> Group<P> {
+    /// Takes a snapshot if one is due.
+    pub(crate) fn take_due_snapshot(&mut self) {
+        let (progress, bytes) = (self.ports.applied(), self.backlog.applied_bytes());
+        if self.view.life.running().is_some()
+            && !progress.waits_for_program
+            && self
+                .snapshots
+                .is_due(progress.index, bytes, self.view.now.instant)
+        {
+            self.capture_state();
+        }
+    }
+
+    /// Takes a snapshot for a caller.
+    pub(crate) fn take_snapshot(&mut self, answer: Reply<Result<LogId, SnapshotError>>) {
+        let progress = self.ports.applied();
+        let error = if self.view.life.running().is_none() {
+            SnapshotError::NodeEnded
+        } else if progress.waits_for_program {
+            SnapshotError::Write(TOO_OLD.into())
+        } else if !matches!(self.snapshots.stage, SnapshotStage::Idle) {
+            SnapshotError::UnderWay
+        } else if progress.index <= self.snapshots.latest_index {
+            SnapshotError::NothingNew
+        } else {
+            self.snapshots.callers.push(answer);
+            return self.capture_state();
+        };
+        answer.give(Err(error));
+    }
+
+    fn capture_state(&mut self) {
+        self.snapshots.stage = SnapshotStage::Capturing;
+        self.ports.deliver(ToDelivery::Capture(CaptureState));
+    }
+
+    /// Starts a thread that writes the captured state to a file.
+    pub(crate) fn captured(&mut self, mut captured: Box<Captured>) {
+        let Some(raft) = self.view.life.running() else {
+            return self.snapshots.end();
+        };
+        let Some(meta) = raft.snapshot_at(captured.index()) else {
+            // A snapshot from another node covers more, or the protocol does not know enough yet.
+            self.snapshots.not_before = Some(self.view.now.instant + RETRY_PAUSE);
+            return self.snapshots.finish(&Err(SnapshotError::NothingNew));
+        };
+        self.snapshots.stage = SnapshotStage::Writing(meta.last);
+        captured.cluster = self.view.cluster;
+        self.ports.start(Task::WriteSnapshot { captured, meta });
+    }
+
+    /// Lets the protocol record a snapshot whose file is written, or schedules another attempt.
+    pub(crate) fn snapshot_written(
+        &mut self,
+        meta: SnapshotMeta,
+        result: Result<SnapshotInfo, String>,
+        took: Duration,
+    ) {
+        let (last, now) = (meta.last, self.view.now.instant);
+        let bytes = match result {
+            Ok(info) => info.bytes,
+            Err(why) => {
+                self.observer.snapshot(SnapshotEvent::NotTaken);
+                return self.snapshots.failed(why, now);
+            }
+        };
+        self.observer.snapshot_taken(took);
+        if let Some(retention) = &mut self.snapshots.retention {
+            retention.snapshot_taken(took, now);
+            tracing::debug!(%last, "compacted the log after a snapshot in {took:?}");
+        } else {
+            tracing::info!(%last, bytes, "took a snapshot in {took:?}");
+        }
+        self.snapshots.failures = 0;
+        self.snapshots.stage = SnapshotStage::Recording(last);
+        self.limit_log(last.index, bytes);
+        self.step(Input::SnapshotTaken(meta));
+        if !self.snapshots.is_recording(last) {
+            self.snapshots.finish(&Err(SnapshotError::NothingNew));
+            self.remove_if_unused(last);
+        }
+    }
+
+    /// Converts the limits in bytes for the log behind a new snapshot into entries, and passes them to the protocol.
+    fn limit_log(&mut self, last: LogIndex, snapshot_bytes: u64) {
+        let (sizes, margin_bytes) = (self.backlog.sizes(), self.snapshots.margin_bytes);
+        let mut margin = self.view.core_config.compaction_margin_entries;
+        // Without a state machine, the log is the data, and its length is what the program has requested.
+        if self.snapshots.retention.is_none() && margin != u64::MAX {
+            margin = margin.min(sizes.entries_within(last, margin_bytes));
+        }
+        let held_bytes = snapshot_bytes.max(margin_bytes.saturating_mul(MAX_HELD_MARGINS));
+        let held = self.view.core_config.compaction_hold_entries_max;
+        if let Lifecycle::Running(raft) = &mut self.view.life {
+            raft.set_compaction_limits(margin, held.min(sizes.entries_within(last, held_bytes)));
+        }
+    }
+
+    /// Removes the file of a snapshot, unless a write records it or is about to. If the protocol has ended, the next
+    /// start removes the file.
+    pub(crate) fn remove_if_unused(&mut self, last: LogId) {
+        let Some(raft) = self.view.raft() else { return };
+        let is_used = raft.snapshot().is_some_and(|latest| latest.last == last)
+            || matches!(self.snapshots.stage, SnapshotStage::Writing(at) | SnapshotStage::Recording(at) if at == last)
+            || self.snapshots.is_recording(last);
+        if !is_used {
+            self.ports.start(Task::RemoveSnapshot(last));
+        }
+    }
+
+    /// Completes the snapshots that the durable writes up to `through` have recorded.
+    pub(crate) fn snapshots_recorded(&mut self, through: WriteId) {
+        let schedule = &mut self.snapshots;
+        while schedule
+            .pending_writes
+            .front()
+            .is_some_and(|(write, _)| *write <= through)
+            && let Some((_, begins)) = schedule.pending_writes.pop_front()
+        {
+            if matches!(schedule.stage, SnapshotStage::Recording(at) if at == begins.snapshot) {
+                schedule.finish(&Ok(begins.snapshot));
+            }
+            self.backlog.sizes().forget(begins.first.prev());
+            self.ports.deliver(ToDelivery::LogBegins(begins));
+        }
     }
 }
 
@@ -295,12 +307,12 @@ mod tests {
         let mut schedule = SnapshotSchedule::new(&policy, None, LogIndex(1));
         let (caller, mut answer) = oneshot::channel();
         schedule
-            .asked
+            .callers
             .push(Reply::to(Some(caller), || Err(SnapshotError::NodeEnded)));
-        schedule.taking = Taking::Capturing;
+        schedule.stage = SnapshotStage::Capturing;
         schedule.not_captured();
         let expected = Err(SnapshotError::Write(TOO_OLD.into()));
         assert_eq!(answer.try_recv().unwrap(), expected);
-        assert!(matches!(schedule.taking, Taking::Nothing));
+        assert!(matches!(schedule.stage, SnapshotStage::Idle));
     }
 }

@@ -17,6 +17,7 @@ use raft_core::{LogIndex, NodeId, Raft};
 use raft_net::{KnownMember, TlsName};
 
 /// What this node knows about the members of its cluster.
+#[derive(Default)]
 pub(crate) struct KnownMembers {
     /// The members that were recorded on the disk. They count until the log contains this node. Empty while the cluster
     /// forms.

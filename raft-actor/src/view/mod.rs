@@ -1,15 +1,10 @@
 //! The state of a [`Group`](super::Group) that all of its parts can read.
-//!
-//! The parts of the group, such as [`Changes`](crate::membership::changes::Changes), own their state and cannot reach
-//! each other. They read this state, and return what they want done. Only the group itself changes it.
 
 pub(crate) mod departure;
 pub(crate) mod formation;
 pub(crate) mod link;
 pub(crate) mod log_clock;
 pub(crate) mod members;
-mod now;
-pub(crate) mod serving;
 #[cfg(test)]
 pub(crate) mod tests;
 
@@ -24,14 +19,23 @@ use tokio::sync::Semaphore;
 use crate::NodeFailure;
 use crate::config::TICK;
 use crate::config::step::Steps;
+use crate::serving::{Reported, Serving};
 use crate::view::departure::Departure;
 use crate::view::formation::Forming;
 use crate::view::log_clock::LogClock;
 use crate::view::members::KnownMembers;
-use crate::view::serving::{Reported, Serving};
 
 pub(crate) use link::{Link, NotSent, Urgency};
-pub(crate) use now::Now;
+
+/// The time of one event. Everything that the event causes happens at this time.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Now {
+    /// The monotonic clock, for timeouts. It stands still while the machine is suspended.
+    pub(crate) instant: Instant,
+    /// The time since the machine was started, for the ticks of the protocol. It goes on while the machine is
+    /// suspended, because leases do.
+    pub(crate) boot: Duration,
+}
 
 /// See the [module](self). `L` is the connection to a peer.
 pub(crate) struct GroupView<L> {
@@ -100,8 +104,6 @@ pub(crate) struct Peer<L> {
     /// What its program supports, according to the last handshake.
     pub(crate) abilities: Abilities,
     pub(crate) reported: Option<Reported>,
-    /// The last turn in which this node sent it entries.
-    pub(crate) last_fed_turn: u64,
     /// The signs that its process has ended.
     pub(crate) departure: Departure,
     /// Why it is not connected.
@@ -121,15 +123,22 @@ impl Lifecycle {
     /// The protocol, while it runs.
     pub(crate) fn raft(&self) -> Option<&Raft> {
         match self {
-            Self::Running(raft)
-            | Self::Draining {
-                raft: Some(raft), ..
-            } => Some(raft),
-            Self::Forming { .. }
-            | Self::Draining { raft: None, .. }
-            | Self::Closing
-            | Self::Failed { .. } => None,
+            Self::Draining { raft, .. } => raft.as_deref(),
+            _ => self.running(),
         }
+    }
+
+    /// The protocol, while it runs and the node is not shutting down.
+    pub(crate) fn running(&self) -> Option<&Raft> {
+        match self {
+            Self::Running(raft) => Some(raft),
+            _ => None,
+        }
+    }
+
+    /// Whether the node has failed or is closing its parts.
+    pub(crate) fn has_ended(&self) -> bool {
+        matches!(self, Self::Closing | Self::Failed { .. })
     }
 }
 
@@ -142,7 +151,6 @@ impl<L> Peer<L> {
             is_first_release: false,
             abilities: Abilities::default(),
             reported: None,
-            last_fed_turn: 0,
             departure: Departure::default(),
             trouble: None,
             refuses: false,

@@ -8,7 +8,7 @@
 //! ```
 //!
 //! The two numbers are bytes, and MessagePack follows. A number never changes its meaning. Request 6 is a
-//! [`Report`](crate::view::serving::Report).
+//! [`Report`](crate::serving::Report).
 //!
 //! Invariant: a peer cannot request more than a user of its node could. No node becomes a member or a voter through
 //! these requests.

@@ -1,4 +1,4 @@
-//! Keeps the leadership with a node that [can serve](crate::view::serving), and exchanges the reports that tell which
+//! Keeps the leadership with a node that [can serve](crate::serving), and exchanges the reports that tell which
 //! nodes can.
 //!
 //! Invariants:
@@ -19,8 +19,8 @@ use crate::group::Group;
 use crate::group::ports::Ports;
 use crate::ledger::Versions;
 use crate::membership::requests::Op;
+use crate::serving::{REPORT_INTERVAL, Report};
 use crate::view::Lifecycle;
-use crate::view::serving::{REPORT_INTERVAL, Report};
 
 /// After this many of the longest election timeouts without a leader, any leader is better than none.
 const IGNORED_ELECTIONS: u32 = 4;
@@ -52,7 +52,7 @@ impl Handover {
 
 impl<P: Ports> Group<P> {
     /// Called with every tick.
-    pub(super) fn check_serving(&mut self) {
+    pub(crate) fn check_serving(&mut self) {
         let now = self.view.now.instant;
         self.view.serving.progress = self.ports.applied();
         self.view.update_due();
@@ -89,7 +89,7 @@ impl<P: Ports> Group<P> {
     }
 
     /// Sends a peer the report of this node. Learners need none from each other.
-    pub(super) fn report_to(&mut self, id: NodeId) {
+    pub(crate) fn report_to(&mut self, id: NodeId) {
         let Some(raft) = self.view.raft() else { return };
         let learns = |id| raft.configuration().learners.contains(id);
         let understands = self.view.peers.get(&id).is_some_and(|peer| peer.reports());
@@ -103,7 +103,7 @@ impl<P: Ports> Group<P> {
         self.tell(to, |data| Frame::Manage { request, data }, data);
     }
 
-    pub(super) fn report_received(&mut self, from: NodeId, report: Report) {
+    pub(crate) fn report_received(&mut self, from: NodeId, report: Report) {
         let view = &mut self.view;
         view.record_report(from, report);
         let is_member = view.peers.get(&from).is_some_and(|p| !p.is_provisional);
@@ -182,7 +182,7 @@ impl<P: Ports> Group<P> {
 
     /// Whether to ignore a pre-vote, because its sender cannot serve and a node that can is able to win: this one, or
     /// one of a majority that does not need the sender's vote.
-    pub(super) fn ignores_pre_vote(&self, from: NodeId, vote: &PreVote) -> bool {
+    pub(crate) fn ignores_pre_vote(&self, from: NodeId, vote: &PreVote) -> bool {
         let view = &self.view;
         let Some(raft) = view.raft() else {
             return false;

@@ -3,12 +3,14 @@
 //!
 //! This one definition decides whether a node is ready, whether it is healthy, and whether it should lead. Nodes send
 //! each other a [`Report`], from which a follower learns what is committed even if it lacks the entries.
-//! `group/serving.rs` acts on the result.
+//! [`handover`] acts on the result.
 //!
 //! Invariants:
 //! - Safety does not depend on anything here.
 //! - Entries from before the start of a process are due at once, because their age is not known.
 //! - A peer whose program sends no reports can serve unless that program is too old.
+
+pub(crate) mod handover;
 
 use std::collections::VecDeque;
 use std::time::{Duration, Instant};

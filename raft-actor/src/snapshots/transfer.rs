@@ -1,0 +1,74 @@
+//! Sends snapshots to peers, and accepts theirs.
+
+use raft_core::{Input, InstallSnapshot, NodeId, Raft};
+use raft_net::{SnapshotArrived, SnapshotSent};
+
+use crate::group::Group;
+use crate::group::ports::{Ports, Task};
+use crate::metrics::SnapshotEvent;
+use crate::view::Link;
+
+impl<P: Ports> Group<P> {
+    /// Sends this node's snapshot to a peer. The protocol learns the result.
+    pub(crate) fn send_snapshot(&mut self, to: NodeId, message: InstallSnapshot) {
+        // An older program cannot read the state after a switch of versions.
+        let is_too_old = self.is_too_old(to);
+        if is_too_old {
+            self.disconnect_old_peer(to);
+        }
+        let peer = self.view.peers.get(&to).filter(|_| !is_too_old);
+        let address = peer.map(|peer| peer.link.address());
+        self.ports.start(Task::SendSnapshot {
+            to,
+            address,
+            message,
+        });
+    }
+
+    /// The transfer of a snapshot has ended.
+    pub(crate) fn snapshot_sent(&mut self, SnapshotSent { to, arrived }: SnapshotSent) {
+        match &arrived {
+            Ok(()) => tracing::info!(peer = %to, "node {to} has received the snapshot"),
+            Err(error) => {
+                tracing::warn!(peer = %to, "node {to} has not received the snapshot: {error}")
+            }
+        }
+        let arrived = arrived.is_ok();
+        self.observer.snapshot(if arrived {
+            SnapshotEvent::Sent
+        } else {
+            SnapshotEvent::NotSent
+        });
+        self.step(Input::SnapshotSent { to, arrived });
+    }
+
+    /// Whether the state machine has not restored the latest snapshot yet. The record of a newer one would delete its
+    /// file.
+    fn is_restoring(&self) -> bool {
+        let latest = self.view.raft().and_then(Raft::snapshot);
+        latest.is_some_and(|latest| latest.last.index > self.ports.applied().index)
+    }
+
+    /// A snapshot has arrived in a file of its own. Returns whether this node uses it.
+    pub(crate) fn snapshot_arrived(&mut self, arrived: SnapshotArrived) -> bool {
+        let SnapshotArrived {
+            from,
+            starts,
+            message,
+        } = arrived;
+        let last = message.snapshot.last;
+        let mut wanted = false;
+        let is_ready = self.inquiry.is_over(self.view.now.instant) && !self.is_restoring();
+        if self.ports.witness(from, starts, None) && is_ready {
+            self.step(Input::SnapshotReceived { from, message });
+            wanted = self.snapshots.is_recording(last);
+        }
+        if wanted {
+            self.observer.snapshot(SnapshotEvent::Received);
+            tracing::info!(peer = %from, %last, "installing a snapshot from node {from}");
+        } else {
+            self.remove_if_unused(last);
+        }
+        wanted
+    }
+}
