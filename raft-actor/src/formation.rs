@@ -1,4 +1,4 @@
-//! How a cluster forms from a list of nodes.
+//! How a cluster forms from a list of nodes, and how a node learns the cluster's id.
 //!
 //! A node with a new data folder neither votes nor acknowledges until every listed peer has sent the random id of its
 //! own folder. Then the list of these ids is recorded, and never changes. Otherwise, two nodes with empty folders could
@@ -8,8 +8,16 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use raft_core::{ClusterId, Incarnation, NodeId};
+use raft_core::membership::Configuration;
+use raft_core::{ClusterId, EntryKind, Incarnation, NodeId, Raft, Recovered};
+use raft_storage::{MetadataUpdate, StorageError};
 use serde::{Deserialize, Serialize};
+
+use crate::NodeFailure;
+use crate::group::Group;
+use crate::group::ports::{AfterRecord, Ports, Task};
+use crate::view::Lifecycle;
+use crate::view::members::initial_configuration;
 
 /// The version of the encoding of [`ClusterFormation`].
 const VERSION: u8 = 1;
@@ -25,7 +33,7 @@ pub struct ClusterFormation {
 }
 
 #[derive(Serialize, Deserialize)]
-struct Encoded {
+struct EncodedFormation {
     version: u8,
     cluster: serde_bytes::ByteArray<16>,
     members: Vec<(u64, serde_bytes::ByteArray<16>)>,
@@ -34,7 +42,7 @@ struct Encoded {
 impl ClusterFormation {
     pub(crate) fn encode(&self) -> Bytes {
         let bytes = |number: u128| serde_bytes::ByteArray::new(number.to_be_bytes());
-        let encoded = Encoded {
+        let encoded = EncodedFormation {
             version: VERSION,
             cluster: bytes(self.cluster.0),
             members: self
@@ -53,7 +61,7 @@ impl ClusterFormation {
     /// data is invalid, or has a format that this program does not know.
     #[must_use]
     pub fn decode(bytes: &[u8]) -> Option<Self> {
-        let encoded: Encoded = rmp_serde::from_slice(bytes).ok()?;
+        let encoded: EncodedFormation = rmp_serde::from_slice(bytes).ok()?;
         let number = |bytes: serde_bytes::ByteArray<16>| u128::from_be_bytes(bytes.into_array());
         let members = encoded.members.into_iter();
         (encoded.version == VERSION).then(|| Self {
@@ -69,7 +77,7 @@ impl ClusterFormation {
 #[derive(Debug)]
 pub(crate) struct Forming {
     listed: Vec<NodeId>,
-    heard: BTreeMap<NodeId, Incarnation>,
+    incarnations: BTreeMap<NodeId, Incarnation>,
     /// Whether the list is complete and being recorded.
     pub(crate) recording: bool,
 }
@@ -78,22 +86,22 @@ impl Forming {
     pub(crate) fn new(own: NodeId, incarnation: Incarnation, listed: Vec<NodeId>) -> Self {
         Self {
             listed,
-            heard: BTreeMap::from([(own, incarnation)]),
+            incarnations: BTreeMap::from([(own, incarnation)]),
             recording: false,
         }
     }
 
     /// A peer has answered. If it answers again with another folder, that one counts.
-    pub(crate) fn heard(&mut self, peer: NodeId, incarnation: Incarnation) {
+    pub(crate) fn add_peer(&mut self, peer: NodeId, incarnation: Incarnation) {
         if !self.recording {
-            self.heard.insert(peer, incarnation);
+            self.incarnations.insert(peer, incarnation);
         }
     }
 
     /// A peer that had answered is gone before the list was complete, or refuses this node.
-    pub(crate) fn lost(&mut self, peer: NodeId) {
+    pub(crate) fn remove_peer(&mut self, peer: NodeId) {
         if !self.recording {
-            self.heard.remove(&peer);
+            self.incarnations.remove(&peer);
         }
     }
 
@@ -101,7 +109,7 @@ impl Forming {
         self.listed
             .iter()
             .copied()
-            .filter(|id| !self.heard.contains_key(id))
+            .filter(|id| !self.incarnations.contains_key(id))
     }
 
     /// The ids of all data folders, when every peer has answered.
@@ -109,8 +117,145 @@ impl Forming {
         self.waiting_for()
             .next()
             .is_none()
-            .then(|| self.heard.clone())
+            .then(|| self.incarnations.clone())
     }
+}
+
+impl<P: Ports> Group<P> {
+    /// When every configured peer has answered, records the list of them. Then the node takes part.
+    pub(crate) fn form_cluster(&mut self) {
+        let Lifecycle::Forming { forming, .. } = &mut self.view.life else {
+            return;
+        };
+        let Some(members) = forming.complete().filter(|_| !forming.recording) else {
+            return;
+        };
+        forming.recording = true;
+        let known = initial_configuration(members, &self.view.known_members.listed);
+        let highest = known.highest_id();
+        self.view.known_members.known = known.clone();
+        self.ports
+            .local()
+            .set_members(self.view.known_members.first(), highest);
+        let record = MetadataUpdate {
+            known: Some(known),
+            ..MetadataUpdate::default()
+        };
+        let then = AfterRecord::TakePart;
+        self.ports.start(Task::Record { record, then });
+    }
+
+    /// The list is durable: from now on this node votes and acknowledges.
+    fn start_protocol(&mut self) {
+        let Lifecycle::Forming {
+            recovered, cluster, ..
+        } = &mut self.view.life
+        else {
+            return;
+        };
+        let (recovered, cluster) = (std::mem::take(recovered), *cluster);
+        let known = &self.view.known_members.known;
+        tracing::info!(nodes = known.voters.len(), "all listed nodes have answered");
+        self.clock.begin();
+        match create_protocol(&mut self.view.core_config, known, recovered, cluster) {
+            Ok(raft) => {
+                self.view.life = Lifecycle::Running(Box::new(raft));
+                let now = self.view.now.instant;
+                self.router.restart_timeouts(now);
+                self.pending_reads.restart_timeouts(now);
+            }
+            Err(failure) => self.fail(failure),
+        }
+    }
+
+    /// A record is durable, or could not be written.
+    pub(crate) fn recorded(&mut self, then: AfterRecord, result: Result<(), StorageError>) {
+        match result {
+            Ok(()) => match then {
+                AfterRecord::TakePart => self.start_protocol(),
+                AfterRecord::Depart => self.departed(),
+                AfterRecord::Nothing => {}
+            },
+            Err(StorageError::Closed) => {}
+            Err(error) => self.fail(error.into()),
+        }
+    }
+
+    /// The first entry of the log is committed. It names the cluster.
+    pub(crate) fn first_entry_committed(&mut self, entry: &raft_core::Entry) {
+        let formation = (entry.kind == EntryKind::Birth)
+            .then(|| ClusterFormation::decode(&entry.data))
+            .flatten();
+        let Some(ClusterFormation { cluster, members }) = formation else {
+            return self.fail(NodeFailure::Birth(entry.id.index));
+        };
+        if self.view.known_members.known.folders() != members {
+            return self.fail(NodeFailure::OtherBirth { cluster });
+        }
+        tracing::info!(%cluster, nodes = members.len(), "formed a new cluster");
+        self.learn_cluster(cluster);
+    }
+
+    fn learn_cluster(&mut self, cluster: ClusterId) {
+        self.view.cluster = Some(cluster);
+        self.ports.local().set_cluster(cluster);
+        let record = MetadataUpdate {
+            cluster: Some(cluster),
+            ..MetadataUpdate::default()
+        };
+        let then = AfterRecord::Nothing;
+        self.ports.start(Task::Record { record, then });
+    }
+
+    /// A restored snapshot names the cluster. The first entry may have been compacted.
+    pub(crate) fn check_snapshot_cluster(&mut self, cluster: ClusterId) {
+        match self.view.cluster {
+            None => self.learn_cluster(cluster),
+            Some(own) if own != cluster => self.fail(NodeFailure::OtherBirth { cluster }),
+            Some(_) => {}
+        }
+    }
+
+    /// The first entry was committed before this process started, so it is read from the log.
+    pub(crate) fn read_first_entry(&mut self) {
+        if !std::mem::replace(&mut self.view.is_reading_first_entry, true) {
+            self.ports.start(Task::ReadFirstEntry);
+        }
+    }
+
+    pub(crate) fn first_entry_read(&mut self, result: Result<Vec<raft_core::Entry>, StorageError>) {
+        match result {
+            Ok(entries) => {
+                if let Some(first) = entries.first() {
+                    self.first_entry_committed(first);
+                }
+            }
+            // It was compacted. The snapshot that replaces it names the cluster, too.
+            Err(StorageError::Compacted { .. } | StorageError::Closed) => {}
+            Err(error) => self.fail(error.into()),
+        }
+    }
+}
+
+/// Creates the protocol for a node with the recorded members `known`. If the cluster is new and this node becomes its
+/// first leader, the cluster gets the id `cluster`. A node that has joined is not recorded as a voter. It learns the
+/// voters from the log that it receives, and cannot be elected before that.
+pub(crate) fn create_protocol(
+    config: &mut raft_core::Config,
+    known: &Configuration,
+    recovered: Recovered,
+    cluster: ClusterId,
+) -> Result<Raft, NodeFailure> {
+    config.initial = Configuration::default();
+    config.birth = None;
+    if known.votes(config.id) {
+        let formation = ClusterFormation {
+            cluster,
+            members: known.folders(),
+        };
+        (config.initial, config.birth) = (known.clone(), Some(formation.encode()));
+    }
+    Raft::new(config.clone(), recovered).map_err(NodeFailure::Config)
 }
 
 #[cfg(test)]
@@ -124,11 +269,14 @@ mod tests {
             (NodeId(2), Incarnation(u128::MAX)),
         ]
         .into();
-        let birth = ClusterFormation {
+        let formation = ClusterFormation {
             cluster: ClusterId(u128::MAX - 5),
             members,
         };
-        assert_eq!(ClusterFormation::decode(&birth.encode()), Some(birth));
+        assert_eq!(
+            ClusterFormation::decode(&formation.encode()),
+            Some(formation)
+        );
         assert_eq!(ClusterFormation::decode(b""), None);
         assert_eq!(ClusterFormation::decode(&[0x93, 2, 0xc4, 0, 0x90]), None);
     }
@@ -137,13 +285,13 @@ mod tests {
     fn a_cluster_forms_only_when_all_nodes_have_answered() {
         let ids = [1, 2, 3].map(NodeId);
         let mut forming = Forming::new(ids[0], Incarnation(10), ids.to_vec());
-        forming.heard(ids[1], Incarnation(20));
+        forming.add_peer(ids[1], Incarnation(20));
         assert_eq!(forming.waiting_for().collect::<Vec<_>>(), [ids[2]]);
         assert_eq!(forming.complete(), None);
-        forming.lost(ids[1]);
-        forming.heard(ids[2], Incarnation(30));
+        forming.remove_peer(ids[1]);
+        forming.add_peer(ids[2], Incarnation(30));
         assert_eq!(forming.complete(), None);
-        forming.heard(ids[1], Incarnation(21));
+        forming.add_peer(ids[1], Incarnation(21));
         assert_eq!(forming.complete().unwrap()[&ids[1]], Incarnation(21));
     }
 }

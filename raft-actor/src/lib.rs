@@ -62,6 +62,7 @@ mod config;
 mod delivery;
 mod deprecated;
 mod error;
+mod formation;
 mod group;
 mod ledger;
 mod machine;
@@ -108,6 +109,7 @@ pub use error::{
     CodecError, MembershipError, NodeFailure, ProposeError, ReadError, ReadTimeoutReason,
     SnapshotError, StartError, SubscribeError, UnknownCause,
 };
+pub use formation::ClusterFormation;
 /// For programs without an async runtime, which can wait for the methods of [`Raft`] with it.
 pub use futures_executor::block_on;
 pub use group::leaderless::{GetMissingLeader, MissingLeader, MissingVoter};
@@ -147,4 +149,3 @@ pub use raft_net::{
 pub use raft_storage::rocksdb;
 pub use raft_storage::{MemoryDisk, OpenError, StorageError, StoreKind};
 pub use upgrade::{AllowUpgrade, GetVersions, VersionStatus, VersionSwitch};
-pub use view::formation::ClusterFormation;

@@ -32,7 +32,7 @@ impl<P: Ports> Group<P> {
                 peer.departure.connected();
                 self.report_to(id);
                 if let Lifecycle::Forming { forming, .. } = &mut self.view.life {
-                    forming.heard(id, hello.incarnation);
+                    forming.add_peer(id, hello.incarnation);
                     self.form_cluster();
                 }
             }
@@ -112,7 +112,7 @@ impl<P: Ports> Group<P> {
             if peer.trouble.as_ref() != Some(&trouble)
                 && let Lifecycle::Forming { forming, .. } = &mut self.view.life
             {
-                forming.lost(id);
+                forming.remove_peer(id);
                 let tried = peer.link.address();
                 tracing::info!(peer = %id, "waiting for node {id} at {tried}: {trouble}");
             }

@@ -6,16 +6,16 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use actix::prelude::*;
+use raft_core::NodeId;
 use raft_core::membership::Configuration;
 use raft_core::quorum::majority;
-use raft_core::{NodeId, Raft as Protocol};
 
 use crate::view::{GroupView, Lifecycle, Link, Peer};
 
 /// A missing leader is logged after this time. Elections usually take less.
 const REPORTED_AFTER: Duration = Duration::from_secs(5);
 /// The pause between two log lines about the same missing leader.
-const AGAIN: Duration = Duration::from_secs(60);
+const LOG_INTERVAL: Duration = Duration::from_secs(60);
 /// A connected voter counts as missing if a ping to it is unanswered for this time, and for two election timeouts.
 const UNANSWERED_AFTER: Duration = Duration::from_secs(2);
 
@@ -121,7 +121,8 @@ impl fmt::Display for MissingLeader {
 pub(crate) struct Watchdog {
     /// When the node first had no leader. `None` if it has one.
     leaderless: Option<Instant>,
-    told: Option<Instant>,
+    /// When the missing leader is logged next.
+    next_log: Option<Instant>,
     /// The missing voters, and when each of them was first missing.
     missing: BTreeMap<NodeId, Instant>,
 }
@@ -141,8 +142,7 @@ impl Watchdog {
             return None;
         };
         let configuration = raft.configuration();
-        let voters = configuration.voters.union(&configuration.voters_outgoing);
-        let voters: Vec<NodeId> = voters.copied().collect();
+        let voters = &configuration.voters | &configuration.voters_outgoing;
         let limit = view.silence_max().max(UNANSWERED_AFTER);
         let answers = |peer: &Peer<L>| {
             let round_trip = peer.link.stats().round_trip;
@@ -153,37 +153,16 @@ impl Watchdog {
             *id != view.id && !peer.is_some_and(answers)
         };
         let missing: BTreeSet<_> = voters.iter().copied().filter(is_missing).collect();
-        self.misses(&missing, now);
+        self.set_missing(&missing, now);
         if raft.leader().is_some() || voters.is_empty() {
-            (self.leaderless, self.told) = (None, None);
+            (self.leaderless, self.next_log) = (None, None);
             return None;
         }
         let since = *self.leaderless.get_or_insert(now);
-        let is_due = self.is_due(since, now);
-        let explained = self.explain(now - since, raft, &missing, view, folder, where_is);
-        if is_due {
-            tracing::warn!("{explained}");
-        }
-        Some(explained)
-    }
-
-    fn explain<L>(
-        &self,
-        lasted: Duration,
-        raft: &Protocol,
-        missing: &BTreeSet<NodeId>,
-        view: &GroupView<L>,
-        folder: Option<&Path>,
-        where_is: impl Fn(NodeId) -> Vec<String>,
-    ) -> MissingLeader {
-        let configuration = raft.configuration();
-        let is_quorum_lost = is_quorum_lost(configuration, missing);
-        let voters = configuration.voters.union(&configuration.voters_outgoing);
-        let voters: Vec<NodeId> = voters.copied().collect();
-        let mut left: BTreeSet<_> = voters.iter().copied().collect();
-        left.retain(|id| !missing.contains(id));
+        let is_quorum_lost = is_quorum_lost(configuration, &missing);
+        let mut left = &voters - &missing;
         left.insert(view.id);
-        let left: Vec<_> = left.into_iter().collect();
+        let left = Vec::from_iter(left);
         let refuses = |id: &NodeId| view.peers.get(id).is_some_and(|peer| peer.refuses);
         let refused_by: Vec<_> = missing.iter().copied().filter(refuses).collect();
         let may_recover = is_quorum_lost && refused_by.is_empty();
@@ -192,39 +171,41 @@ impl Watchdog {
         let missing = missing.map(|(id, since)| MissingVoter {
             id: *id,
             address: where_is(*id).into_iter().next().unwrap_or_default(),
-            lasted: view.now.instant - *since,
+            lasted: now - *since,
             why: match view.peers.get(id) {
                 Some(peer) if peer.connected => "connected, but does not answer pings".to_owned(),
                 _ => view.trouble_with(*id),
             },
         });
-        MissingLeader {
-            lasted,
-            voters,
+        let explained = MissingLeader {
+            lasted: now - since,
+            voters: voters.into_iter().collect(),
             missing: missing.collect(),
             is_quorum_lost,
-            recover: folder.map(|folder| recovery(folder, &left)),
+            recover: folder.map(|folder| recovery_command(folder, &left)),
             refused_by,
+        };
+        if self.is_due(since, now) {
+            tracing::warn!("{explained}");
         }
+        Some(explained)
     }
 
     /// Records which voters are missing now.
-    fn misses(&mut self, missing: &BTreeSet<NodeId>, now: Instant) {
+    fn set_missing(&mut self, missing: &BTreeSet<NodeId>, now: Instant) {
         self.missing.retain(|id, _| missing.contains(id));
         for id in missing {
             self.missing.entry(*id).or_insert(now);
         }
     }
 
-    /// Whether it is time to report that there is no leader.
+    /// Whether it is time to log that there has been no leader `since` this time.
     fn is_due(&mut self, since: Instant, now: Instant) -> bool {
-        let due = self
-            .told
-            .map_or(since + REPORTED_AFTER, |told| told + AGAIN);
-        if now >= due {
-            self.told = Some(now);
+        let is_due = now >= self.next_log.unwrap_or(since + REPORTED_AFTER);
+        if is_due {
+            self.next_log = Some(now + LOG_INTERVAL);
         }
-        now >= due
+        is_due
     }
 }
 
@@ -239,7 +220,7 @@ fn is_quorum_lost(configuration: &Configuration, missing: &BTreeSet<NodeId>) -> 
 }
 
 /// The shell command that lets the nodes in `left` continue without the others.
-fn recovery(folder: &Path, left: &[NodeId]) -> String {
+fn recovery_command(folder: &Path, left: &[NodeId]) -> String {
     let folder = folder.display().to_string();
     let is_plain = |char: char| char.is_ascii_alphanumeric() || "/._-+:@%".contains(char);
     let folder = match folder.chars().all(is_plain) {
@@ -297,7 +278,7 @@ mod tests {
             voters: vec![NodeId(1), NodeId(2), NodeId(3)],
             missing: vec![missing(2, 35), missing(3, 12)],
             is_quorum_lost: true,
-            recover: Some(recovery(Path::new("data/1"), &[NodeId(1)])),
+            recover: Some(recovery_command(Path::new("data/1"), &[NodeId(1)])),
             refused_by: Vec::new(),
         };
         assert_eq!(
@@ -328,7 +309,7 @@ mod tests {
     #[test]
     fn the_path_in_the_command_is_quoted_for_the_shell() {
         let two = [NodeId(1), NodeId(4)];
-        let of = |folder| recovery(Path::new(folder), &two);
+        let of = |folder| recovery_command(Path::new(folder), &two);
         assert_eq!(of("data/1"), "raftctl recover data/1 --voters 1,4");
         assert_eq!(of("it's a"), r"raftctl recover 'it'\''s a' --voters 1,4");
     }
@@ -341,9 +322,9 @@ mod tests {
             watchdog.is_due(begin, now)
         });
         assert_eq!(due, [false, false, true, false, false, true]);
-        watchdog.misses(&set(&[2, 3]), begin);
+        watchdog.set_missing(&set(&[2, 3]), begin);
         let later = begin + REPORTED_AFTER;
-        watchdog.misses(&set(&[2, 4]), later);
+        watchdog.set_missing(&set(&[2, 4]), later);
         let missing: Vec<_> = watchdog.missing.into_iter().collect();
         assert_eq!(missing, [(NodeId(2), begin), (NodeId(4), later)]);
     }

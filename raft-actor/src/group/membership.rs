@@ -269,7 +269,7 @@ impl<P: Ports> Group<P> {
     }
 
     /// It is recorded that this node is no longer a member.
-    pub(super) fn departed(&mut self) {
+    pub(crate) fn departed(&mut self) {
         self.view.steps.at(Step::LeaveRecorded);
         if self.view.raft().is_none() {
             return; // The node has failed in the meantime.

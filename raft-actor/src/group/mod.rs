@@ -20,7 +20,6 @@
 
 mod admission;
 pub(crate) mod clock;
-mod cluster;
 mod connections;
 pub(crate) mod disk_loss;
 pub(crate) mod effects;
@@ -38,7 +37,7 @@ pub(crate) mod start;
 pub(crate) mod turn;
 
 use std::rc::Rc;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 use raft_core::Input;
 use raft_net::{Frame, Inbound};
@@ -63,7 +62,7 @@ use crate::proposals::router::ProposalRouter;
 use crate::reads::PendingReads;
 use crate::serving::handover::Handover;
 use crate::snapshots::SnapshotSchedule;
-use crate::snapshots::file::Expected;
+use crate::snapshots::file::Incoming;
 use crate::upgrade::Upgrade;
 use crate::view::{GroupView, Lifecycle};
 use crate::{NodeFailure, UnknownCause};
@@ -93,7 +92,7 @@ pub(crate) struct Group<P: Ports> {
 
     pub(crate) snapshots: SnapshotSchedule,
     /// Shared with the threads that receive snapshots.
-    pub(crate) expected: Arc<Mutex<Expected>>,
+    pub(crate) incoming: Arc<Incoming>,
     pub(crate) upgrade: Upgrade,
     pub(crate) handover: Handover,
     pub(crate) inquiry: DiskInquiry,
@@ -249,7 +248,7 @@ impl<P: Ports> Group<P> {
             }
             FromDelivery::Captured(captured) => self.captured(captured),
             FromDelivery::NotCaptured => self.snapshots.not_captured(),
-            FromDelivery::Cluster(cluster) => self.snapshot_names_cluster(cluster),
+            FromDelivery::Cluster(cluster) => self.check_snapshot_cluster(cluster),
             FromDelivery::Reads(jobs) => self.confirm_again(jobs),
         }
     }

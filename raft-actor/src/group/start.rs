@@ -13,8 +13,9 @@ use raft_storage::{LogStore, OpenedStore};
 use crate::config::TICK;
 use crate::delivery::lag::{Backlog, Lag};
 use crate::delivery::{RecoverError, Replica};
+use crate::formation::Forming;
+use crate::formation::create_protocol;
 use crate::group::clock::Clock;
-use crate::group::cluster::take_part;
 use crate::group::disk_loss::DiskInquiry;
 use crate::group::lifecycle::EndCallers;
 use crate::group::observer::{Observed, Observer};
@@ -36,7 +37,6 @@ use crate::snapshots::SnapshotSchedule;
 use crate::snapshots::file::Incoming;
 use crate::snapshots::retention::Retention;
 use crate::upgrade::Upgrade;
-use crate::view::formation::Forming;
 use crate::view::log_clock::LogClock;
 use crate::view::members::KnownMembers;
 use crate::view::{GroupView, Lifecycle, Link, Now};
@@ -138,7 +138,7 @@ impl<L: Link> GroupStart<L> {
                 }
             }
             Some(known) => {
-                let raft = take_part(&mut core_config, known, recovered, cluster)?;
+                let raft = create_protocol(&mut core_config, known, recovered, cluster)?;
                 check_peers(&raft, known, &addresses)?;
                 Lifecycle::Running(Box::new(raft))
             }
@@ -195,7 +195,7 @@ impl<L: Link> GroupStart<L> {
             incoming: Arc::new(Incoming {
                 snapshots: store.snapshots(),
                 has_machine: self.has_machine,
-                expected: Arc::default(),
+                filter: Arc::default(),
             }),
         }
     }
@@ -279,7 +279,7 @@ impl<L: Link> GroupStart<L> {
             inquiry: DiskInquiry::new(config.election_timeout_min, now.instant),
             turn: Turn::default(),
             observer: Observer::new(view.id, &shared.metrics, Rc::clone(&shared.observed)),
-            expected: Arc::clone(&shared.incoming.expected),
+            incoming: Arc::clone(&shared.incoming),
             refused: Refused::new(&shared.metrics),
             view,
             end_callers: EndCallers::default(),

@@ -1,7 +1,5 @@
 //! A *turn*: the handling of one event, with the steps that precede and follow every event.
 
-use std::sync::PoisonError;
-
 use raft_core::{Commit, Input, NodeId, OpenMessage, Persist, Raft, WriteId};
 
 use super::{Group, Lifecycle};
@@ -10,7 +8,7 @@ use crate::delivery::Apply;
 use crate::group::clock::Passed;
 use crate::group::event::Event;
 use crate::group::ports::{Ports, ToDelivery, Written};
-use crate::snapshots::file::Expected;
+use crate::snapshots::file::SnapshotFilter;
 use crate::view::Now;
 
 /// What the current turn has gathered for its end.
@@ -109,24 +107,21 @@ impl<P: Ports> Group<P> {
         self.observe();
     }
 
-    /// Updates [`Expected`], which the threads that receive snapshots read. If they have refused a snapshot because
+    /// Updates [`SnapshotFilter`], which the threads that receive snapshots read. If they have refused a snapshot because
     /// this node has committed more, checks that its log has the last entry of the snapshot. If not, committed entries
     /// differ, and this node fails.
     fn publish_snapshot_filter(&mut self) {
         let Lifecycle::Running(raft) = &self.view.life else {
             return;
         };
-        let expected = Expected {
+        let filter = SnapshotFilter {
             term: raft.term(),
             leader: raft.leader(),
             commit: raft.commit(),
             cluster: self.view.cluster,
             refused: None,
         };
-        // Nothing panics while it holds the lock.
-        let mut shared = self.expected.lock().unwrap_or_else(PoisonError::into_inner);
-        let before = std::mem::replace(&mut *shared, expected);
-        drop(shared);
+        let before = std::mem::replace(&mut *self.incoming.filter(), filter);
         if let Some((leader, last)) = before.refused
             && raft.contradicts_committed(last)
         {

@@ -5,7 +5,6 @@
 //!   [`Event`].
 //! - What only the actor's context can do is noted in [`ForContext`], and done when the event has been handled.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 

@@ -42,7 +42,6 @@ use crate::membership::requests::Requester;
 use crate::message::reply::{DeferredReply, Reply, deferred_reply};
 use crate::proposals::queue::ProposalQueue;
 use crate::reads::Reading;
-use crate::snapshots::file::Incoming;
 use crate::view::Lifecycle;
 use crate::view::Now;
 use crate::view::members::add_listed_addresses;
@@ -174,7 +173,6 @@ pub struct Node {
     disk: Disk,
     reader: Arc<dyn LogReader>,
     snapshots: Arc<dyn Snapshots>,
-    incoming: Arc<Incoming>,
     observed: Rc<Observed>,
     abilities: Abilities,
     base: Instant,
@@ -249,7 +247,6 @@ impl Node {
             disk: Disk::new(store),
             reader,
             snapshots,
-            incoming: shared.incoming,
             observed: shared.observed,
             base: now.instant,
         })
@@ -365,6 +362,7 @@ impl Node {
         transfer: &Transfer,
     ) -> bool {
         let received = self
+            .group
             .incoming
             .begin(from, &transfer.offer)
             .and_then(|mut sink| {

@@ -10,7 +10,7 @@
 //! Invariant: neither the whole file nor the whole state is ever in memory here. The ledger is, but it has a limit.
 
 use std::io::{self, Read, Write};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use bytes::{Buf, Bytes};
 use raft_core::{
@@ -33,7 +33,7 @@ const VERSION: u8 = 1;
 const HEADER_LEN: usize = 26;
 /// The longest ledger that is read. Sessions, outcomes and responses are limited to an eighth of it. The rest is for
 /// suppressed entries of the log, which need 16 bytes for each run.
-const LEDGER_BYTES_MAX: u64 = 1 << 30;
+const MAX_LEDGER_BYTES: u64 = 1 << 30;
 
 /// The state at one log entry, on its way to a file.
 pub(crate) struct Captured {
@@ -79,11 +79,11 @@ impl Captured {
         if let Some(CapturedMachine { mut state, check }) = self.machine
             && let Some(state) = state.0.take()
         {
-            let mut writing = Writing {
+            let mut writer = SinkWriter {
                 to: sink.as_mut(),
                 bytes: 0,
             };
-            let write = || state(&mut writing).map(|()| writing.bytes);
+            let write = || state(&mut writer).map(|()| writer.bytes);
             let written = stack::large(|| codec::as_of(library, || write_and_check(check, write)));
             read_back =
                 written.map_err(|error| format!("the state machine reported an error: {error}"))?;
@@ -113,12 +113,12 @@ fn text(error: StorageError) -> String {
     error.to_string()
 }
 
-struct Writing<'s> {
+struct SinkWriter<'s> {
     to: &'s mut dyn SnapshotSink,
     bytes: u64,
 }
 
-impl Write for Writing<'_> {
+impl Write for SinkWriter<'_> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         self.to.write(bytes).map_err(io::Error::other)?;
         self.bytes += bytes.len() as u64;
@@ -134,7 +134,7 @@ impl Write for Writing<'_> {
 pub(crate) struct Reading {
     source: Box<dyn SnapshotSource>,
     next: u64,
-    piece: Bytes,
+    chunk: Bytes,
     /// How many bytes at the end of the next chunk are unread, if the chunk was loaded before.
     unread: Option<usize>,
 }
@@ -142,7 +142,7 @@ pub(crate) struct Reading {
 impl Reading {
     /// Frees the current chunk until the next read, because a subscriber may never read.
     fn unloaded(mut self) -> Self {
-        self.unread = Some(std::mem::take(&mut self.piece).len()).filter(|unread| *unread > 0);
+        self.unread = Some(std::mem::take(&mut self.chunk).len()).filter(|unread| *unread > 0);
         self.next -= u64::from(self.unread.is_some());
         self
     }
@@ -150,21 +150,21 @@ impl Reading {
 
 impl Read for Reading {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        if self.piece.is_empty() {
+        if self.chunk.is_empty() {
             if self.next >= self.source.info().chunks() {
                 return Ok(0);
             }
-            self.piece = self
+            self.chunk = self
                 .source
                 .read_chunk(self.next)
                 .map_err(io::Error::other)?;
             self.next += 1;
             if let Some(unread) = self.unread.take() {
-                self.piece.advance(self.piece.len() - unread);
+                self.chunk.advance(self.chunk.len() - unread);
             }
         }
-        let len = buffer.len().min(self.piece.len());
-        self.piece.copy_to_slice(&mut buffer[..len]);
+        let len = buffer.len().min(self.chunk.len());
+        self.chunk.copy_to_slice(&mut buffer[..len]);
         Ok(len)
     }
 }
@@ -186,7 +186,7 @@ pub(crate) fn open(snapshots: &dyn Snapshots, last: LogId) -> Result<Opened, Str
     let mut reading = Reading {
         source,
         next: 0,
-        piece: Bytes::new(),
+        chunk: Bytes::new(),
         unread: None,
     };
     let ledger = |reading: &mut Reading| -> io::Result<(Vec<u8>, bool, u128)> {
@@ -195,7 +195,7 @@ pub(crate) fn open(snapshots: &dyn Snapshots, last: LogId) -> Result<Opened, Str
         let mut header = header.as_slice();
         let (version, has_machine) = (header.get_u8(), header.get_u8());
         let (cluster, len) = (header.get_u128(), header.get_u64());
-        if version != VERSION || has_machine > 1 || len > LEDGER_BYTES_MAX {
+        if version != VERSION || has_machine > 1 || len > MAX_LEDGER_BYTES {
             return Err(io::Error::other(
                 "this program does not support its version",
             ));
@@ -247,21 +247,20 @@ pub(crate) struct Incoming {
     pub(crate) snapshots: Arc<dyn Snapshots>,
     /// Whether this program has a state machine.
     pub(crate) has_machine: bool,
-    pub(crate) expected: Arc<Mutex<Expected>>,
+    pub(crate) filter: Arc<Mutex<SnapshotFilter>>,
 }
 
 impl Incoming {
-    fn expected(&self) -> Expected {
+    pub(crate) fn filter(&self) -> MutexGuard<'_, SnapshotFilter> {
         // Nothing panics while it holds the lock.
-        let expected = self.expected.lock();
-        expected.unwrap_or_else(PoisonError::into_inner).clone()
+        self.filter.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
 /// The state of the node at the end of its last turn. The threads that receive snapshots use it to refuse snapshots
 /// that are not needed. The protocol checks the others again.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Expected {
+pub(crate) struct SnapshotFilter {
     pub(crate) term: Term,
     pub(crate) leader: Option<NodeId>,
     pub(crate) commit: LogIndex,
@@ -271,9 +270,9 @@ pub(crate) struct Expected {
     pub(crate) refused: Option<(NodeId, LogId)>,
 }
 
-impl Expected {
+impl SnapshotFilter {
     /// Whether `from` may send this snapshot. The message is valid.
-    fn judge(&self, from: NodeId, message: &InstallSnapshot) -> Result<(), String> {
+    fn check_offer(&self, from: NodeId, message: &InstallSnapshot) -> Result<(), String> {
         let (term, own) = (message.term, self.term);
         if term < own {
             return Err(format!(
@@ -286,11 +285,11 @@ impl Expected {
         if term == own && self.leader.is_some_and(|leader| leader != from) {
             return Err(format!("node {from} is not the leader of term {term}"));
         }
-        self.lacks(message.snapshot.last)
+        self.check_needed(message.snapshot.last)
     }
 
     /// Refuses a snapshot that this node does not need, so that it cannot replace the file of the node's own snapshot.
-    fn lacks(&self, last: LogId) -> Result<(), String> {
+    fn check_needed(&self, last: LogId) -> Result<(), String> {
         let commit = self.commit;
         if last.index <= commit {
             return Err(format!(
@@ -303,17 +302,16 @@ impl Expected {
 
 impl SnapshotReceiver for Incoming {
     fn begin(&self, from: NodeId, offer: &SnapshotOffer) -> Result<Box<dyn ChunkSink>, String> {
-        let (expected, last) = (self.expected(), offer.message.snapshot.last);
-        expected.judge(from, &offer.message).inspect_err(|_| {
-            if last.index <= expected.commit && offer.message.term >= expected.term {
-                let mut expected = self.expected.lock().unwrap_or_else(PoisonError::into_inner);
-                expected.refused = Some((from, last));
-            }
-        })?;
+        let (mut filter, last) = (self.filter(), offer.message.snapshot.last);
+        if last.index <= filter.commit && offer.message.term >= filter.term {
+            filter.refused = Some((from, last));
+        }
+        filter.check_offer(from, &offer.message)?;
+        drop(filter);
         let sink = self.snapshots.create(&offer.message.snapshot);
         Ok(Box::new(IncomingFile {
             incoming: self.clone(),
-            last: offer.message.snapshot.last,
+            last,
             sink: sink.map_err(text)?,
         }))
     }
@@ -331,17 +329,13 @@ impl ChunkSink for IncomingFile {
     }
 
     fn finish(self: Box<Self>) -> Result<(), String> {
-        let Self {
-            incoming,
-            last,
-            sink,
-        } = *self;
-        let expected = incoming.expected();
-        expected.lacks(last)?;
-        sink.finish().map_err(text)?;
+        let (incoming, last) = (self.incoming, self.last);
+        let filter = incoming.filter().clone();
+        filter.check_needed(last)?;
+        self.sink.finish().map_err(text)?;
         // The snapshot will replace the whole log, so its content is checked first.
         let opened = open(incoming.snapshots.as_ref(), last);
-        let judged = opened.and_then(|opened| match (opened.cluster, expected.cluster) {
+        let checked = opened.and_then(|opened| match (opened.cluster, filter.cluster) {
             (Some(theirs), Some(ours)) if theirs != ours => {
                 Err(format!("it belongs to cluster {theirs}"))
             }
@@ -351,7 +345,7 @@ impl ChunkSink for IncomingFile {
             ),
             _ => Ok(()),
         });
-        judged.inspect_err(|error| {
+        checked.inspect_err(|error| {
             tracing::warn!(%last, "a received snapshot cannot be used: {error}");
             if let Err(error) = incoming.snapshots.remove(last) {
                 tracing::warn!(%last, "cannot remove the received snapshot: {error}");
@@ -381,23 +375,23 @@ mod tests {
     /// Otherwise, any peer could replace the file of this node's own snapshot.
     #[test]
     fn only_the_leader_can_send_a_snapshot() {
-        let expected = Expected {
+        let filter = SnapshotFilter {
             term: Term(3),
             leader: Some(NodeId(2)),
             commit: LogIndex(100),
             refused: None,
             cluster: None,
         };
-        let judge = |from, term, last| expected.judge(NodeId(from), &offered(term, last));
-        assert_eq!(judge(2, 3, 101), Ok(()));
-        assert_eq!(judge(3, 4, 101), Ok(()));
+        let check_offer = |from, term, last| filter.check_offer(NodeId(from), &offered(term, last));
+        assert_eq!(check_offer(2, 3, 101), Ok(()));
+        assert_eq!(check_offer(3, 4, 101), Ok(()));
         for (from, term, last, why) in [
             (3, 3, 101, "is not the leader"),
             (2, 2, 101, "is over"),
             (2, 4 + TERM_LEAP_MAX, 101, "impossibly high"),
             (2, 3, 100, "does not need it"),
         ] {
-            let error = judge(from, term, last).unwrap_err();
+            let error = check_offer(from, term, last).unwrap_err();
             assert!(error.contains(why), "{error}");
         }
     }

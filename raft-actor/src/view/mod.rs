@@ -1,7 +1,6 @@
 //! The state of a [`Group`](super::Group) that all of its parts can read.
 
 pub(crate) mod departure;
-pub(crate) mod formation;
 pub(crate) mod link;
 pub(crate) mod log_clock;
 pub(crate) mod members;
@@ -19,9 +18,9 @@ use tokio::sync::Semaphore;
 use crate::NodeFailure;
 use crate::config::TICK;
 use crate::config::step::Steps;
+use crate::formation::Forming;
 use crate::serving::{Reported, Serving};
 use crate::view::departure::Departure;
-use crate::view::formation::Forming;
 use crate::view::log_clock::LogClock;
 use crate::view::members::KnownMembers;
 
