@@ -13,7 +13,7 @@ pub(crate) struct Clock {
     tick: Duration,
     /// The most ticks at once. After a longer pause, the rest counts as paused, so that the waiting messages are
     /// handled before an election timeout ends.
-    ticks_max: u32,
+    max_ticks: u32,
     counted: Duration,
     /// When the protocol began to count.
     began: Duration,
@@ -29,10 +29,10 @@ pub(crate) struct Passed {
 }
 
 impl Clock {
-    pub(crate) fn new(tick: Duration, ticks_max: u32, began: Duration, now: Duration) -> Self {
+    pub(crate) fn new(tick: Duration, max_ticks: u32, began: Duration, now: Duration) -> Self {
         Self {
             tick,
-            ticks_max,
+            max_ticks,
             counted: now,
             began,
         }
@@ -52,7 +52,7 @@ impl Clock {
         let passed = now.saturating_sub(self.counted);
         let all = u32::try_from(passed.as_nanos() / self.tick.as_nanos()).unwrap_or(u32::MAX);
         self.counted += self.tick * all;
-        let ticks = all.min(self.ticks_max);
+        let ticks = all.min(self.max_ticks);
         Passed {
             ticks,
             paused_ticks: all - ticks,

@@ -11,7 +11,7 @@ use crate::group::ports::Ports;
 use crate::view::Link;
 use crate::view::Peer;
 use crate::view::departure::Departure;
-use crate::view::members::Seen;
+use crate::view::members::ConfigurationStatus;
 
 impl<P: Ports> Group<P> {
     /// A connection was opened, lost or refused.
@@ -21,7 +21,7 @@ impl<P: Ports> Group<P> {
         }
         match event {
             PeerEvent::Connected { peer: id, hello } => {
-                self.inquiry.satisfied(id);
+                self.inquiry.passed_by(id);
                 let Some(peer) = self.view.peers.get_mut(&id) else {
                     return;
                 };
@@ -42,11 +42,11 @@ impl<P: Ports> Group<P> {
                 reason,
             } => {
                 tracing::info!(%peer, "lost the connection to node {peer}: {reason}");
-                self.trouble(peer, reason.to_string());
+                self.mark_disconnected(peer, reason.to_string());
                 self.router.connection_lost(peer, &self.view);
                 self.requests.connection_lost(peer, self.view.now.instant);
                 self.step(raft_core::Input::PeerUnreachable(peer));
-                self.departs(peer, |departure| departure.lost(reset));
+                self.update_departure(peer, |departure| departure.lost(reset));
                 if let DisconnectReason::Refused(refusal) = reason {
                     self.end_if_disk_lost(peer, &refusal);
                 }
@@ -56,16 +56,16 @@ impl<P: Ports> Group<P> {
                 refused,
                 reason,
             } => {
-                self.inquiry.asked(peer);
-                self.trouble(peer, reason.to_string());
-                self.departs(peer, |departure| departure.unreachable(refused));
+                self.inquiry.stop_waiting_for(peer);
+                self.mark_disconnected(peer, reason.to_string());
+                self.update_departure(peer, |departure| departure.unreachable(refused));
             }
             PeerEvent::Refused { peer, reason } => {
-                self.departs(peer, Departure::connected);
-                self.trouble(peer, format!("it refuses this node: {reason}"));
+                self.update_departure(peer, Departure::connected);
+                self.mark_disconnected(peer, format!("it refuses this node: {reason}"));
                 self.end_if_disk_lost(peer, &reason);
-                self.inquiry.asked(peer);
-                self.refused(peer, reason);
+                self.inquiry.stop_waiting_for(peer);
+                self.handle_refusal(peer, reason);
             }
             PeerEvent::Accepted { peer, .. } => {
                 // Answers on its previous connection may be lost.
@@ -75,15 +75,15 @@ impl<P: Ports> Group<P> {
                 if let Some(known) = self.view.peers.get_mut(&peer) {
                     known.abilities = self.ports.abilities_of(peer).unwrap_or_default();
                 }
-                self.departs(peer, Departure::accepted);
+                self.update_departure(peer, Departure::accepted);
             }
             PeerEvent::Closed { peer, reason } => {
-                self.departs(peer, Departure::closed);
+                self.update_departure(peer, Departure::closed);
                 // The peer had connected to this node, and refused it.
                 if let DisconnectReason::Refused(refusal) = reason {
                     self.end_if_disk_lost(peer, &refusal);
                 }
-                self.closed(peer);
+                self.remove_if_provisional(peer);
             }
             PeerEvent::ListenerFailed { reason } => {
                 tracing::error!("the listener failed: {reason}");
@@ -95,7 +95,7 @@ impl<P: Ports> Group<P> {
 
     /// Notes what `happened` to a connection. If everything shows that the peer's process has ended, the protocol need
     /// not wait for it.
-    fn departs(&mut self, id: NodeId, happened: impl FnOnce(&mut Departure)) {
+    fn update_departure(&mut self, id: NodeId, happened: impl FnOnce(&mut Departure)) {
         let Some(peer) = self.view.peers.get_mut(&id) else {
             return;
         };
@@ -106,7 +106,7 @@ impl<P: Ports> Group<P> {
         }
     }
 
-    fn trouble(&mut self, id: NodeId, trouble: String) {
+    fn mark_disconnected(&mut self, id: NodeId, trouble: String) {
         if let Some(peer) = self.view.peers.get_mut(&id) {
             peer.connected = false;
             if peer.trouble.as_ref() != Some(&trouble)
@@ -123,10 +123,10 @@ impl<P: Ports> Group<P> {
     /// A peer refuses this node. If a majority of the peers does so for permanent reasons, and this process has never
     /// taken part, then the data folder or the configuration belongs to another cluster, and the node fails. If a
     /// majority refuses it because it was removed, it ends even if it has taken part.
-    fn refused(&mut self, id: NodeId, refusal: Refusal) {
-        let against = is_against(&refusal, self.view.id);
+    fn handle_refusal(&mut self, id: NodeId, refusal: Refusal) {
+        let is_permanent = is_permanent_refusal(&refusal, self.view.id);
         if let Some(peer) = self.view.peers.get_mut(&id) {
-            peer.refuses = against;
+            peer.refuses = is_permanent;
             peer.says_removed = refusal == Refusal::Removed { node: self.view.id };
         }
         // After a start, it is not known yet what is committed, and the node dials all nodes that its log has named
@@ -149,7 +149,7 @@ impl<P: Ports> Group<P> {
         if self.removed_by_refusal(&refusal) {
             return;
         }
-        if against && !self.view.took_part && refusing >= majority {
+        if is_permanent && !self.view.took_part && refusing >= majority {
             let refusal = Box::new(refusal);
             self.fail(NodeFailure::Refused { peer: id, refusal });
         }
@@ -185,11 +185,11 @@ impl<P: Ports> Group<P> {
             return;
         };
         let index = raft.configuration_index();
-        let seen = Seen {
+        let status = ConfigurationStatus {
             index,
             is_committed: index <= raft.commit(),
         };
-        let same = self.view.known_members.seen.replace(seen) == Some(seen);
+        let same = self.view.known_members.last_checked.replace(status) == Some(status);
         let changed = std::mem::take(&mut self.view.known_members.changed) || !same;
         // A former member still receives entries until it has the one that removes it. Nothing else reports this.
         let members = || {
@@ -262,7 +262,7 @@ impl<P: Ports> Group<P> {
             return;
         };
         self.ports.disconnect(id, &peer.link);
-        self.inquiry.asked(id);
+        self.inquiry.stop_waiting_for(id);
         self.router.remove_peer(id);
         self.router.connection_lost(id, &self.view);
         self.observer.metrics.forget_peer(id);
@@ -292,7 +292,7 @@ impl<P: Ports> Group<P> {
     }
 
     /// The connection that a node had opened is gone. If it was a provisional peer, it is forgotten.
-    pub(crate) fn closed(&mut self, id: NodeId) {
+    pub(crate) fn remove_if_provisional(&mut self, id: NodeId) {
         if self.view.peers.get(&id).is_some_and(|p| p.is_provisional) {
             self.disconnect_from(id);
             self.share_members();
@@ -301,7 +301,7 @@ impl<P: Ports> Group<P> {
 }
 
 /// Whether a refusal is permanent, and means that `node` has the wrong data folder, id or list of peers.
-fn is_against(refusal: &Refusal, node: NodeId) -> bool {
+fn is_permanent_refusal(refusal: &Refusal, node: NodeId) -> bool {
     match refusal {
         Refusal::WrongCluster { .. } | Refusal::OtherPeers { .. } => true,
         Refusal::UnknownNode { node: of }

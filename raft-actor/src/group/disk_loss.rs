@@ -29,44 +29,44 @@ use crate::view::Lifecycle;
 /// election would begin anyway. So a peer that cannot be reached or is slower may notice a loss too late.
 #[derive(Debug)]
 pub(crate) struct DiskInquiry {
-    unasked: BTreeSet<NodeId>,
+    pending_peers: BTreeSet<NodeId>,
     until: Instant,
     /// The peers that have found nothing missing. Each checks a process only once, so it cannot find anything later.
-    satisfied: BTreeSet<NodeId>,
+    passed_peers: BTreeSet<NodeId>,
 }
 
 impl DiskInquiry {
-    /// The node waits no longer than `patience` from `now` on.
-    pub(crate) fn new(patience: Duration, now: Instant) -> Self {
+    /// The node waits no longer than `timeout` from `now` on.
+    pub(crate) fn new(timeout: Duration, now: Instant) -> Self {
         Self {
-            unasked: BTreeSet::new(),
-            until: now + patience,
-            satisfied: BTreeSet::new(),
+            pending_peers: BTreeSet::new(),
+            until: now + timeout,
+            passed_peers: BTreeSet::new(),
         }
     }
 
     /// Adds peers that must check the disk.
     pub(crate) fn begin(&mut self, peers: impl Iterator<Item = NodeId>) {
-        self.unasked.extend(peers);
+        self.pending_peers.extend(peers);
     }
 
     /// The peer has found nothing missing.
-    pub(super) fn satisfied(&mut self, peer: NodeId) {
-        self.satisfied.insert(peer);
-        self.asked(peer);
+    pub(super) fn passed_by(&mut self, peer: NodeId) {
+        self.passed_peers.insert(peer);
+        self.stop_waiting_for(peer);
     }
 
     /// The peer has found nothing missing, or cannot be reached.
-    pub(crate) fn asked(&mut self, peer: NodeId) {
-        self.unasked.remove(&peer);
+    pub(crate) fn stop_waiting_for(&mut self, peer: NodeId) {
+        self.pending_peers.remove(&peer);
     }
 
     pub(crate) fn is_over(&mut self, now: Instant) -> bool {
-        if !self.unasked.is_empty() && now >= self.until {
-            tracing::debug!(unasked = ?self.unasked, "taking part before all peers have answered");
-            self.unasked.clear();
+        if !self.pending_peers.is_empty() && now >= self.until {
+            tracing::debug!(pending_peers = ?self.pending_peers, "taking part before all peers have answered");
+            self.pending_peers.clear();
         }
-        self.unasked.is_empty()
+        self.pending_peers.is_empty()
     }
 }
 
@@ -77,11 +77,11 @@ impl<P: Ports> Group<P> {
             .view
             .raft()
             .and_then(|raft| greatest_claim(raft, from, frames));
-        let believed = self.ports.witness(from, starts, claim);
-        if !believed {
+        let is_current = self.ports.witness(from, starts, claim);
+        if !is_current {
             tracing::debug!(peer = %from, starts, "ignored messages of an earlier process of node {from}");
         }
-        believed && self.inquiry.is_over(self.view.now.instant)
+        is_current && self.inquiry.is_over(self.view.now.instant)
     }
 
     /// Notes which entries of the peers are committed: they must not be lost in a later term either.
@@ -104,7 +104,7 @@ impl<P: Ports> Group<P> {
 
     /// Ends this node if `peer` refuses it because its disk has lost what it had acknowledged.
     pub(super) fn end_if_disk_lost(&mut self, peer: NodeId, refusal: &Refusal) {
-        let held = self.ports.local().disk_state();
+        let disk = self.ports.local().disk_state();
         // Any host that knows the cluster id can connect as a provisional peer, so the refusal of one must not end this
         // node.
         let is_member = self
@@ -119,9 +119,9 @@ impl<P: Ports> Group<P> {
             ..
         } = refusal
             && is_member
-            && (*node, *found_term, *found) == (self.view.id, held.term, held.last)
+            && (*node, *found_term, *found) == (self.view.id, disk.term, disk.last)
         {
-            if self.inquiry.satisfied.contains(&peer) {
+            if self.inquiry.passed_peers.contains(&peer) {
                 // Otherwise, one member could end every other node at any time.
                 return self.refused.refusal(peer, refusal, self.view.now.instant);
             }

@@ -37,14 +37,14 @@ impl<P: Ports> Group<P> {
         else {
             return None;
         };
-        let asks = matches!(
+        let is_request = matches!(
             input,
             Input::Propose(_)
                 | Input::TransferLeadership { .. }
                 | Input::ChangeMembership(_)
                 | Input::Campaign
         );
-        let mut took = match &input {
+        let mut accepted_from = match &input {
             Input::Received(envelope) => Some(envelope.from),
             _ => None,
         };
@@ -85,10 +85,10 @@ impl<P: Ports> Group<P> {
                     };
                     self.ports.start(Task::Read { request, read });
                 }
-                Effect::Appended { first, term, count } if asks => {
+                Effect::Appended { first, term, count } if is_request => {
                     proposed = Some(Proposed::Appended { first, term, count });
                 }
-                Effect::Rejected(rejection) if asks => {
+                Effect::Rejected(rejection) if is_request => {
                     proposed = Some(Proposed::Rejected(rejection));
                 }
                 Effect::ConfigurationChanged(configuration) => {
@@ -106,7 +106,7 @@ impl<P: Ports> Group<P> {
                 }
                 // This is the only effect of its step.
                 Effect::Ignored { from, reason } => {
-                    took = None;
+                    accepted_from = None;
                     self.refused.message(from, reason, self.view.now.instant);
                 }
                 Effect::Halt(violation) => self.fail(violation.into()),
@@ -120,7 +120,7 @@ impl<P: Ports> Group<P> {
                 Effect::Restore(meta) => self.turn.applies.push(Apply::Restore(meta)),
             }
         }
-        if let Some(from) = took.filter(|from| self.view.peers.contains_key(from)) {
+        if let Some(from) = accepted_from.filter(|from| self.view.peers.contains_key(from)) {
             self.observer.metrics.message_accepted(from);
         }
         if elected {
@@ -157,7 +157,7 @@ impl<P: Ports> Group<P> {
         }
     }
 
-    /// Passes the digest of a peer's state to the applier. An announced digest asks all nodes for theirs, so only the
+    /// Passes the digest of a peer's state to the applier. An announced digest is_request all nodes for theirs, so only the
     /// leader may send it. If too many digests are waiting, this one is dropped, and a later one takes its place.
     fn forward_digest(&mut self, from: NodeId, index: LogIndex, digest: u128, announced: bool) {
         if (!announced || self.view.leader() == Some(from))
@@ -177,8 +177,8 @@ impl<P: Ports> Group<P> {
     /// Drops a commit index that was held back for the end of the turn if `append` contains it or a higher one.
     fn drop_covered_by(&mut self, peer: NodeId, append: &AppendEntries) {
         self.turn.held_back.retain(|(to, message)| {
-            let covered = matches!(message, OpenMessage::CommitAdvanced(told)
-                if (told.term, told.commit) <= (append.term, append.commit));
+            let covered = matches!(message, OpenMessage::CommitAdvanced(notice)
+                if (notice.term, notice.commit) <= (append.term, append.commit));
             *to != peer || !covered
         });
     }

@@ -11,9 +11,9 @@ use crate::view::Lifecycle;
 use crate::{MembershipError, NodeFailure, ProposeError, ReadError};
 
 /// How long a shutdown waits for earlier proposals to be committed.
-const DRAIN: Duration = Duration::from_secs(1);
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long it then waits for another node to take over the leadership.
-const HAND_OVER: Duration = Duration::from_secs(1);
+const HANDOVER_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long [`WaitForEnd`](crate::WaitForEnd) waits for a failed node to close its store. Programs usually exit when
 /// they learn of the end, and RocksDB's threads must end before that. But a disk that hangs must not prevent it.
 const STORE_CLOSE_TIMEOUT: Duration = Duration::from_millis(500);
@@ -72,7 +72,7 @@ impl<P: Ports> Group<P> {
                 until, hands_over, ..
             } = &mut self.view.life
             {
-                (*until, *hands_over) = (self.view.now.instant + HAND_OVER, true);
+                (*until, *hands_over) = (self.view.now.instant + HANDOVER_TIMEOUT, true);
             }
         }
     }
@@ -129,7 +129,7 @@ impl<P: Ports> Group<P> {
             hands_over: false,
         };
         self.view.life = match std::mem::replace(&mut self.view.life, Lifecycle::Closing) {
-            Lifecycle::Running(raft) => draining(Some(raft), now + DRAIN),
+            Lifecycle::Running(raft) => draining(Some(raft), now + DRAIN_TIMEOUT),
             Lifecycle::Forming { .. } => draining(None, now),
             other => other,
         };

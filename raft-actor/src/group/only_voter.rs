@@ -40,7 +40,10 @@ impl<P: Ports> Group<P> {
             PeerEvent::Accepted { peer, .. } | PeerEvent::Closed { peer, .. } => *peer,
             _ => return false,
         };
-        let is_old = self.view.raft().is_some_and(|raft| has_outgrown(raft, id));
+        let is_old = self
+            .view
+            .raft()
+            .is_some_and(|raft| is_newer_member(raft, id));
         if is_old {
             self.fail(NodeFailure::OldCopy { newer: id });
         }
@@ -48,6 +51,6 @@ impl<P: Ports> Group<P> {
     }
 }
 
-fn has_outgrown(raft: &Raft, id: NodeId) -> bool {
+fn is_newer_member(raft: &Raft, id: NodeId) -> bool {
     raft.is_only_voter() && id > raft.configuration().highest_id()
 }

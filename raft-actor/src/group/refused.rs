@@ -36,8 +36,8 @@ impl Refused {
             lines: 0,
             suppressed: 0,
         };
-        for unsound in InvalidMessage::ALL {
-            refused.counter("message", unsound.name());
+        for reason in InvalidMessage::ALL {
+            refused.counter("message", reason.name());
         }
         for number in 0..=u8::MAX {
             refused.counter("connection", Refusal::name_of(number));

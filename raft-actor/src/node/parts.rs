@@ -14,11 +14,11 @@ use crate::NodeFailure;
 use crate::delivery::{Delivery, Finish};
 
 /// How long to wait for connections to close. They do so at once, unless the thread is busy.
-const CONNECTIONS: Duration = Duration::from_secs(2);
+const CONNECTIONS_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long to wait for [`Delivery`], which may be applying a command, and saves its cursors.
-const DELIVERY: Duration = Duration::from_secs(2);
+const DELIVERY_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long to wait for the storage, which may be in the middle of a sync.
-const STORAGE: Duration = Duration::from_secs(10);
+const STORAGE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The addresses of the parts. Clones refer to the same parts.
 #[derive(Clone)]
@@ -69,8 +69,8 @@ impl Parts {
         }
         let storage = async {
             // If `Delivery` has ended already, it has nothing to save.
-            let finished = timeout(DELIVERY, finish).await;
-            let closed = timeout(STORAGE, self.storage.send(Close)).await;
+            let finished = timeout(DELIVERY_TIMEOUT, finish).await;
+            let closed = timeout(STORAGE_TIMEOUT, self.storage.send(Close)).await;
             (finished, closed)
         };
         let connections = async {
@@ -82,18 +82,18 @@ impl Parts {
             self.snapshots.stopped().await;
         };
         let (connections, (finished, closed)) =
-            tokio::join!(timeout(CONNECTIONS, connections), storage);
+            tokio::join!(timeout(CONNECTIONS_TIMEOUT, connections), storage);
         if connections.is_err() {
-            tracing::warn!("some connections did not close within {CONNECTIONS:?}");
+            tracing::warn!("some connections did not close within {CONNECTIONS_TIMEOUT:?}");
         }
         match closed {
             // If the storage has ended already, the folder is free.
             Ok(Ok(Ok(()) | Err(StorageError::Closed)) | Err(_)) => match finished {
                 Ok(_) => Ok(()),
-                Err(_) => Err(NodeFailure::StateMachineBusy(DELIVERY)),
+                Err(_) => Err(NodeFailure::StateMachineBusy(DELIVERY_TIMEOUT)),
             },
             Ok(Ok(Err(error))) => Err(error.into()),
-            Err(_) => Err(NodeFailure::CloseTimedOut(STORAGE)),
+            Err(_) => Err(NodeFailure::CloseTimedOut(STORAGE_TIMEOUT)),
         }
     }
 }

@@ -38,9 +38,9 @@ use crate::view::link::send_frame;
 use crate::view::{NotSent, Urgency};
 
 /// How long a leader tries to reach a node that wants to join.
-const REACH: Duration = Duration::from_secs(2);
+const REACH_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long to wait for a peer's answer with the addresses of the cluster's nodes.
-const FIND: Duration = Duration::from_secs(2);
+const FIND_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// See the [module](self).
 pub(crate) struct Shell {
@@ -272,12 +272,12 @@ impl Shell {
         let incarnation: Incarnation = request.incarnation();
         actix_rt::spawn(async move {
             let limits = Limits {
-                connect_timeout: REACH,
+                connect_timeout: REACH_TIMEOUT,
                 ..Limits::default()
             };
             let is_there = async |question: VisitRequest| {
                 let asked = inquire(&request.address, question.encode(), tls.as_ref(), &limits);
-                let answer = timeout(REACH, asked).await;
+                let answer = timeout(REACH_TIMEOUT, asked).await;
                 let answer = answer.ok().and_then(Result::ok);
                 answer.and_then(|bytes| VisitAnswer::decode(&bytes))
                     == Some(VisitAnswer::here(incarnation))
@@ -303,7 +303,8 @@ impl Shell {
     fn find_nodes(&self, address: String, cluster: ClusterId) {
         let (tls, node) = (self.tls.clone(), self.node.clone());
         actix_rt::spawn(async move {
-            for (_, answer) in ask_for_nodes(&[address], cluster, tls.as_ref(), FIND).await {
+            for (_, answer) in ask_for_nodes(&[address], cluster, tls.as_ref(), FIND_TIMEOUT).await
+            {
                 if let VisitAnswer::Nodes(nodes) = answer {
                     node.do_send(Event::NodesFound(nodes));
                 }

@@ -6,7 +6,7 @@
 //!   slow on all nodes causes no election.
 //! - The leadership moves only by a transfer, which ends the lease of the leader first.
 //! - A voter ignores the pre-votes of a node that cannot serve only while a better one can be elected, and only for
-//!   [`IGNORED_ELECTIONS`] election timeouts.
+//!   [`MAX_IGNORED_ELECTIONS`] election timeouts.
 
 use std::time::Instant;
 
@@ -23,7 +23,7 @@ use crate::serving::{REPORT_INTERVAL, Report};
 use crate::view::Lifecycle;
 
 /// After this many of the longest election timeouts without a leader, any leader is better than none.
-const IGNORED_ELECTIONS: u32 = 4;
+const MAX_IGNORED_ELECTIONS: u32 = 4;
 /// The number of requests whose answer is not needed. No other request has it.
 const NO_ANSWER: u64 = 0;
 
@@ -60,8 +60,8 @@ impl<P: Ports> Group<P> {
             self.handover.leader_seen = now;
         }
         let (report, (last, at)) = (self.report(), self.handover.sent);
-        let is_news = (report.serves, report.library) != (last.serves, last.library);
-        if is_news || now >= at + REPORT_INTERVAL {
+        let has_changed = (report.serves, report.library) != (last.serves, last.library);
+        if has_changed || now >= at + REPORT_INTERVAL {
             self.handover.sent = (report, now);
             for id in self.view.peers.keys().copied().collect::<Vec<_>>() {
                 self.report_to(id);
@@ -94,11 +94,11 @@ impl<P: Ports> Group<P> {
         let learns = |id| raft.configuration().learners.contains(id);
         let understands = self.view.peers.get(&id).is_some_and(|peer| peer.reports());
         if understands && !(learns(&id) && learns(&self.view.id)) {
-            self.send_unanswered(id, self.report().encode());
+            self.send_without_answer(id, self.report().encode());
         }
     }
 
-    fn send_unanswered(&mut self, to: NodeId, data: Result<bytes::Bytes, crate::CodecError>) {
+    fn send_without_answer(&mut self, to: NodeId, data: Result<bytes::Bytes, crate::CodecError>) {
         let request = NO_ANSWER;
         self.tell(to, |data| Frame::Manage { request, data }, data);
     }
@@ -176,7 +176,7 @@ impl<P: Ports> Group<P> {
             && self.would_serve_as_leader()
         {
             let to = Some(self.view.id);
-            self.send_unanswered(leader, Op::Transfer { to }.encode());
+            self.send_without_answer(leader, Op::Transfer { to }.encode());
         }
     }
 
@@ -187,7 +187,7 @@ impl<P: Ports> Group<P> {
         let Some(raft) = view.raft() else {
             return false;
         };
-        let limit = TICK * view.core_config.election_timeout_ticks_max * IGNORED_ELECTIONS;
+        let limit = TICK * view.core_config.election_timeout_ticks_max * MAX_IGNORED_ELECTIONS;
         let voters = &raft.configuration().voters;
         let is_up = |id: &NodeId| *id == view.id || view.has_reported(*id);
         let able = voters.iter().filter(|id| is_up(id) && view.can_serve(**id));

@@ -28,13 +28,13 @@ use crate::view::{GroupView, Peer};
 /// How often a node reports to its peers.
 pub(crate) const REPORT_INTERVAL: Duration = Duration::from_millis(100);
 /// The lower limit of [`GroupView::lag_max`].
-const DEFAULT_LAG_MAX: Duration = Duration::from_secs(2);
+const DEFAULT_MAX_LAG: Duration = Duration::from_secs(2);
 /// The first bytes of a report: a version and a kind, as in the requests that share its frame.
 const REPORT_TAG: [u8; 2] = [1, 6];
 /// How often the time is doubled for which a node must serve before its priority counts again.
-const DOUBLINGS_MAX: u32 = 5;
+const MAX_DOUBLINGS: u32 = 5;
 /// When a node has been reliable for this long, its earlier failures no longer count.
-const FAILURES_EXPIRE: Duration = Duration::from_secs(600);
+const FAILURE_EXPIRY: Duration = Duration::from_secs(600);
 
 /// What a node tells its peers about itself. Later versions can append bytes to the encoding.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -117,11 +117,11 @@ impl<L> Peer<L> {
 impl<L> GroupView<L> {
     /// How long after its commit an entry must be applied.
     pub(crate) fn lag_max(&self) -> Duration {
-        DEFAULT_LAG_MAX.max(2 * self.silence_max())
+        DEFAULT_MAX_LAG.max(2 * self.silence_max())
     }
 
     /// A longer time without a report is an interruption: a leader would have been replaced.
-    fn report_gap_max(&self) -> Duration {
+    fn max_report_gap(&self) -> Duration {
         (TICK * self.core_config.election_timeout_ticks_min).max(3 * REPORT_INTERVAL)
     }
 
@@ -148,7 +148,7 @@ impl<L> GroupView<L> {
     }
 
     pub(crate) fn record_report(&mut self, from: NodeId, report: Report) {
-        let (now, gap_max, wait) = (self.now.instant, self.report_gap_max(), 3 * self.lag_max());
+        let (now, max_gap, wait) = (self.now.instant, self.max_report_gap(), 3 * self.lag_max());
         let Some(peer) = self.peers.get_mut(&from) else {
             return;
         };
@@ -160,12 +160,12 @@ impl<L> GroupView<L> {
         });
         match last.reliable_from {
             None => last.reliable_from = report.serves.then_some(now),
-            Some(from) if !report.serves || now > last.at + gap_max => {
-                if last.at > from + FAILURES_EXPIRE {
+            Some(from) if !report.serves || now > last.at + max_gap => {
+                if last.at > from + FAILURE_EXPIRY {
                     last.failures = 0;
                 }
                 last.failures += u32::from(last.report.leads && last.report.serves);
-                let doublings = last.failures.saturating_sub(1).min(DOUBLINGS_MAX);
+                let doublings = last.failures.saturating_sub(1).min(MAX_DOUBLINGS);
                 last.reliable_from = Some(now + wait * (1 << doublings));
             }
             Some(_) => {}
@@ -200,7 +200,7 @@ impl<L> GroupView<L> {
     pub(crate) fn has_reported(&self, id: NodeId) -> bool {
         let peer = self.peers.get(&id).filter(|peer| peer.connected);
         let reported = peer.and_then(|peer| peer.reported.as_ref());
-        reported.is_some_and(|last| self.now.instant <= last.at + self.report_gap_max())
+        reported.is_some_and(|last| self.now.instant <= last.at + self.max_report_gap())
     }
 
     /// Whether a peer can serve, and has not been interrupted recently.

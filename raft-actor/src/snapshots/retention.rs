@@ -2,24 +2,24 @@
 //!
 //! A log can only be shortened after a snapshot. The thresholds for snapshots suit state machines, whose states can be
 //! large, and would let up to 100,000 entries accumulate. Without a state machine, a snapshot is small, so it is taken
-//! as soon as the log is [`EXCESS_MIN`] entries or a tenth too long.
+//! as soon as the log is [`MIN_EXCESS_ENTRIES`] entries or a tenth too long.
 //!
 //! [`Config::retention`]: crate::Config::retention
 
 use std::time::{Duration, Instant};
 
 /// The log may be longer than configured by this many entries, or by a tenth.
-const EXCESS_MIN: u64 = 100;
+const MIN_EXCESS_ENTRIES: u64 = 100;
 /// The shortest pause between two snapshots that only shorten the log.
-const PAUSE_MIN: Duration = Duration::from_millis(100);
+const MIN_PAUSE: Duration = Duration::from_millis(100);
 /// After such a snapshot, the pause is at least this many times as long as the snapshot took, so that a slow disk has
 /// time for the log.
-const SHARE: u32 = 20;
+const PAUSE_FACTOR: u32 = 20;
 
 /// See the [module](self).
 #[derive(Debug)]
 pub(crate) struct Retention {
-    excess_max: u64,
+    max_excess: u64,
     not_before: Option<Instant>,
 }
 
@@ -27,19 +27,19 @@ impl Retention {
     /// Keeps about this many entries.
     pub(crate) fn new(entries: u64) -> Self {
         Self {
-            excess_max: (entries / 10).max(EXCESS_MIN),
+            max_excess: (entries / 10).max(MIN_EXCESS_ENTRIES),
             not_before: None,
         }
     }
 
     /// Whether the log is too long, with so many entries applied since the last snapshot.
     pub(crate) fn is_exceeded(&self, since_snapshot: u64, now: Instant) -> bool {
-        since_snapshot >= self.excess_max && self.not_before.is_none_or(|at| now >= at)
+        since_snapshot >= self.max_excess && self.not_before.is_none_or(|at| now >= at)
     }
 
     /// A snapshot was taken, which needed this time.
     pub(crate) fn snapshot_taken(&mut self, took: Duration, now: Instant) {
-        self.not_before = Some(now + (took * SHARE).max(PAUSE_MIN));
+        self.not_before = Some(now + (took * PAUSE_FACTOR).max(MIN_PAUSE));
     }
 }
 
@@ -62,8 +62,8 @@ mod tests {
         }
         let mut retention = Retention::new(1);
         retention.snapshot_taken(Duration::from_millis(1), now);
-        assert!(!retention.is_exceeded(1_000, now + PAUSE_MIN / 2));
-        assert!(retention.is_exceeded(1_000, now + PAUSE_MIN));
+        assert!(!retention.is_exceeded(1_000, now + MIN_PAUSE / 2));
+        assert!(retention.is_exceeded(1_000, now + MIN_PAUSE));
         retention.snapshot_taken(Duration::from_secs(1), now);
         assert!(!retention.is_exceeded(1_000, now + Duration::from_secs(19)));
         assert!(retention.is_exceeded(1_000, now + Duration::from_secs(20)));

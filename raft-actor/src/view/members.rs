@@ -29,12 +29,12 @@ pub(crate) struct KnownMembers {
     /// Whether another configuration may be in effect than at the last check.
     pub(crate) changed: bool,
     /// Which configuration was in effect at the last check.
-    pub(crate) seen: Option<Seen>,
+    pub(crate) last_checked: Option<ConfigurationStatus>,
 }
 
 /// Identifies a configuration, and whether it is committed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Seen {
+pub(crate) struct ConfigurationStatus {
     pub(crate) index: LogIndex,
     pub(crate) is_committed: bool,
 }
@@ -58,8 +58,8 @@ impl KnownMembers {
     /// The name that the certificate of `id` must contain.
     pub(crate) fn name_of(&self, configuration: &Configuration, id: NodeId) -> TlsName {
         let bound = configuration.about.get(&id).cloned().unwrap_or_default();
-        let met = self.known_member(id, Some(&bound), String::new());
-        met.tls_name.unwrap_or_else(|| TlsName::of(id))
+        let member = self.known_member(id, Some(&bound), String::new());
+        member.tls_name.unwrap_or_else(|| TlsName::of(id))
     }
 
     /// The members for a node whose log does not name any: those that were recorded, or else the configured ones.

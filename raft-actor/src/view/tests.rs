@@ -43,7 +43,7 @@ pub(crate) fn view(id: NodeId) -> View {
             listed: BTreeMap::new(),
             tls_names: BTreeMap::new(),
             changed: false,
-            seen: None,
+            last_checked: None,
         },
         leads_since: None,
         log_clock: LogClock::recover(&*log, &ApplyProgress::default(), LogIndex::ZERO).unwrap(),
