@@ -2,18 +2,16 @@
 
 use std::collections::BTreeSet;
 use std::sync::{Mutex, PoisonError};
-use std::time::Duration;
 
 use raft_core::membership::ChangeError;
-use raft_net::{PeerStats, RoundTrip};
 use serde::{Deserialize, Deserializer, Serialize};
 
 /// The longest text that [`static_text`] keeps, in bytes, and the number of texts. Both are limited, because the texts
 /// are never freed.
-const TEXT_BYTES_MAX: usize = 256;
-const TEXTS_MAX: usize = 64;
+const MAX_TEXT_BYTES: usize = 256;
+const MAX_TEXTS: usize = 64;
 
-/// Deserializes one of the library's own texts, such as the name of a part of the node.
+/// Deserializes a `&'static str`, such as the name of a component, by leaking one copy of each distinct text.
 pub(crate) fn static_text<'de, D: Deserializer<'de>>(
     deserializer: D,
 ) -> Result<&'static str, D::Error> {
@@ -23,7 +21,7 @@ pub(crate) fn static_text<'de, D: Deserializer<'de>>(
     if let Some(known) = texts.get(text.as_str()) {
         return Ok(*known);
     }
-    if texts.len() >= TEXTS_MAX || text.len() > TEXT_BYTES_MAX {
+    if texts.len() >= MAX_TEXTS || text.len() > MAX_TEXT_BYTES {
         return Ok("something that this program does not know");
     }
     let text: &'static str = text.leak();
@@ -31,7 +29,7 @@ pub(crate) fn static_text<'de, D: Deserializer<'de>>(
     Ok(text)
 }
 
-/// Bytes as a byte string, if the format supports it, and otherwise as a sequence of numbers.
+/// Serializes bytes as a byte string, if the format supports it, and otherwise as a sequence of numbers.
 pub(crate) mod bytes {
     use bytes::Bytes;
     use serde::{Deserialize as _, Deserializer, Serializer};
@@ -46,7 +44,7 @@ pub(crate) mod bytes {
     }
 }
 
-/// A digest as 32 hexadecimal digits, like the ids of clusters.
+/// Serializes a digest as 32 hexadecimal digits, like the ids of clusters.
 pub(crate) mod digest {
     use raft_core::ClusterId;
     use serde::{Deserialize as _, Deserializer, Serialize as _, Serializer};
@@ -60,14 +58,14 @@ pub(crate) mod digest {
     }
 }
 
-/// A refusal as its number and its text. It is deserialized as [`Refusal::Other`](raft_net::Refusal::Other) with the
-/// same number and text.
+/// Serializes a refusal as its number and its text. It is deserialized as [`Refusal::Other`](raft_net::Refusal::Other)
+/// with the same number and text.
 pub(crate) mod refusal {
     use raft_net::Refusal;
     use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
     #[derive(Serialize, Deserialize)]
-    struct Text {
+    struct NumberAndText {
         number: u8,
         text: String,
     }
@@ -78,97 +76,18 @@ pub(crate) mod refusal {
         to: S,
     ) -> Result<S::Ok, S::Error> {
         let (number, text) = (refusal.number(), refusal.to_string());
-        Text { number, text }.serialize(to)
+        NumberAndText { number, text }.serialize(to)
     }
 
     pub(crate) fn deserialize<'de, D: Deserializer<'de>>(
         from: D,
     ) -> Result<Box<Refusal>, D::Error> {
-        let Text { number, text } = Text::deserialize(from)?;
+        let NumberAndText { number, text } = NumberAndText::deserialize(from)?;
         Ok(Box::new(Refusal::Other { number, text }))
     }
 }
 
-/// The statistics of the connections to a peer, if there are any.
-pub(crate) mod peer_stats {
-    use raft_net::PeerStats;
-    use serde::{Deserialize, Deserializer, Serialize, Serializer};
-
-    use super::Stats;
-
-    #[derive(Serialize)]
-    struct Lent<'a>(#[serde(with = "Stats")] &'a PeerStats);
-
-    #[derive(Deserialize)]
-    struct Own(#[serde(with = "Stats")] PeerStats);
-
-    pub(crate) fn serialize<S: Serializer>(
-        stats: &Option<PeerStats>,
-        to: S,
-    ) -> Result<S::Ok, S::Error> {
-        stats.as_ref().map(Lent).serialize(to)
-    }
-
-    pub(crate) fn deserialize<'de, D: Deserializer<'de>>(
-        from: D,
-    ) -> Result<Option<PeerStats>, D::Error> {
-        let stats = Option::<Own>::deserialize(from)?;
-        Ok(stats.map(|Own(stats)| stats))
-    }
-}
-
-#[derive(Serialize, Deserialize)]
-#[serde(remote = "PeerStats")]
-struct Stats {
-    connected: bool,
-    urgent_connected: bool,
-    queued_frames: usize,
-    queued_bytes: usize,
-    queued_frames_max: usize,
-    queued_bytes_max: usize,
-    frames: u64,
-    bytes: u64,
-    writes: u64,
-    urgent_frames: u64,
-    #[serde(with = "round_trip")]
-    round_trip: Option<RoundTrip>,
-    dials: u64,
-    connects: u64,
-    urgent_connects: u64,
-    refusals: u64,
-    dropped_full: u64,
-    dropped_not_connected: u64,
-    dropped_too_large: u64,
-    dropped_lost: u64,
-}
-
-mod round_trip {
-    use serde::{Deserializer, Serializer};
-
-    use super::{Deserialize, Duration, RoundTrip, Serialize};
-
-    #[derive(Serialize, Deserialize)]
-    struct Times {
-        last: Duration,
-        smoothed: Duration,
-    }
-
-    pub(super) fn serialize<S: Serializer>(
-        trip: &Option<RoundTrip>,
-        to: S,
-    ) -> Result<S::Ok, S::Error> {
-        let times = trip.map(|RoundTrip { last, smoothed }| Times { last, smoothed });
-        times.serialize(to)
-    }
-
-    pub(super) fn deserialize<'de, D: Deserializer<'de>>(
-        from: D,
-    ) -> Result<Option<RoundTrip>, D::Error> {
-        let times = Option::<Times>::deserialize(from)?;
-        Ok(times.map(|Times { last, smoothed }| RoundTrip { last, smoothed }))
-    }
-}
-
+/// Mirrors [`raft_core::ConfigError`], which cannot derive `Deserialize` because it contains a `&'static str`.
 #[derive(Serialize, Deserialize)]
 #[serde(remote = "raft_core::ConfigError", rename_all = "snake_case")]
 pub(crate) enum CoreConfigError {
@@ -190,15 +109,16 @@ pub(crate) enum CoreConfigError {
 #[cfg(test)]
 mod tests {
     use std::fmt::Debug;
+    use std::time::Duration;
 
     use raft_core::{ClusterId, LogIndex, NodeId, Term};
-    use raft_net::Refusal;
+    use raft_net::{PeerStats, Refusal, RoundTrip};
     use serde::de::DeserializeOwned;
 
     use super::*;
     use crate::{Committed, Health, NodeFailure, NotReady, ProposalId, SessionId};
 
-    fn same<T: Serialize + DeserializeOwned + PartialEq + Debug>(value: &T) {
+    fn assert_round_trip<T: Serialize + DeserializeOwned + PartialEq + Debug>(value: &T) {
         let json = serde_json::to_string(value).unwrap();
         assert_eq!(&serde_json::from_str::<T>(&json).unwrap(), value, "{json}");
         let bytes = rmp_serde::to_vec_named(value).unwrap();
@@ -207,7 +127,7 @@ mod tests {
 
     #[test]
     fn serialized_values_can_be_deserialized() {
-        same(&Committed {
+        assert_round_trip(&Committed {
             index: LogIndex(7),
             term: Term(2),
             response: "yes".into(),
@@ -229,7 +149,7 @@ mod tests {
                 majority: 1,
             },
         ] {
-            same(&Health {
+            assert_round_trip(&Health {
                 live: false,
                 ready: false,
                 leader: Some(NodeId(1)),
@@ -244,10 +164,7 @@ mod tests {
             dials: 3,
             ..PeerStats::default()
         };
-        #[derive(Debug, PartialEq, Serialize, Deserialize)]
-        struct Queue(#[serde(with = "peer_stats")] Option<PeerStats>);
-        same(&Queue(Some(stats)));
-        same(&Queue(None));
+        assert_round_trip(&stats);
     }
 
     #[test]

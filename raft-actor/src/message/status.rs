@@ -89,7 +89,6 @@ pub struct MemberStatus {
     pub connected: bool,
     /// Statistics about the connections to the member, since this node was started. It is `None` for the node itself,
     /// and in [`Members`].
-    #[serde(with = "crate::serialized::peer_stats")]
     pub queue: Option<PeerStats>,
     /// The role of the member, or `None` if it does not belong to the cluster as far as this node knows.
     pub role: Option<MemberRole>,
