@@ -10,22 +10,29 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use raft_core::{LogIndex, ReadId, Rejection};
+use raft_core::{Input, LogIndex, ReadId, ReadReady, Rejection};
 
-use crate::delivery::{ReadJob, ReadTimeouts, Replica};
+use crate::config::TICK;
+use crate::delivery::{ReadJob, ReadTimeouts, ReadsReady, Replica, ToDelivery};
 use crate::error::ReadTimeoutReason;
+use crate::group::Group;
+use crate::group::ports::{Ports, Wake};
 use crate::ledger::Lookup;
 use crate::machine::guarded;
-use crate::message::reply::{DeferredReply, Reply, deferred_reply};
+use crate::message::reply::{DeferredReply, deferred_reply};
 use crate::message::{Consistency, Read, ReadIndex, ReadValue, Resolve};
 use crate::proposals::queue::TIMEOUT_MAX;
-use crate::proposals::{Budget, Settled, committed};
+use crate::proposals::{Budget, Settled, committed, node_ended};
+use crate::view::Lifecycle;
 use crate::{Committed, ProposeError, ReadError, UnknownCause};
 
 /// The most reads that wait on one node.
 const READS_MAX: usize = 10_000;
 
-/// Creates reads, and counts them.
+/// The reply to a read, and the job for the node unless the read was refused at once.
+type Accepted<T, E = ReadError> = (DeferredReply<Result<T, E>>, Option<ReadJob>);
+
+/// Turns read requests into jobs, and limits their number.
 pub(crate) struct Reading {
     budget: Arc<Budget>,
     timeout: Duration,
@@ -39,120 +46,85 @@ impl Reading {
         }
     }
 
-    fn job(
+    /// `run` computes the answer. `on_drop` is the answer if the node ends before that.
+    fn job<T: Send + 'static, E: Send + 'static>(
         &self,
         consistency: Consistency,
         timeout: Option<Duration>,
-        run: impl FnOnce(Result<&Replica, ReadError>) + Send + 'static,
         since: Instant,
-    ) -> Option<ReadJob> {
-        let permit = self.budget.take(0);
-        let run = Box::new(run);
-        let Some(permit) = permit else {
-            run(Err(ReadError::Busy));
-            return None;
+        on_drop: fn() -> Result<T, E>,
+        run: impl FnOnce(Result<&Replica, ReadError>) -> Result<T, E> + Send + 'static,
+    ) -> Accepted<T, E> {
+        let Some(permit) = self.budget.take(0) else {
+            return (DeferredReply::now(run(Err(ReadError::Busy))), None);
         };
-        Some(ReadJob {
+        let (reply, answer) = deferred_reply(on_drop);
+        let job = ReadJob {
             waits_for_birth: timeout.is_none(),
             consistency,
             since,
             deadline: since + timeout.unwrap_or(self.timeout).min(TIMEOUT_MAX),
             obstacle: ReadTimeoutReason::NoLeader,
-            run,
+            run: Box::new(move |replica| answer.give(run(replica))),
             _permit: permit,
-        })
+        };
+        (reply, Some(job))
     }
 
-    /// A read of the state machine. Returns the job for the node, if there is room for it.
     pub(crate) fn read<S: 'static, R: Send + 'static>(
         &self,
         message: Read<S, R>,
         now: Instant,
-    ) -> (
-        DeferredReply<Result<ReadValue<R>, ReadError>>,
-        Option<ReadJob>,
-    ) {
-        let (reply, answer) = deferred_reply(|| Err(ReadError::NodeEnded));
-        let Read {
-            consistency,
-            timeout,
-            read,
-        } = message;
-        let job = self.job(
-            consistency,
-            timeout,
-            move |replica| {
-                answer.give(replica.and_then(|replica| {
-                    let machine = replica.machine().and_then(<dyn Any>::downcast_ref::<S>);
-                    let machine = machine.ok_or(ReadError::NoSuchMachine)?;
-                    let value = guarded(|| read(machine)).map_err(ReadError::Panicked)?;
-                    let index = replica.applied().index;
-                    Ok(ReadValue { value, index })
-                }));
-            },
-            now,
-        );
-        (reply, job)
-    }
-
-    pub(crate) fn read_index(
-        &self,
-        message: ReadIndex,
-        now: Instant,
-    ) -> (DeferredReply<Result<LogIndex, ReadError>>, Option<ReadJob>) {
-        let (reply, answer) = deferred_reply(|| Err(ReadError::NodeEnded));
-        let job = self.job(
+    ) -> Accepted<ReadValue<R>> {
+        let (read, ended) = (message.read, || Err(ReadError::NodeEnded));
+        self.job(
             message.consistency,
             message.timeout,
-            move |replica| {
-                answer.give(replica.map(|replica| replica.applied().index));
-            },
             now,
-        );
-        (reply, job)
+            ended,
+            |replica| {
+                let replica = replica?;
+                let machine = replica.machine().and_then(<dyn Any>::downcast_ref::<S>);
+                let machine = machine.ok_or(ReadError::NoSuchMachine)?;
+                let value = guarded(|| read(machine)).map_err(ReadError::Panicked)?;
+                let index = replica.applied().index;
+                Ok(ReadValue { value, index })
+            },
+        )
+    }
+
+    pub(crate) fn read_index(&self, read: ReadIndex, now: Instant) -> Accepted<LogIndex> {
+        let ended = || Err(ReadError::NodeEnded);
+        self.job(read.consistency, read.timeout, now, ended, |replica| {
+            Ok(replica?.applied().index)
+        })
     }
 
     pub(crate) fn resolve(
         &self,
         Resolve(id): Resolve,
         now: Instant,
-    ) -> (
-        DeferredReply<Result<Option<Committed>, ProposeError>>,
-        Option<ReadJob>,
-    ) {
+    ) -> Accepted<Option<Committed>, ProposeError> {
         if id.sequence == 0 {
             return (DeferredReply::now(Err(ProposeError::SequenceZero)), None);
         }
-        let unknown = || {
-            let (cause, id) = (UnknownCause::NodeEnded, None);
-            Err(ProposeError::Unknown { cause, id })
-        };
-        let (reply, answer): (_, Reply<Result<Option<Committed>, ProposeError>>) =
-            deferred_reply(unknown);
-        let job = self.job(
-            Consistency::Linearizable,
-            None,
-            move |replica| {
-                answer.give(match replica {
-                    Ok(replica) => match replica.ledger.lookup(id) {
-                        Lookup::NotYet => Ok(None),
-                        Lookup::Expired => Err(ProposeError::SessionExpired(id.session)),
-                        Lookup::Settled(settlement) => {
-                            let at = replica.applied();
-                            committed(Settled { at, settlement }, Some(id)).map(Some)
-                        }
-                    },
-                    Err(ReadError::Busy) => Err(ProposeError::Busy),
-                    Err(ReadError::Failed(failure)) => Err(ProposeError::Failed(failure)),
-                    Err(_) => Err(ProposeError::Unknown {
-                        cause: UnknownCause::TimedOut,
-                        id: Some(id),
-                    }),
-                });
+        let look_up = move |replica: Result<&Replica, ReadError>| match replica {
+            Ok(replica) => match replica.ledger.lookup(id) {
+                Lookup::NotYet => Ok(None),
+                Lookup::Expired => Err(ProposeError::SessionExpired(id.session)),
+                Lookup::Settled(settlement) => {
+                    let at = replica.applied();
+                    committed(Settled { at, settlement }, Some(id)).map(Some)
+                }
             },
-            now,
-        );
-        (reply, job)
+            Err(ReadError::Busy) => Err(ProposeError::Busy),
+            Err(ReadError::Failed(failure)) => Err(ProposeError::Failed(failure)),
+            Err(_) => Err(ProposeError::Unknown {
+                cause: UnknownCause::TimedOut,
+                id: Some(id),
+            }),
+        };
+        self.job(Consistency::Linearizable, None, now, node_ended, look_up)
     }
 }
 
@@ -166,36 +138,21 @@ pub(crate) struct PendingReads {
     /// Reads that the protocol is asked about again.
     waiting: Vec<ReadJob>,
     /// Reads that were passed to the applier.
-    pub(crate) applying: Vec<ReadTimeouts>,
+    applying: Vec<ReadTimeouts>,
     last: u64,
 }
 
 impl PendingReads {
-    /// Adds a read to those that will be confirmed together. Returns whether it is the first of them.
-    pub(crate) fn add(&mut self, job: ReadJob) -> bool {
-        self.gathered.push(job);
-        self.gathered.len() == 1
-    }
-
-    pub(crate) fn take_gathered(&mut self) -> Vec<ReadJob> {
-        std::mem::take(&mut self.gathered)
-    }
-
-    /// The protocol is about to confirm these reads, under one id.
-    pub(crate) fn ask(&mut self, jobs: Vec<ReadJob>) -> ReadId {
+    /// Assigns one id to `jobs`, under which the protocol confirms them.
+    fn ask(&mut self, jobs: Vec<ReadJob>) -> ReadId {
         self.last += 1;
         let read = ReadId(self.last);
         self.asked.insert(read, jobs);
         read
     }
 
-    /// The protocol is asked about these reads later.
-    pub(crate) fn wait(&mut self, mut jobs: Vec<ReadJob>) {
-        self.waiting.append(&mut jobs);
-    }
-
-    /// Removes reads that the protocol has confirmed. Those whose time was up are gone already.
-    pub(crate) fn confirmed(&mut self, reads: Vec<ReadId>) -> Vec<ReadJob> {
+    /// Removes and returns the reads with these ids, except those that have timed out.
+    fn confirmed(&mut self, reads: Vec<ReadId>) -> Vec<ReadJob> {
         let asked = &mut self.asked;
         reads
             .into_iter()
@@ -217,7 +174,7 @@ impl PendingReads {
 
     /// Answers the reads whose time is up, and returns those about which the protocol is asked again. While the cluster
     /// forms, reads without a timeout of their own continue to wait.
-    pub(crate) fn expire(&mut self, now: Instant, is_forming: bool) -> Vec<ReadJob> {
+    fn expire(&mut self, now: Instant, is_forming: bool) -> Vec<ReadJob> {
         let is_late =
             |job: &mut ReadJob| job.deadline <= now && !(is_forming && job.waits_for_birth);
         let mut late: Vec<_> = self.waiting.extract_if(.., is_late).collect();
@@ -255,21 +212,95 @@ impl PendingReads {
     }
 }
 
+impl<P: Ports> Group<P> {
+    /// Queues a read. Reads that arrive together are confirmed together, so this is not an event of its own.
+    pub(crate) fn read(&mut self, job: ReadJob) {
+        self.pending_reads.gathered.push(job);
+        if self.pending_reads.gathered.len() == 1 {
+            self.ports.wake(Wake::Reads);
+        }
+    }
+
+    /// Asks the protocol for the index that the gathered reads need. They share one round of heartbeats.
+    pub(crate) fn confirm_reads(&mut self) {
+        let mut jobs = std::mem::take(&mut self.pending_reads.gathered);
+        if self.queue.is_open() {
+            let is_stale = |job: &mut ReadJob| job.consistency == Consistency::Stale;
+            let stale: Vec<_> = jobs.extract_if(.., is_stale).collect();
+            if !stale.is_empty() {
+                self.run_reads(ReadsReady::new(LogIndex::ZERO, None, stale));
+            }
+        }
+        if jobs.is_empty() {
+            return;
+        }
+        let error = match &self.view.life {
+            Lifecycle::Running(_) => {
+                let read = self.pending_reads.ask(jobs);
+                self.step(Input::ReadIndex(read));
+                return;
+            }
+            Lifecycle::Forming { .. } => return self.pending_reads.waiting.extend(jobs),
+            Lifecycle::Draining { .. } | Lifecycle::Closing => ReadError::NodeEnded,
+            Lifecycle::Failed { why, .. } => ReadError::Failed(why.clone()),
+        };
+        for job in jobs {
+            job.refuse(error.clone());
+        }
+    }
+
+    /// The protocol has confirmed reads.
+    pub(crate) fn read_ready(&mut self, ready: ReadReady) {
+        let jobs = self.pending_reads.confirmed(ready.reads);
+        if jobs.is_empty() {
+            return; // Their time was up.
+        }
+        let lease = |ticks| self.clock.began().saturating_add(duration_of(ticks));
+        let until = ready.lease_until_ticks.map(lease);
+        self.run_reads(ReadsReady::new(ready.index, until, jobs));
+    }
+
+    fn run_reads(&mut self, ready: ReadsReady) {
+        self.pending_reads.applying.push(ready.timeouts());
+        self.ports.deliver(ToDelivery::Reads(ready));
+    }
+
+    /// The lease on which these reads relied has ended.
+    pub(crate) fn confirm_again(&mut self, jobs: Vec<ReadJob>) {
+        self.pending_reads.waiting.extend(jobs);
+        self.check_reads();
+    }
+
+    /// Answers the reads whose time is up, and asks again about the others.
+    pub(crate) fn check_reads(&mut self) {
+        let is_forming = matches!(self.view.life, Lifecycle::Forming { .. });
+        let now = self.view.now.instant;
+        for job in self.pending_reads.expire(now, is_forming) {
+            self.read(job);
+        }
+    }
+}
+
+/// Converts ticks to a duration, even if the node has run for years.
+fn duration_of(ticks: u64) -> Duration {
+    Duration::from_millis(ticks.saturating_mul(TICK.as_millis() as u64))
+}
+
 #[cfg(test)]
 mod tests {
     use std::sync::mpsc::{Receiver, channel};
 
     use super::*;
     use crate::NodeFailure;
-    use crate::delivery::ReadsReady;
 
     const TIMEOUT: Duration = Duration::from_secs(10);
 
     /// One read, and the error with which it is answered.
     fn read(now: Instant) -> (Vec<ReadJob>, Receiver<Option<ReadError>>) {
         let (sender, caller) = channel();
-        let run = move |replica: Result<&Replica, ReadError>| drop(sender.send(replica.err()));
-        let job = Reading::new(TIMEOUT).job(Consistency::Linearizable, None, run, now);
+        let run = move |replica: Result<&Replica, ReadError>| sender.send(replica.err());
+        let reading = Reading::new(TIMEOUT);
+        let (_, job) = reading.job(Consistency::Linearizable, None, now, || Ok(()), run);
         (vec![job.unwrap()], caller)
     }
 
@@ -287,7 +318,7 @@ mod tests {
     fn reads_are_tried_again_until_their_time_is_up() {
         let (mut reads, now) = (PendingReads::default(), Instant::now());
         let [waiting, failed, asked, applying] = [now; 4].map(read);
-        reads.wait(waiting.0);
+        reads.waiting.extend(waiting.0);
         let id = reads.ask(failed.0);
         reads.failed(vec![id], &Rejection::ReadTimedOut);
         reads.ask(asked.0);
@@ -296,7 +327,7 @@ mod tests {
 
         let again = reads.expire(now, false);
         assert_eq!(again.len(), 2);
-        reads.wait(again);
+        reads.waiting.extend(again);
         assert!(reads.expire(now + TIMEOUT, false).is_empty());
         for (caller, why) in [
             (waiting.1, ReadTimeoutReason::NoLeader),
@@ -318,5 +349,11 @@ mod tests {
         let error = ReadError::Failed(NodeFailure::Storage("the disk is full".to_owned()));
         reads.end(&error);
         assert_eq!(caller.try_recv(), Ok(Some(error)));
+    }
+
+    #[test]
+    fn leases_end_on_time_after_years() {
+        let years = 20 * 365 * 24 * 60 * 60;
+        assert_eq!(duration_of(years * 100), Duration::from_secs(years));
     }
 }

@@ -158,7 +158,7 @@ impl<P: ApplierPorts> Applier<P> {
     pub(crate) fn handle(&mut self, message: ToDelivery<P::Link>) {
         match message {
             ToDelivery::Apply(apply) => self.commit(apply),
-            ToDelivery::LeadershipChanged(change) => self.set_leader(change.leads),
+            ToDelivery::LeadershipChanged { leads } => self.set_leader(leads),
             ToDelivery::Peers { links, voters } => (self.peers, self.voters) = (links, voters),
             ToDelivery::LogBegins(log) => self.set_log_start(log.first, log.snapshot),
             // After the end, a dropped read answers its caller with `ReadError::NodeEnded`.
@@ -168,7 +168,7 @@ impl<P: ApplierPorts> Applier<P> {
                     .heard(peer.from, peer.index, peer.digest, peer.announced);
                 self.compare_digests(self.ports.now());
             }
-            ToDelivery::Capture(_) => self.capture(),
+            ToDelivery::Capture => self.capture(),
             ToDelivery::Reads(ready) => {
                 self.waiting_reads.add(ready);
                 if !self.is_resume_scheduled {

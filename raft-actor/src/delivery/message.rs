@@ -29,7 +29,10 @@ pub(crate) struct Await {
 #[rtype(result = "()")]
 pub(crate) enum ToDelivery<L> {
     Apply(Apply),
-    LeadershipChanged(LeadershipChanged),
+    /// This node has become the leader, or has stopped leading.
+    LeadershipChanged {
+        leads: bool,
+    },
     /// The peers have changed. A majority of `voters` decides which digest is correct.
     Peers {
         links: BTreeMap<NodeId, L>,
@@ -38,7 +41,8 @@ pub(crate) enum ToDelivery<L> {
     /// The log has been compacted.
     LogBegins(LogBegins),
     Digest(PeerDigest),
-    Capture(CaptureState),
+    /// The state must be captured for a snapshot.
+    Capture,
     /// Confirmed reads, to be answered when enough entries are applied.
     Reads(ReadsReady),
 }
@@ -51,11 +55,6 @@ pub(crate) enum Apply {
     Restore(SnapshotMeta),
 }
 
-/// This node has become the leader, or has stopped leading.
-pub(crate) struct LeadershipChanged {
-    pub(crate) leads: bool,
-}
-
 /// The digest of a peer's state after the entry at `index`.
 pub(crate) struct PeerDigest {
     pub(crate) from: NodeId,
@@ -65,9 +64,6 @@ pub(crate) struct PeerDigest {
     /// One of the [`DIGESTS_MAX`](crate::group::DIGESTS_MAX) permits of the peer.
     pub(crate) _permit: OwnedSemaphorePermit,
 }
-
-/// The state must be captured for a snapshot.
-pub(crate) struct CaptureState;
 
 /// The node ends. All callers are answered, and the cursors are saved before the reply.
 #[derive(Message)]

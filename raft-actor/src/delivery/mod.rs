@@ -45,8 +45,7 @@ pub(crate) use applier::{Applier, ApplierPorts};
 use batches::BatchMemory;
 use cursors::Cursors;
 pub(crate) use message::{
-    Apply, Await, CaptureState, Finish, FromDelivery, LeadershipChanged, PartFailed, PeerDigest,
-    Returned, ToDelivery,
+    Apply, Await, Finish, FromDelivery, PartFailed, PeerDigest, Returned, ToDelivery,
 };
 pub(crate) use reads::{ReadJob, ReadTimeouts, ReadsReady};
 pub(crate) use replica::{RecoverError, Replica};

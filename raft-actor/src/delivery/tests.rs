@@ -120,10 +120,7 @@ fn delivery() -> Addr<Delivery> {
 
 /// A proposal without an id, and a request that returns the answer to it.
 fn waiter(budget: &Arc<Budget>, timeout: Duration) -> (Proposal, Request<Caller, Ask>) {
-    let (reply, answer) = deferred_reply(|| {
-        let (cause, id) = (UnknownCause::NodeEnded, None);
-        Err(ProposeError::Unknown { cause, id })
-    });
+    let (reply, answer) = deferred_reply(crate::proposals::node_ended);
     let now = Instant::now();
     let permit = budget.take(1).unwrap();
     let waiter = Waiter::new(ReplyTo::Propose(answer), now, now + timeout, permit);

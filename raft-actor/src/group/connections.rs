@@ -276,7 +276,8 @@ impl<P: Ports> Group<P> {
         let voters = &members.voters | &members.voters_outgoing;
         let links = self.view.peers.iter();
         let links = links.map(|(id, peer)| (*id, peer.link.clone())).collect();
-        self.ports.deliver_peers(links, voters);
+        self.ports
+            .deliver(crate::delivery::ToDelivery::Peers { links, voters });
     }
 
     /// A node has connected to this one. If it is not known, it is a provisional peer.

@@ -16,7 +16,7 @@ use raft_net::Frame;
 use raft_storage::ReadEntries;
 
 use crate::NodeFailure;
-use crate::delivery::{Apply, LeadershipChanged, PeerDigest};
+use crate::delivery::{Apply, PeerDigest};
 use crate::group::Group;
 use crate::group::ports::{Ports, Task, ToDelivery, Wake};
 use crate::proposals::Proposed;
@@ -289,8 +289,7 @@ impl<P: Ports> Group<P> {
         let clock = &mut self.view.log_clock;
         clock.leader_changed(leader.is_some(), leads.then_some(term), now);
         if matches!(self.view.life, Lifecycle::Running(_)) {
-            self.ports
-                .deliver(ToDelivery::LeadershipChanged(LeadershipChanged { leads }));
+            self.ports.deliver(ToDelivery::LeadershipChanged { leads });
         }
         self.router.leader_changed(leader);
         if leader.is_some() {

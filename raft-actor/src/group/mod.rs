@@ -30,8 +30,6 @@ mod membership;
 pub(crate) mod observer;
 pub(crate) mod only_voter;
 pub(crate) mod ports;
-mod proposals;
-mod reads;
 pub(crate) mod refused;
 pub(crate) mod start;
 pub(crate) mod turn;
@@ -42,8 +40,9 @@ use std::sync::Arc;
 use raft_core::Input;
 use raft_net::{Frame, Inbound};
 
+use crate::NodeFailure;
+use crate::delivery::FromDelivery;
 use crate::delivery::lag::Backlog;
-use crate::delivery::{FromDelivery, Returned};
 use crate::group::clock::Clock;
 use crate::group::disk_loss::DiskInquiry;
 use crate::group::event::Event;
@@ -65,7 +64,6 @@ use crate::snapshots::SnapshotSchedule;
 use crate::snapshots::file::Incoming;
 use crate::upgrade::Upgrade;
 use crate::view::{GroupView, Lifecycle};
-use crate::{NodeFailure, UnknownCause};
 
 /// See the [module](self).
 pub(crate) struct Group<P: Ports> {
@@ -229,21 +227,7 @@ impl<P: Ports> Group<P> {
     fn delivery_told(&mut self, told: FromDelivery) {
         match told {
             FromDelivery::Returned(proposals) => {
-                for returned in proposals {
-                    match returned {
-                        Returned::Superseded(proposal) => {
-                            self.router.superseded(proposal, &self.view)
-                        }
-                        Returned::Unsure(proposal) => self.router.may_be_applied(
-                            proposal,
-                            UnknownCause::NodeEnded,
-                            &self.view,
-                        ),
-                        Returned::Settled(proposal, settled) => {
-                            self.router.settled(proposal, settled, &self.view)
-                        }
-                    }
-                }
+                self.router.take_back(proposals, &self.view);
                 self.flush();
             }
             FromDelivery::Captured(captured) => self.captured(captured),

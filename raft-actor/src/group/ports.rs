@@ -9,7 +9,6 @@
 //!   [`Event`](crate::group::event::Event).
 //! - Each receiver handles what it receives in the order in which it was handed over.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
 use raft_core::{
@@ -68,10 +67,6 @@ pub(crate) trait Ports: Sized + 'static {
 
     /// Hands something to the thread that applies commands.
     fn deliver(&mut self, message: ToDelivery<Self::Link>);
-    /// Passes the connections to all peers, and the voters, to the thread that applies commands.
-    fn deliver_peers(&mut self, links: BTreeMap<NodeId, Self::Link>, voters: BTreeSet<NodeId>) {
-        self.deliver(ToDelivery::Peers { links, voters });
-    }
     /// How far commands are applied.
     fn applied(&self) -> ApplyProgress;
 

@@ -19,7 +19,7 @@ pub(crate) struct Turn {
     pub(crate) writes: Vec<Persist>,
     pub(crate) applies: Vec<Apply>,
     /// Messages that wait for the end of the turn, or for the next entries if those are expected soon.
-    pub(super) held_back: Vec<(NodeId, OpenMessage)>,
+    pub(crate) held_back: Vec<(NodeId, OpenMessage)>,
     /// The last write that is durable, until the snapshots that the writes up to it record are handled.
     written_through: Option<WriteId>,
 }

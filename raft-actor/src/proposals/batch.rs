@@ -3,7 +3,7 @@
 use std::sync::{Arc, Mutex, PoisonError};
 
 use crate::message::reply::Reply;
-use crate::{Committed, ProposeError, UnknownCause};
+use crate::{Committed, ProposeError};
 
 type One = Result<Committed, ProposeError>;
 
@@ -61,10 +61,7 @@ impl BatchPlace {
 impl Drop for BatchPlace {
     fn drop(&mut self) {
         if !self.given {
-            self.put(Err(ProposeError::Unknown {
-                cause: UnknownCause::NodeEnded,
-                id: None,
-            }));
+            self.put(super::node_ended());
         }
     }
 }

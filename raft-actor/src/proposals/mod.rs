@@ -16,7 +16,7 @@ pub(crate) mod rhythm;
 pub(crate) mod router;
 
 pub(crate) use budget::{Budget, Permit};
-pub(crate) use outcome::{FromPeer, Settled, committed, from_peer};
+pub(crate) use outcome::{Settled, committed, node_ended};
 use outcome::{cancelled, closed, for_peer, opened};
 use std::time::{Duration, Instant};
 
@@ -32,6 +32,9 @@ use crate::{Cancellation, Committed, ProposalId, ProposeError, SessionId, Unknow
 
 /// The outcome of a proposal.
 pub(crate) type ProposalOutcome = Result<Settled, ProposeError>;
+
+/// An answer that must be sent to the peer that has forwarded the proposal.
+pub(crate) type PeerReply = (NodeId, raft_net::Answer);
 
 /// The answer of the protocol to a request.
 pub(crate) enum Proposed {
@@ -170,7 +173,10 @@ impl Proposal {
 
     /// The length of its command in bytes, or 0 if it has none.
     pub(crate) fn command_len(&self) -> usize {
-        command_len(&self.request)
+        match &self.request {
+            Request::Plain { command } | Request::InSession { command, .. } => command.len(),
+            Request::Open { .. } | Request::Close { .. } | Request::Cancel { .. } => 0,
+        }
     }
 
     pub(crate) fn unknown(&self, cause: UnknownCause) -> ProposeError {
@@ -178,12 +184,22 @@ impl Proposal {
         ProposeError::Unknown { cause, id }
     }
 
+    /// Answers that the outcome is unknown.
+    pub(crate) fn answer_unknown(self, cause: UnknownCause, now: Instant) -> Option<PeerReply> {
+        let error = self.unknown(cause);
+        self.answer(Err(error), now)
+    }
+
+    /// Answers with `error` if no copy can be in a log. Otherwise the outcome is unknown, because of `cause`.
+    fn refuse(self, error: ProposeError, cause: UnknownCause, now: Instant) -> Option<PeerReply> {
+        match self.copies {
+            0 => self.answer(Err(error), now),
+            _ => self.answer_unknown(cause, now),
+        }
+    }
+
     /// Answers the caller. If that is a peer, returns the answer that must be sent.
-    pub(crate) fn answer(
-        self,
-        outcome: ProposalOutcome,
-        now: Instant,
-    ) -> Option<(NodeId, raft_net::Answer)> {
+    pub(crate) fn answer(self, outcome: ProposalOutcome, now: Instant) -> Option<PeerReply> {
         self.answer_at(outcome, &mut OneLook::new(now))
     }
 
@@ -192,7 +208,7 @@ impl Proposal {
         self,
         mut outcome: ProposalOutcome,
         clock: &mut OneLook,
-    ) -> Option<(NodeId, raft_net::Answer)> {
+    ) -> Option<PeerReply> {
         let id = self.id();
         let did_nothing = |outcome: &ProposalOutcome| match outcome {
             Ok(settled) => matches!(
@@ -229,12 +245,5 @@ impl Proposal {
             }
         }
         None
-    }
-}
-
-fn command_len(request: &Request) -> usize {
-    match request {
-        Request::Plain { command } | Request::InSession { command, .. } => command.len(),
-        Request::Open { .. } | Request::Close { .. } | Request::Cancel { .. } => 0,
     }
 }

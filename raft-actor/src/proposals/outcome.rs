@@ -4,8 +4,9 @@ use bytes::Bytes;
 use raft_core::LogId;
 use raft_net::{ForwardOutcome, NotApplied};
 
+use crate::UnknownCause;
 use crate::ledger::{Request, Settlement};
-use crate::proposals::{ProposalOutcome, command_len};
+use crate::proposals::ProposalOutcome;
 use crate::{ApplyError, Cancellation, Committed, ProposalId, ProposeError, SessionId};
 
 /// The result of a log entry.
@@ -141,73 +142,38 @@ pub(crate) fn for_peer(outcome: ProposalOutcome) -> ForwardOutcome {
     }
 }
 
-/// The meaning of a leader's answer.
-pub(crate) enum FromPeer {
-    /// The outcome of this copy, and so of the proposal.
-    Outcome(ProposalOutcome),
-    /// This copy is certainly not in the leader's log.
-    NotTaken,
-    /// This copy is certainly not in the log, and never will be.
-    Superseded,
-    /// As [`Self::NotTaken`], because too many proposals wait there.
-    Busy,
-    /// The leader does not know the outcome.
-    Unsure,
+/// The outcome for a caller whose node ends before the real outcome is known.
+pub(crate) fn node_ended<T>() -> Result<T, ProposeError> {
+    let (cause, id) = (UnknownCause::NodeEnded, None);
+    Err(ProposeError::Unknown { cause, id })
 }
 
-/// Interprets a leader's answer to `request`.
-pub(crate) fn from_peer(request: &Request, outcome: ForwardOutcome) -> FromPeer {
-    let settled = |at, settlement| FromPeer::Outcome(Ok(Settled { at, settlement }));
-    match outcome {
-        ForwardOutcome::Committed {
-            index,
-            term,
-            response,
-        } => {
-            let settlement = match request {
-                Request::Open { .. } => Settlement::Opened {
-                    session: SessionId(index.0),
-                },
-                Request::Close { .. } => Settlement::Closed,
-                _ => Settlement::Applied {
-                    at: LogId::new(term, index),
-                    answer: Ok(response),
-                },
-            };
-            settled(LogId::new(term, index), settlement)
-        }
-        ForwardOutcome::Refused {
-            index,
-            term,
-            reason,
-        } => {
-            let answer = Err(String::from_utf8_lossy(&reason).into());
-            let at = LogId::new(term, index);
-            settled(at, Settlement::Applied { at, answer })
-        }
-        ForwardOutcome::NotApplied { why } => {
-            let settlement = match why {
-                NotApplied::AnswerForgotten { index, term } => Settlement::AnswerForgotten {
-                    at: LogId::new(term, index),
-                },
-                NotApplied::Cancelled { index, term } => Settlement::Cancelled {
-                    at: LogId::new(term, index),
-                },
-                NotApplied::SessionExpired => Settlement::SessionExpired,
-                NotApplied::BeyondWindow => Settlement::BeyondWindow { low: 0 },
-                NotApplied::Acknowledged => Settlement::Acknowledged,
-                NotApplied::TooManySessions => Settlement::TooManySessions,
-                NotApplied::Malformed => Settlement::Malformed,
-            };
-            settled(LogId::ZERO, settlement)
-        }
-        ForwardOutcome::NotLeader { .. } => FromPeer::NotTaken,
-        ForwardOutcome::Busy => FromPeer::Busy,
-        ForwardOutcome::TooLarge { max } => FromPeer::Outcome(Err(ProposeError::TooLarge {
-            len: command_len(request),
-            max: usize::try_from(max).unwrap_or(usize::MAX),
-        })),
-        ForwardOutcome::Superseded => FromPeer::Superseded,
-        ForwardOutcome::Unknown => FromPeer::Unsure,
-    }
+/// The result of `request`, which the leader has committed at `at`.
+pub(super) fn from_response(request: &Request, at: LogId, response: Bytes) -> Settled {
+    let (session, answer) = (SessionId(at.index.0), Ok(response));
+    let settlement = match request {
+        Request::Open { .. } => Settlement::Opened { session },
+        Request::Close { .. } => Settlement::Closed,
+        _ => Settlement::Applied { at, answer },
+    };
+    Settled { at, settlement }
+}
+
+/// The result of a request that the leader has committed but not applied.
+pub(super) fn from_not_applied(why: NotApplied) -> Settled {
+    let settlement = match why {
+        NotApplied::AnswerForgotten { index, term } => Settlement::AnswerForgotten {
+            at: LogId::new(term, index),
+        },
+        NotApplied::Cancelled { index, term } => Settlement::Cancelled {
+            at: LogId::new(term, index),
+        },
+        NotApplied::SessionExpired => Settlement::SessionExpired,
+        NotApplied::BeyondWindow => Settlement::BeyondWindow { low: 0 },
+        NotApplied::Acknowledged => Settlement::Acknowledged,
+        NotApplied::TooManySessions => Settlement::TooManySessions,
+        NotApplied::Malformed => Settlement::Malformed,
+    };
+    let at = LogId::ZERO;
+    Settled { at, settlement }
 }

@@ -19,10 +19,10 @@ use crate::ledger::Request;
 use crate::message::Naming;
 use crate::message::reply::{DeferredReply, Reply, deferred_reply};
 use crate::proposals::batch::places;
-use crate::proposals::{Budget, Permit, Proposal, ReplyTo, Waiter};
+use crate::proposals::{Budget, Permit, Proposal, ReplyTo, Waiter, node_ended};
 use crate::{
     Cancel, Cancellation, CloseSession, Committed, NodeFailure, OpenSession, Propose, ProposeBatch,
-    ProposeError, SessionId, UnknownCause, metrics,
+    ProposeError, SessionId, metrics,
 };
 
 /// The longest time that a proposal may wait for its outcome.
@@ -77,10 +77,10 @@ impl QueuedReply {
     pub(crate) fn of(self, caller: Option<OneshotSender<Result<Committed, ProposeError>>>) {
         match self.0 {
             Ok((queue, message, permit)) => {
-                let answer = Reply::to(caller, || Err(unknown()));
+                let answer = Reply::to(caller, node_ended);
                 queue.push(queue.proposal(message, ReplyTo::Propose(answer), permit));
             }
-            Err(error) => Reply::to(caller, || Err(unknown())).give(Err(error)),
+            Err(error) => Reply::to(caller, node_ended).give(Err(error)),
         }
     }
 }
@@ -112,10 +112,7 @@ impl ProposalQueue {
         message: Propose,
         now: impl FnOnce() -> Instant,
     ) -> (QueuedReply, bool) {
-        let permit = self
-            .check(&message)
-            .and_then(|()| self.permit(message.command.len()));
-        match permit {
+        match self.admit(&message) {
             Ok(permit) => {
                 self.look_at_clock(now);
                 let queue = Rc::clone(self);
@@ -157,10 +154,7 @@ impl ProposalQueue {
         let (reply, answer) = deferred_reply(Vec::new);
         let places = places(messages.len(), answer);
         for (message, place) in messages.into_iter().zip(places) {
-            match self
-                .check(&message)
-                .and_then(|()| self.permit(message.command.len()))
-            {
+            match self.admit(&message) {
                 Ok(permit) => self.push(self.proposal(message, ReplyTo::Batch(place), permit)),
                 Err(error) => {
                     self.budget.refused(&error);
@@ -180,7 +174,7 @@ impl ProposalQueue {
         let request = Request::Open {
             timeout_ms: session_ms(timeout),
         };
-        self.queue_request(request, ReplyTo::Open, || Err(unknown()), now)
+        self.queue_request(request, ReplyTo::Open, now)
     }
 
     pub(crate) fn close_session(
@@ -188,12 +182,7 @@ impl ProposalQueue {
         CloseSession(session): CloseSession,
         now: impl FnOnce() -> Instant,
     ) -> Queued<Result<(), ProposeError>> {
-        self.queue_request(
-            Request::Close { session },
-            ReplyTo::Close,
-            || Err(unknown()),
-            now,
-        )
+        self.queue_request(Request::Close { session }, ReplyTo::Close, now)
     }
 
     pub(crate) fn cancel(
@@ -205,14 +194,13 @@ impl ProposalQueue {
             return self.refuse(ProposeError::SequenceZero);
         }
         let request = Request::Cancel { id, low: 0 };
-        self.queue_request(request, ReplyTo::Cancel, || Err(unknown()), now)
+        self.queue_request(request, ReplyTo::Cancel, now)
     }
 
     fn queue_request<R>(
         &self,
         request: Request,
-        to: impl FnOnce(crate::message::reply::Reply<Result<R, ProposeError>>) -> ReplyTo,
-        fallback: fn() -> Result<R, ProposeError>,
+        to: impl FnOnce(Reply<Result<R, ProposeError>>) -> ReplyTo,
         now: impl FnOnce() -> Instant,
     ) -> Queued<Result<R, ProposeError>> {
         let permit = match self.permit(request.encoded_len()) {
@@ -220,8 +208,8 @@ impl ProposalQueue {
             Err(error) => return self.refuse(error),
         };
         self.look_at_clock(now);
-        let (reply, answer) = deferred_reply(fallback);
-        let waiter = self.waiter(to(answer), None, permit);
+        let (reply, answer) = deferred_reply(node_ended);
+        let waiter = self.waiter(self.since.get(), to(answer), None, permit);
         self.push(Proposal::new(request, waiter));
         (reply, self.must_notify(self.len()))
     }
@@ -237,18 +225,19 @@ impl ProposalQueue {
             timeout_ms: session_ms(self.session_timeout),
         };
         let permit = Budget::new(1, usize::MAX).take(0)?;
-        let waiter = self.waiter_since(now, to, None, permit);
+        let waiter = self.waiter(now, to, None, permit);
         Some(Proposal::new(request, waiter))
     }
 
-    fn check(&self, message: &Propose) -> Result<(), ProposeError> {
+    /// Checks a proposal, and reserves room for it.
+    fn admit(&self, message: &Propose) -> Result<Permit, ProposeError> {
         let (len, max) = (message.command.len(), self.max_command_bytes);
         if len > max {
             return Err(ProposeError::TooLarge { len, max });
         }
         match message.naming {
             Naming::Client { id, .. } if id.sequence == 0 => Err(ProposeError::SequenceZero),
-            _ => Ok(()),
+            _ => self.permit(len),
         }
     }
 
@@ -273,12 +262,7 @@ impl ProposalQueue {
         }
     }
 
-    /// The caller of the proposal that is queued next.
-    fn waiter(&self, to: ReplyTo, timeout: Option<Duration>, permit: Permit) -> Waiter {
-        self.waiter_since(self.since.get(), to, timeout, permit)
-    }
-
-    fn waiter_since(
+    fn waiter(
         &self,
         since: Instant,
         to: ReplyTo,
@@ -306,7 +290,8 @@ impl ProposalQueue {
             },
             Naming::Node | Naming::Nothing => Request::Plain { command },
         };
-        let mut proposal = Proposal::new(request, self.waiter(to, timeout, permit));
+        let mut proposal =
+            Proposal::new(request, self.waiter(self.since.get(), to, timeout, permit));
         (proposal.needs_id, proposal.later) = (naming == Naming::Node, later);
         proposal
     }
@@ -405,14 +390,6 @@ impl ProposalQueue {
 fn session_ms(timeout: Duration) -> u64 {
     let timeout = timeout.clamp(SESSION_MIN, SESSION_MAX);
     u64::try_from(timeout.as_millis()).unwrap_or(u64::MAX)
-}
-
-/// The error if the node ends before the outcome is known.
-fn unknown() -> ProposeError {
-    ProposeError::Unknown {
-        cause: UnknownCause::NodeEnded,
-        id: None,
-    }
 }
 
 #[cfg(test)]

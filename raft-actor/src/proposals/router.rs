@@ -9,6 +9,7 @@
 //!   in either direction, or an answer that says so.
 //! - Proposals that a peer has forwarded are never forwarded again.
 
+mod append;
 mod forwarding;
 mod outcomes;
 
@@ -23,11 +24,13 @@ use raft_net::{Answer as PeerAnswer, ForwardOutcome, Forwarded, Frame, NotApplie
 
 pub(crate) use forwarding::AnswerSender;
 
+use crate::group::Group;
+use crate::group::ports::Ports;
 use crate::ledger::Request;
 use crate::proposals::own_session::OwnSession;
 use crate::proposals::rhythm::Rhythm;
-use crate::proposals::{Budget, Proposal};
-use crate::view::NotSent;
+use crate::proposals::{Budget, PeerReply, Proposal, ReplyTo};
+use crate::view::{Lifecycle, NotSent};
 use crate::{ProposeError, UnknownCause};
 
 /// The most proposals in one frame to the leader.
@@ -54,9 +57,9 @@ pub(crate) struct ProposalRouter {
     peer_budgets: BTreeMap<NodeId, Arc<Budget>>,
     /// The limits for one peer: the number of proposals, and their bytes.
     peer_budget: (usize, usize),
-    pub(crate) answers: AnswerSender,
+    answers: AnswerSender,
     /// Proposals that peers have forwarded in this turn.
-    from_peers: Vec<Proposal>,
+    pub(super) from_peers: Vec<Proposal>,
     /// Proposals that wait for the node's session, from which they get their ids, or until their encoding is known.
     without_id: VecDeque<Proposal>,
     /// Proposals that wait for a leader, or until it can take more. Those that were sent to it are in `forwarded`.
@@ -147,12 +150,7 @@ impl ProposalRouter {
         library: Option<u32>,
         now: Instant,
     ) {
-        if !self.without_id.is_empty() {
-            // Those that have waited come first.
-            let mut all = Vec::from(std::mem::take(&mut self.without_id));
-            all.append(gathered);
-            *gathered = all;
-        }
+        move_to_front(&mut self.without_id, gathered);
         if let Some(first) = gathered.iter().position(|p| p.later.is_some()) {
             match library {
                 Some(library) => gathered.iter_mut().for_each(|p| p.choose_encoding(library)),
@@ -197,25 +195,6 @@ impl ProposalRouter {
     /// Whether proposals wait for the node's session, which is not being opened yet.
     pub(crate) fn must_open_session(&mut self) -> bool {
         !self.without_id.is_empty() && self.own_session.must_open()
-    }
-
-    /// Adds the proposals that peers have forwarded.
-    pub(crate) fn add_from_peers(&mut self, gathered: &mut Vec<Proposal>) {
-        gathered.append(&mut self.from_peers);
-    }
-
-    /// Adds those that wait for a leader. They come first.
-    pub(crate) fn add_waiting(&mut self, gathered: &mut Vec<Proposal>) {
-        if !self.waiting.is_empty() {
-            let mut waiting = Vec::from(std::mem::take(&mut self.waiting));
-            waiting.append(gathered);
-            *gathered = waiting;
-        }
-    }
-
-    /// The longest command that this node accepts, in bytes.
-    pub(crate) fn command_bytes_max(&self) -> usize {
-        self.command_bytes_max
     }
 
     /// The next frame for a leader, and how many of the waiting proposals it contains.
@@ -338,8 +317,7 @@ impl ProposalRouter {
             return;
         }
         for proposal in self.take_forwarded(|sent| sent.proposal.waiter.deadline <= now) {
-            let error = proposal.unknown(UnknownCause::TimedOut);
-            proposal.answer(Err(error), now);
+            proposal.answer_unknown(UnknownCause::TimedOut, now);
         }
         let late = |proposal: &Proposal| {
             let waiter = &proposal.waiter;
@@ -350,11 +328,8 @@ impl ProposalRouter {
             *queue = left.into();
             for proposal in out {
                 let waited = now.saturating_duration_since(proposal.waiter.since);
-                let error = match proposal.copies {
-                    0 => ProposeError::NoLeader { waited },
-                    _ => proposal.unknown(UnknownCause::TimedOut),
-                };
-                proposal.answer(Err(error), now);
+                let error = ProposeError::NoLeader { waited };
+                proposal.refuse(error, UnknownCause::TimedOut, now);
             }
         }
         let waiting = self.waiting.iter().chain(&self.without_id);
@@ -375,16 +350,8 @@ impl ProposalRouter {
     }
 
     fn end_waiting(&mut self, error: &ProposeError, now: Instant) {
-        let without_id = std::mem::take(&mut self.without_id);
-        for proposal in std::mem::take(&mut self.waiting)
-            .into_iter()
-            .chain(without_id)
-        {
-            let error = match proposal.copies {
-                0 => error.clone(),
-                _ => proposal.unknown(UnknownCause::NodeEnded),
-            };
-            proposal.answer(Err(error), now);
+        for proposal in self.waiting.drain(..).chain(self.without_id.drain(..)) {
+            proposal.refuse(error.clone(), UnknownCause::NodeEnded, now);
         }
     }
 
@@ -394,14 +361,20 @@ impl ProposalRouter {
         self.from_peers.clear();
         self.end_waiting(error, now);
         for proposal in self.take_forwarded(|_| true) {
-            let error = proposal.unknown(UnknownCause::NodeEnded);
-            proposal.answer(Err(error), now);
+            proposal.answer_unknown(UnknownCause::NodeEnded, now);
         }
     }
 }
 
+/// Moves all of `older` to the front of `batch`.
+fn move_to_front(older: &mut VecDeque<Proposal>, batch: &mut Vec<Proposal>) {
+    if !older.is_empty() {
+        batch.splice(..0, std::mem::take(older));
+    }
+}
+
 /// Encodes `proposals` into one allocation that they share.
-pub(crate) fn encode<'p>(
+fn encode<'p>(
     proposals: impl ExactSizeIterator<Item = &'p mut Proposal>,
     time_ms: u64,
 ) -> Vec<Bytes> {

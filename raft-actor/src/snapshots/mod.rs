@@ -17,12 +17,10 @@ mod transfer;
 use std::collections::VecDeque;
 use std::time::{Duration, Instant};
 
-use actix::Message;
 use raft_core::{Input, LogId, LogIndex, Persist, SnapshotMeta, WriteId};
 use raft_storage::SnapshotInfo;
 
 use crate::SnapshotError;
-use crate::delivery::CaptureState;
 use crate::group::Group;
 use crate::group::ports::{Ports, Task, ToDelivery};
 use crate::message::reply::Reply;
@@ -33,8 +31,6 @@ use crate::snapshots::sizes::MIB;
 use crate::view::Lifecycle;
 
 /// The log now begins at the entry `first`, after this snapshot.
-#[derive(Message)]
-#[rtype(result = "()")]
 pub(crate) struct LogBegins {
     pub(crate) first: LogIndex,
     pub(crate) snapshot: LogId,
@@ -200,7 +196,7 @@ impl<P: Ports> Group<P> {
 
     fn capture_state(&mut self) {
         self.snapshots.stage = SnapshotStage::Capturing;
-        self.ports.deliver(ToDelivery::Capture(CaptureState));
+        self.ports.deliver(ToDelivery::Capture);
     }
 
     /// Starts a thread that writes the captured state to a file.

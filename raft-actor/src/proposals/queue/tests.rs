@@ -260,10 +260,10 @@ fn the_proposal_of_a_peer_is_returned_to_it_instead_of_being_passed_on() {
         panic!("proposals are forwarded");
     };
     let (_, mut router, _) = node();
-    let (mut gathered, now) = (Vec::new(), view.now.instant);
+    let now = view.now.instant;
     router.add_peer(OTHER);
     assert_eq!(router.receive(OTHER, sent, None, now), []);
-    router.add_from_peers(&mut gathered);
+    let gathered = std::mem::take(&mut router.from_peers);
     assert!(!gathered[0].may_be_sent_again());
     assert!(gathered[0].waiter.deadline > now + HOUR);
     let leader = Some(LEADER);

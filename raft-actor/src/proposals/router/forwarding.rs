@@ -1,8 +1,51 @@
 //! Proposals between nodes: to the leader, and its answers.
 
 use super::*;
+use crate::proposals::Waiter;
 use crate::proposals::queue::TIMEOUT_MAX;
-use crate::proposals::{ReplyTo, Waiter};
+use crate::view::Urgency;
+
+impl<P: Ports> Group<P> {
+    /// Forwards the waiting proposals to the leader, as far as its queue has room.
+    pub(super) fn forward(&mut self, leader: NodeId) {
+        let now = self.view.now.instant;
+        let Some(peer) = self.view.peers.get(&leader).filter(|peer| peer.connected) else {
+            return;
+        };
+        while self.router.may_forward(leader, now) {
+            let (count, frame) = self.router.next_forward();
+            let sent = self.ports.send(&peer.link, frame, Urgency::Gathered);
+            if sent.is_err() {
+                return;
+            }
+            self.router.were_forwarded(leader, count);
+        }
+    }
+
+    /// A peer has forwarded proposals. They are appended with the next flush.
+    pub(crate) fn forwarded_here(&mut self, from: NodeId, proposals: Vec<Forwarded>) {
+        let refusal = match &self.view.life {
+            Lifecycle::Running(_) if self.is_lagging() => Some(ForwardOutcome::Busy),
+            Lifecycle::Running(_) => None,
+            _ => Some(ForwardOutcome::NotLeader { leader: None }),
+        };
+        let now = self.view.now.instant;
+        let refused = self.router.receive(from, proposals, refusal, now);
+        self.answer_peers(refused);
+    }
+
+    /// Tells peers the outcomes of the proposals that they have forwarded.
+    pub(crate) fn answer_peers(&mut self, answers: Vec<PeerReply>) {
+        let mut by_peer: BTreeMap<NodeId, Vec<PeerAnswer>> = BTreeMap::new();
+        for (peer, answer) in answers {
+            by_peer.entry(peer).or_default().push(answer);
+        }
+        self.router.answers.send(by_peer, |id, frame| {
+            let peer = self.view.peers.get(&id).ok_or(NotSent::Dropped)?;
+            self.ports.send(&peer.link, frame, Urgency::Gathered)
+        });
+    }
+}
 
 impl ProposalRouter {
     /// Accepts the proposals that a peer has forwarded, unless `refusal` is the answer to all. Returns the answers to
@@ -13,7 +56,7 @@ impl ProposalRouter {
         proposals: Vec<Forwarded>,
         refusal: Option<ForwardOutcome>,
         now: Instant,
-    ) -> Vec<(NodeId, PeerAnswer)> {
+    ) -> Vec<PeerReply> {
         let mut refused = Vec::new();
         for Forwarded { request, data } in proposals {
             let taken = match (&refusal, self.peer_budgets.get(&from)) {
@@ -171,11 +214,7 @@ mod tests {
         let mut received = Vec::new();
         sender.send([(PEER, answers)].into(), |_, frame| {
             if let Frame::Answers(answers) = frame {
-                let len = |answer: &PeerAnswer| match &answer.outcome {
-                    ForwardOutcome::Committed { response, .. } => response.len(),
-                    _ => 0,
-                };
-                if answers.iter().map(len).sum::<usize>() > FRAME_MAX {
+                if answers.iter().map(response_len).sum::<usize>() > FRAME_MAX {
                     return Err(NotSent::TooLarge);
                 }
                 received.extend(answers);

@@ -1,15 +1,13 @@
-//! What follows for a proposal of this process when a copy of it has an outcome, or may never have one.
+//! Decides whether a proposal is answered or sent again, when a copy of it has an outcome or may never have one.
 
-use std::time::Instant;
+use raft_core::LogId;
 
-use raft_core::NodeId;
-use raft_net::{Answer as PeerAnswer, ForwardOutcome};
-
-use super::ProposalRouter;
-use crate::ledger::{Request, Settlement};
-use crate::proposals::{FromPeer, Proposal, ReplyTo, Settled, from_peer};
-use crate::view::{GroupView, Lifecycle};
-use crate::{ProposeError, SessionId, UnknownCause};
+use super::*;
+use crate::SessionId;
+use crate::delivery::Returned;
+use crate::ledger::Settlement;
+use crate::proposals::outcome::{Settled, from_not_applied, from_response};
+use crate::view::GroupView;
 
 impl ProposalRouter {
     /// There is no leader for `proposals`: those of this process wait. Returns the answers for the peers that have
@@ -18,7 +16,7 @@ impl ProposalRouter {
         &mut self,
         proposals: Vec<Proposal>,
         leader: Option<NodeId>,
-    ) -> Vec<(NodeId, PeerAnswer)> {
+    ) -> Vec<PeerReply> {
         let mut refused = Vec::new();
         for proposal in proposals {
             match proposal.waiter.to {
@@ -34,11 +32,7 @@ impl ProposalRouter {
 
     /// The log accepts no more at the moment. Proposals that may have a copy in another log wait, because `Busy` would
     /// be wrong for them. Returns the answers for peers.
-    pub(crate) fn busy(
-        &mut self,
-        proposals: Vec<Proposal>,
-        now: Instant,
-    ) -> Vec<(NodeId, PeerAnswer)> {
+    pub(crate) fn busy(&mut self, proposals: Vec<Proposal>, now: Instant) -> Vec<PeerReply> {
         let mut answers = Vec::new();
         for proposal in proposals {
             if proposal.copies == 0 {
@@ -57,33 +51,64 @@ impl ProposalRouter {
         answers: Vec<PeerAnswer>,
         view: &GroupView<L>,
     ) {
+        let now = view.now.instant;
         for PeerAnswer { request, outcome } in answers {
             let Some(mut proposal) = self.take_answered(request, from) else {
                 continue;
             };
-            match from_peer(&proposal.request, outcome) {
-                FromPeer::Outcome(Ok(settled)) => self.settled(proposal, settled, view),
-                FromPeer::Outcome(Err(error)) => {
-                    drop(proposal.answer(Err(error), view.now.instant))
+            match outcome {
+                ForwardOutcome::Committed {
+                    index,
+                    term,
+                    response,
+                } => {
+                    let settled = from_response(&proposal.request, LogId { term, index }, response);
+                    self.settled(proposal, settled, view);
                 }
-                FromPeer::NotTaken => {
+                ForwardOutcome::Refused {
+                    index,
+                    term,
+                    reason,
+                } => {
+                    let at = LogId { term, index };
+                    let answer = Err(String::from_utf8_lossy(&reason).into());
+                    let settlement = Settlement::Applied { at, answer };
+                    self.settled(proposal, Settled { at, settlement }, view);
+                }
+                ForwardOutcome::NotApplied { why } => {
+                    self.settled(proposal, from_not_applied(why), view)
+                }
+                ForwardOutcome::TooLarge { max } => {
+                    let len = proposal.command_len();
+                    let max = usize::try_from(max).unwrap_or(usize::MAX);
+                    proposal.answer(Err(ProposeError::TooLarge { len, max }), now);
+                }
+                ForwardOutcome::Busy if proposal.copies == 1 => {
+                    proposal.answer(Err(ProposeError::Busy), now);
+                }
+                // This copy is certainly not in the leader's log.
+                ForwardOutcome::Busy | ForwardOutcome::NotLeader { .. } => {
                     proposal.copies -= 1;
-                    self.avoid(from, view.now.instant);
+                    self.avoid(from, now);
                     self.wait(proposal);
                 }
-                FromPeer::Busy => {
-                    proposal.copies -= 1;
-                    if proposal.copies == 0 {
-                        proposal.answer(Err(ProposeError::Busy), view.now.instant);
-                    } else {
-                        self.avoid(from, view.now.instant);
-                        self.wait(proposal);
-                    }
-                }
-                FromPeer::Superseded => self.superseded(proposal, view),
-                FromPeer::Unsure => {
+                ForwardOutcome::Superseded => self.superseded(proposal, view),
+                ForwardOutcome::Unknown => {
                     self.may_be_applied(proposal, UnknownCause::LeaderUnsure(from), view)
                 }
+            }
+        }
+    }
+
+    /// Takes back the proposals for which the applier has no final outcome.
+    pub(crate) fn take_back<L>(&mut self, proposals: Vec<Returned>, view: &GroupView<L>) {
+        for returned in proposals {
+            match returned {
+                Returned::Superseded(proposal) => self.superseded(proposal, view),
+                Returned::Unsure(proposal) => {
+                    self.may_be_applied(proposal, UnknownCause::NodeEnded, view)
+                }
+                Returned::Settled(proposal, settled) => self.settled(proposal, settled, view),
             }
         }
     }
@@ -140,8 +165,7 @@ impl ProposalRouter {
         if proposal.may_be_sent_again() && takes_proposals(view) {
             return self.wait(proposal);
         }
-        let error = proposal.unknown(cause);
-        proposal.answer(Err(error), view.now.instant);
+        proposal.answer_unknown(cause, view.now.instant);
     }
 
     /// The node's own session is open, or could not be opened. Returns whether the proposals that waited for it can be

@@ -1,19 +1,21 @@
-//! Moves proposals into the log, or to the leader, and handles their outcomes.
-
-mod forwarding;
-mod gathering;
-mod limits;
+//! Moves proposals into the log of the leader, and refuses commands that are too long for a member of the cluster.
+//!
+//! Each node sends its peers its [`Config::max_command_bytes`](crate::Config::max_command_bytes). A leader refuses what
+//! is longer than the smallest limit of itself and the members that are connected. So a higher limit takes effect when
+//! the last member has it, and a lower one when the first member has it.
+//!
+//! A member that runs the first release does not send its limit. In that release, all nodes had to have the same limit,
+//! so this node's own limit counts for it.
+//!
+//! The limits are for new commands only. Every node accepts the entries that are in the log, whatever their length, so
+//! that nodes with different limits can lead and follow each other.
 
 use raft_core::{Input, Rejection, Role};
+use raft_net::Abilities;
 
-use crate::UnknownCause;
+use super::*;
 use crate::delivery::Await;
-use crate::group::Group;
-use crate::group::ports::Ports;
 use crate::proposals::Proposed;
-use crate::proposals::router::encode;
-use crate::proposals::{Proposal, ReplyTo};
-use crate::view::Lifecycle;
 
 impl<P: Ports> Group<P> {
     /// Appends or forwards all proposals, oldest first, if there is a leader, unless they are held back to gather.
@@ -29,12 +31,12 @@ impl<P: Ports> Group<P> {
             let to = ReplyTo::Node(self.ports.own_session_reply());
             gathered.extend(self.queue.open_for_node(to, now));
         }
-        self.router.add_from_peers(&mut gathered);
+        gathered.append(&mut self.router.from_peers);
         let leader = match &self.view.life {
             Lifecycle::Running(raft)
                 if raft.role() == Role::Leader && !self.router.is_avoided(self.view.id, now) =>
             {
-                self.router.add_waiting(&mut gathered);
+                move_to_front(&mut self.router.waiting, &mut gathered);
                 if !gathered.is_empty() {
                     self.append(gathered);
                 }
@@ -93,8 +95,7 @@ impl<P: Ports> Group<P> {
             ))
             | None => {
                 for proposal in proposals {
-                    let error = proposal.unknown(UnknownCause::NodeEnded);
-                    proposal.answer(Err(error), self.view.now.instant);
+                    proposal.answer_unknown(UnknownCause::NodeEnded, self.view.now.instant);
                 }
             }
         }
@@ -115,10 +116,8 @@ impl<P: Ports> Group<P> {
             self.router
                 .may_be_applied(proposal, UnknownCause::NodeEnded, &self.view);
         }
-        let answers = late.into_iter().filter_map(|proposal| {
-            let error = proposal.unknown(UnknownCause::TimedOut);
-            proposal.answer(Err(error), now)
-        });
+        let time_out = |proposal: Proposal| proposal.answer_unknown(UnknownCause::TimedOut, now);
+        let answers = late.into_iter().filter_map(time_out);
         // Even without answers, this reports earlier ones that were dropped.
         self.answer_peers(answers.collect());
     }
@@ -132,5 +131,78 @@ impl<P: Ports> Group<P> {
         if self.queued_count() > 0 {
             self.flush();
         }
+    }
+
+    /// Refuses commands that are too long for a member, and returns the others.
+    fn refuse_too_large(&mut self, proposals: Vec<Proposal>) -> Vec<Proposal> {
+        let (max, member) = self.cluster_command_bytes_max();
+        let fits = |proposal: &Proposal| proposal.command_len() <= max;
+        if proposals.iter().all(fits) {
+            return proposals;
+        }
+        if let Some(member) = member
+            && let Some(suppressed) = self.refused.line(self.view.now.instant)
+        {
+            tracing::warn!(
+                suppressed,
+                "refused a command: node {member} accepts at most {max} bytes. Set the same max_command_bytes on all nodes"
+            );
+        }
+        let (fitting, too_large): (Vec<_>, Vec<_>) = proposals.into_iter().partition(fits);
+        let mut answers = Vec::new();
+        for proposal in too_large {
+            let len = proposal.command_len();
+            let error = ProposeError::TooLarge { len, max };
+            answers.extend(proposal.refuse(error, UnknownCause::OtherCopy, self.view.now.instant));
+        }
+        self.answer_peers(answers);
+        fitting
+    }
+
+    /// The longest command, in bytes, that this node and all connected members accept, and which member has a lower
+    /// limit than this node, if one has.
+    fn cluster_command_bytes_max(&self) -> (usize, Option<NodeId>) {
+        let members = self.view.peers.iter();
+        let members = members.filter(|(_, peer)| peer.connected && !peer.is_provisional);
+        let limits = members.map(|(id, _)| (accepted_by(self.ports.abilities_of(*id)), Some(*id)));
+        let own = (self.router.command_bytes_max, None);
+        // `None` sorts first: a member with the same limit as this node is not named.
+        limits.fold(own, Ord::min)
+    }
+}
+
+/// The longest command, in bytes, that a member with these abilities accepts. There is no limit if it has not sent one.
+fn accepted_by(abilities: Option<Abilities>) -> usize {
+    match abilities.unwrap_or_default().max_command_bytes {
+        0 => usize::MAX,
+        limit => usize::try_from(limit).unwrap_or(usize::MAX),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use raft_net::Limits;
+
+    use super::*;
+    use crate::Config;
+
+    #[test]
+    fn a_member_without_a_limit_has_that_of_this_node() {
+        let mut abilities = Abilities::default();
+        assert_eq!(accepted_by(Some(abilities)), usize::MAX);
+        assert_eq!(accepted_by(None), usize::MAX);
+        abilities.max_command_bytes = 9;
+        assert_eq!(accepted_by(Some(abilities)), 9);
+    }
+
+    #[test]
+    fn every_entry_fits_a_frame() {
+        let config = Config::new(NodeId(1)).peers([(NodeId(1), "127.0.0.1:7001")]);
+        let config = config.memory(crate::MemoryDisk::new());
+        let longest = config.max_command_bytes(4 << 20);
+        let append_bytes_max = longest.core(NodeId(1), []).append_bytes_max;
+        assert!(longest.frame_len_max(append_bytes_max) <= Limits::default().frame_len_max);
+        assert!(longest.validate().is_ok());
+        assert!(longest.max_command_bytes((4 << 20) + 1).validate().is_err());
     }
 }
