@@ -156,7 +156,7 @@ impl<P: Ports> Group<P> {
     }
 
     /// Starts to connect: to the configured nodes while the cluster forms, and then to the members.
-    pub(super) fn begin_to_connect(&mut self) {
+    pub(crate) fn begin_to_connect(&mut self) {
         match &self.view.life {
             Lifecycle::Forming { forming, .. } => {
                 for id in forming.waiting_for().collect::<Vec<_>>() {
@@ -180,7 +180,7 @@ impl<P: Ports> Group<P> {
     }
 
     /// Connects and disconnects, if the membership has changed.
-    pub(super) fn follow_members(&mut self) {
+    pub(crate) fn follow_members(&mut self) {
         let Some(raft) = self.view.life.raft() else {
             return;
         };
@@ -257,7 +257,7 @@ impl<P: Ports> Group<P> {
     }
 
     /// Disconnects from a node, and forgets what was under way with it.
-    pub(super) fn disconnect_from(&mut self, id: NodeId) {
+    pub(crate) fn disconnect_from(&mut self, id: NodeId) {
         let Some(peer) = self.view.peers.remove(&id) else {
             return;
         };

@@ -51,7 +51,7 @@ impl DiskInquiry {
     }
 
     /// The peer has found nothing missing.
-    pub(super) fn passed_by(&mut self, peer: NodeId) {
+    pub(crate) fn passed_by(&mut self, peer: NodeId) {
         self.passed_peers.insert(peer);
         self.stop_waiting_for(peer);
     }
@@ -72,7 +72,7 @@ impl DiskInquiry {
 
 impl<P: Ports> Group<P> {
     /// Notes what `frames` claim about their sender's disk. Returns whether the protocol may receive them.
-    pub(super) fn accepts_messages(&mut self, from: NodeId, starts: u64, frames: &[Frame]) -> bool {
+    pub(crate) fn accepts_messages(&mut self, from: NodeId, starts: u64, frames: &[Frame]) -> bool {
         let claim = self
             .view
             .raft()
@@ -85,7 +85,7 @@ impl<P: Ports> Group<P> {
     }
 
     /// Notes which entries of the peers are committed: they must not be lost in a later term either.
-    pub(super) fn remember_committed(&self) {
+    pub(crate) fn remember_committed(&self) {
         if let Lifecycle::Running(raft) = &self.view.life
             && raft.role() == Role::Leader
         {
@@ -95,7 +95,7 @@ impl<P: Ports> Group<P> {
 
     /// Acknowledgements of a disk that has lost data no longer count. This comes before anything that could advance the
     /// commit index.
-    pub(super) fn forget_lost(&mut self) {
+    pub(crate) fn forget_lost(&mut self) {
         for peer in self.ports.local().take_lost() {
             tracing::error!(%peer, "node {peer} has lost entries that it had acknowledged to this node: do not trust its disk");
             self.step(Input::PeerForgot(peer));
@@ -103,7 +103,7 @@ impl<P: Ports> Group<P> {
     }
 
     /// Ends this node if `peer` refuses it because its disk has lost what it had acknowledged.
-    pub(super) fn end_if_disk_lost(&mut self, peer: NodeId, refusal: &Refusal) {
+    pub(crate) fn end_if_disk_lost(&mut self, peer: NodeId, refusal: &Refusal) {
         let disk = self.ports.local().disk_state();
         // Any host that knows the cluster id can connect as a provisional peer, so the refusal of one must not end this
         // node.

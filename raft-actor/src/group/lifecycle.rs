@@ -34,7 +34,7 @@ fn answer_all(callers: &mut Vec<Reply<NodeEnding>>, result: &NodeEnding) {
 
 impl<P: Ports> Group<P> {
     /// Ends the node if one of its parts has stopped by itself, for example because of a panic.
-    pub(super) fn watch_parts(&mut self) {
+    pub(crate) fn watch_parts(&mut self) {
         self.drain();
         if let Lifecycle::Failed {
             since, told: false, ..
@@ -147,7 +147,7 @@ impl<P: Ports> Group<P> {
     }
 
     /// All parts have ended: the address and the data folder are free.
-    pub(super) fn parts_closed(&mut self, result: NodeEnding) {
+    pub(crate) fn parts_closed(&mut self, result: NodeEnding) {
         if let Err(error) = &result {
             tracing::error!("could not close the node cleanly: {error}");
         }

@@ -24,7 +24,7 @@ pub(crate) const LISTEN: Duration = Duration::from_millis(1500);
 
 impl<P: Ports> Group<P> {
     /// The only voter of a new cluster leads at once.
-    pub(super) fn begin_alone(&mut self) {
+    pub(crate) fn begin_alone(&mut self) {
         if let Lifecycle::Running(raft) = &self.view.life
             && raft.is_only_voter()
             && raft.last() == LogId::ZERO
@@ -34,7 +34,7 @@ impl<P: Ports> Group<P> {
     }
 
     /// Ends this node if `event` proves that its data folder is an old copy. Returns whether it does.
-    pub(super) fn ends_as_old_copy(&mut self, event: &PeerEvent) -> bool {
+    pub(crate) fn ends_as_old_copy(&mut self, event: &PeerEvent) -> bool {
         let id = match event {
             // A connection that was refused after the handshake belonged to a member, too.
             PeerEvent::Accepted { peer, .. } | PeerEvent::Closed { peer, .. } => *peer,
