@@ -79,6 +79,7 @@ impl BoundListener {
     ///
     /// # Errors
     /// Those of [`start_joining`](Self::start_joining).
+    #[doc(hidden)]
     #[deprecated(note = "use `start_joining`")]
     pub fn visited(
         self,
@@ -93,6 +94,7 @@ impl BoundListener {
 
 impl LocalNode {
     /// The old name of [`disk_state`](Self::disk_state).
+    #[doc(hidden)]
     #[deprecated(note = "use `disk_state`")]
     #[must_use]
     pub fn held(&self) -> DiskState {

@@ -51,16 +51,15 @@ mod inquiry;
 mod limits;
 mod listener;
 mod local;
-mod lock;
 mod log_limit;
 mod peer;
-mod random;
 mod refusal;
 #[doc(hidden)]
 pub mod simulation;
 mod snapshot;
 mod tls;
 mod transport;
+mod util;
 
 #[cfg(feature = "fuzzing")]
 #[doc(hidden)]
@@ -69,6 +68,7 @@ pub mod fuzz;
 #[cfg(test)]
 mod tests;
 
+#[doc(hidden)]
 #[allow(deprecated)]
 pub use deprecated::{
     Dialled, Ending, Held, Known, Local, Shown, Stop, VISIT_ANSWER_LEN_MAX, VISIT_LEN_MAX, Visit,
@@ -90,6 +90,8 @@ pub use listener::{
     ListenerStats, Recipients, StopListener,
 };
 pub use local::{Claim, DiskState, KnownMember, LocalNode};
+#[doc(hidden)]
+pub use log_limit::{LogRateLimiter, RepeatFilter};
 pub use peer::{PeerConnection, PeerSender, PeerStats, RoundTrip, SendError};
 pub use raft_core::membership::{ADDRESS_LEN_MAX, is_address};
 pub use refusal::Refusal;

@@ -9,7 +9,7 @@ const REPEAT_AFTER: Duration = Duration::from_secs(30);
 
 /// Allows ten log lines in ten seconds, and counts the suppressed ones.
 #[derive(Debug, Default)]
-pub(crate) struct LogRateLimiter {
+pub struct LogRateLimiter {
     window: Option<Instant>,
     logged: u32,
     suppressed: u64,
@@ -17,7 +17,7 @@ pub(crate) struct LogRateLimiter {
 
 impl LogRateLimiter {
     /// Returns `None` if the line must be suppressed. Otherwise, returns how many were suppressed before it.
-    pub(crate) fn allow(&mut self, now: Instant) -> Option<u64> {
+    pub fn allow(&mut self, now: Instant) -> Option<u64> {
         if self
             .window
             .is_none_or(|start| now.duration_since(start) >= WINDOW)
@@ -36,14 +36,14 @@ impl LogRateLimiter {
 
 /// Suppresses log lines that repeat the previous one, for half a minute.
 #[derive(Debug, Default)]
-pub(crate) struct RepeatFilter {
+pub struct RepeatFilter {
     last: Option<(String, Instant)>,
     suppressed: u64,
 }
 
 impl RepeatFilter {
     /// Returns `None` if the line must be suppressed. Otherwise, returns how many were suppressed before it.
-    pub(crate) fn allow(&mut self, now: Instant, text: String) -> Option<u64> {
+    pub fn allow(&mut self, now: Instant, text: String) -> Option<u64> {
         if let Some((last, at)) = &self.last
             && *last == text
             && now.duration_since(*at) < REPEAT_AFTER
@@ -56,7 +56,7 @@ impl RepeatFilter {
     }
 
     /// Allows the next line, whatever it is.
-    pub(crate) fn reset(&mut self) {
+    pub fn reset(&mut self) {
         *self = Self::default();
     }
 }

@@ -24,7 +24,7 @@ use crate::transport::close::Closer;
 use crate::transport::in_process::{self, is_within_process};
 use crate::transport::socket::configure;
 use crate::transport::stream::Stream;
-use crate::{DialError, DisconnectReason, FrameDecoder, Limits, LocalNode, PeerHello};
+use crate::{DialError, DisconnectReason, FrameDecoder, Limits, LocalNode, PeerHello, Refusal};
 use names::{Names, Search};
 use race::{connect, note_handshake};
 
@@ -88,36 +88,56 @@ fn search(address: &str) -> Search {
     Names::system().search(address)
 }
 
-/// Completes the handshake with `peer`, with TLS if this node uses it.
-pub(crate) async fn handshake(
+/// Why an attempt to connect has failed, or an established connection has ended.
+#[derive(Debug)]
+pub(crate) enum ConnectionError {
+    Unreachable(DialError),
+    Refused(Refusal),
+    Lost(DisconnectReason),
+}
+
+/// A connection to a peer, after its handshake.
+pub(crate) struct Connection {
+    pub(crate) stream: Stream,
+    pub(crate) decoder: FrameDecoder,
+    pub(crate) registration: Registration,
+    pub(crate) hello: PeerHello,
+}
+
+/// Connects to `peer` at `address`, and completes the handshake, with TLS if this node uses it.
+pub(crate) async fn connect_peer(
     peer: NodeId,
+    address: &str,
     purpose: Purpose,
     local: &LocalNode,
     limits: &Limits,
-    stream: Stream,
-    decoder: &mut FrameDecoder,
     closer: &Closer,
-) -> Result<(Stream, Registration, PeerHello), HandshakeError> {
-    let limit = limits.handshake_timeout;
+) -> Result<Connection, ConnectionError> {
+    let dialled = closer.run(dial(address, limits)).await;
+    let dialled = dialled.map_err(ConnectionError::Lost)?;
+    let mut stream = dialled.map_err(ConnectionError::Unreachable)?;
     let remote = match &stream {
         Stream::Plain(socket) => socket.peer_addr().ok(),
         _ => None,
     };
     let handshake = async {
-        let mut stream = match local.tls() {
-            Some(tls) => {
-                let name = local.tls_name(peer);
-                tls.connect(name, stream, decoder).await?
-            }
-            None => stream,
-        };
+        let mut decoder = FrameDecoder::for_handshake(limits);
+        if let Some(tls) = local.tls() {
+            let name = local.tls_name(peer);
+            stream = tls.connect(name, stream, &mut decoder).await?;
+        }
         let hello = local.introduction(peer).encode(purpose.hello(), limits);
         write_frame(&mut stream, hello).await?;
-        let theirs = read_welcome(&mut stream, decoder).await?;
+        let theirs = read_welcome(&mut stream, &mut decoder).await?;
         confirm(&mut stream, theirs.extra.nonce, limits).await?;
         let certificate = stream.peer_certificate();
         match local.register(Side::Dialled(peer), purpose, &theirs, certificate, closer) {
-            Ok(registration) => Ok((stream, registration, theirs.hello())),
+            Ok(registration) => Ok(Connection {
+                stream,
+                decoder,
+                registration,
+                hello: theirs.hello(),
+            }),
             Err(refusal) => {
                 // If this fails, the other node only notices that the connection is closed.
                 let refuse = refusal.without_secrets().encode(limits);
@@ -126,14 +146,19 @@ pub(crate) async fn handshake(
             }
         }
     };
-    let limited = async {
-        Ok(timeout(limit, handshake)
-            .await
-            .unwrap_or(Err(HandshakeError::Ended(DisconnectReason::Stalled(limit)))))
+    let failed = |error: HandshakeError| match error.into_refusal() {
+        Ok(refusal) => ConnectionError::Refused(refusal),
+        Err(source) => {
+            let address = address.to_owned();
+            ConnectionError::Unreachable(DialError::Handshake { address, source })
+        }
     };
-    let ended = closer.run(limited).await.map_err(HandshakeError::Ended)?;
+    let limit = limits.handshake_timeout;
+    let result = closer.run(timeout(limit, handshake)).await;
+    let result = result.map_err(|reason| failed(HandshakeError::Ended(reason)))?;
+    let result = result.unwrap_or(Err(HandshakeError::Ended(DisconnectReason::Stalled(limit))));
     if let Some(remote) = remote {
-        note_handshake(remote, ended.is_ok());
+        note_handshake(remote, result.is_ok());
     }
-    ended
+    result.map_err(failed)
 }

@@ -18,7 +18,7 @@ use std::time::{Duration, Instant};
 use tokio::sync::watch;
 
 use super::address::AddressProblem;
-use crate::lock::lock;
+use crate::util::lock;
 
 /// The most addresses of a name that are used.
 const ADDRESSES_MAX: usize = 16;

@@ -19,7 +19,7 @@ use tokio::time::{Instant, sleep_until, timeout};
 
 use super::names::{Found, LookupError, Search};
 use crate::DialError;
-use crate::lock::lock;
+use crate::util::lock;
 
 /// How long an attempt runs alone: the "Connection Attempt Delay" that RFC 8305 recommends.
 const STAGGER: Duration = Duration::from_millis(250);

@@ -9,18 +9,11 @@
 //! - After an error, the rest of the stream cannot be read.
 
 use bytes::{Buf, Bytes, BytesMut};
-use rmp_serde::Deserializer;
-use rmp_serde::decode::{Error, ReadRefReader};
-use serde::Deserialize;
 
 use super::header::{HEADER_LEN, Header};
 use super::{Frame, FrameKind};
 use crate::limits::COPIED_LEN_MAX;
-use crate::refusal::printable;
 use crate::{DecodeError, Limits};
-
-/// The deepest nesting of arrays in a body.
-pub(super) const DEPTH_MAX: usize = 8;
 
 /// A frame with a valid header and checksum. Its body is not decoded yet.
 #[derive(Debug)]
@@ -108,38 +101,4 @@ impl FrameDecoder {
             body,
         }))
     }
-}
-
-/// Decodes a body that serde describes.
-pub(super) fn decode_body<'a, T: Deserialize<'a>>(
-    kind: FrameKind,
-    body: &'a [u8],
-) -> Result<T, DecodeError> {
-    let mut deserializer = Deserializer::from_read_ref(body);
-    deserializer.set_max_depth(DEPTH_MAX);
-    let value = T::deserialize(&mut deserializer).map_err(|error| invalid_body(kind, error))?;
-    expect_end(kind, &mut deserializer)?;
-    Ok(value)
-}
-
-/// Fails if a further value follows.
-pub(super) fn expect_end(
-    kind: FrameKind,
-    values: &mut Deserializer<ReadRefReader<'_, [u8]>>,
-) -> Result<(), DecodeError> {
-    // This error means that there are no more bytes.
-    match bool::deserialize(values) {
-        Err(Error::InvalidMarkerRead(_)) => Ok(()),
-        _ => Err(DecodeError::Trailing { kind }),
-    }
-}
-
-/// The error may quote the received data, so its text is cut to the length of a log line.
-pub(super) fn invalid_body(kind: FrameKind, error: Error) -> DecodeError {
-    let source = match error {
-        Error::Syntax(text) => Error::Syntax(printable(&text)),
-        Error::Uncategorized(text) => Error::Uncategorized(printable(&text)),
-        error => error,
-    };
-    DecodeError::Body { kind, source }
 }

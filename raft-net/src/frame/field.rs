@@ -7,17 +7,20 @@
 //! - What passes `check` passes `take` on the other node.
 //! - Terms, indexes and rounds are below 2^63, so that `raft-core` can add to them without an overflow.
 //! - Received payloads are slices of the frame, not copies.
+//! - The length of a list is checked against its limit before memory is reserved for it.
 
-use bytes::Bytes;
+use std::fmt::Display;
+
+use bytes::{Buf, BufMut, Bytes};
 use raft_core::membership::MEMBERS_MAX;
 use raft_core::{ClusterId, Incarnation, LogId, LogIndex, NodeId, ReadBatch, Round, Term};
 use rmp_serde::Deserializer;
-use rmp_serde::decode::ReadRefReader;
+use rmp_serde::decode::Error;
+use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use serde_bytes::ByteArray;
 
-use super::decode::{DEPTH_MAX, expect_end, invalid_body};
-use super::entries::List;
+use crate::limits::ITEMS_RESERVED_MAX;
 use crate::refusal::printable;
 use crate::{DecodeError, EncodeError, FrameKind};
 
@@ -26,8 +29,13 @@ pub(crate) const NUMBER_MAX: u64 = (1 << 63) - 1;
 
 /// A field of a frame's body.
 pub(crate) trait Field: Sized {
-    /// How many elements of the MessagePack array the field occupies.
+    /// How many elements of the MessagePack array the field occupies. For an enum, this is the minimum.
     const LEN: usize;
+
+    /// How many elements this value occupies. Only enums differ from [`LEN`](Self::LEN).
+    fn element_count(&self) -> usize {
+        Self::LEN
+    }
 
     /// Fails if the receiver would reject the value in a frame of this kind.
     fn check(&self, _kind: FrameKind) -> Result<(), EncodeError> {
@@ -77,69 +85,134 @@ pub(crate) const fn len_of<T, F: Field>(_field: fn(&T) -> &F) -> usize {
 
 /// Appends a body with the fields of `fields`.
 pub(crate) fn put_body<T: Field>(fields: &T, body: &mut Vec<u8>) -> Result<(), EncodeError> {
-    const { assert!(T::LEN < 16, "longer arrays have another header") };
-    body.push(FIXED_ARRAY | T::LEN as u8);
+    put_array_len(T::LEN, body);
     fields.put(body)
 }
 
 /// Reads a body that consists of the fields of a `T`.
 pub(crate) fn take_body<T: Field>(kind: FrameKind, body: &Bytes) -> Result<T, DecodeError> {
-    let mut reader = Reader::of_array(kind, body, T::LEN)?;
-    let fields = T::take(&mut reader)?;
-    reader.end()?;
-    Ok(fields)
+    Reader::read_all(kind, body, Reader::fields)
 }
 
 /// The first byte of a MessagePack array with less than 16 elements. The lower four bits are the length.
 const FIXED_ARRAY: u8 = 0x90;
+/// The first byte of an array whose length follows in 16 bits.
+const ARRAY_16: u8 = 0xdc;
+/// The first byte of an array whose length follows in 32 bits. This crate reads such arrays, but writes none.
+const ARRAY_32: u8 = 0xdd;
 
-/// Splits a MessagePack array into its length and its elements. This crate writes the shortest header, and reads all.
-fn split_array(array: &[u8]) -> Option<(usize, &[u8])> {
-    match array {
-        [first @ FIXED_ARRAY..=0x9f, elements @ ..] => Some((usize::from(first & 0x0f), elements)),
-        [0xdc, a, b, elements @ ..] => Some((u16::from_be_bytes([*a, *b]).into(), elements)),
-        [0xdd, a, b, c, d, elements @ ..] => {
-            let len = u32::from_be_bytes([*a, *b, *c, *d]);
-            Some((usize::try_from(len).ok()?, elements))
-        }
-        _ => None,
+/// Appends the header of an array. The limits of all lists are below 2^16.
+pub(crate) fn put_array_len(len: usize, body: &mut Vec<u8>) {
+    if len < 16 {
+        body.push(FIXED_ARRAY | len as u8);
+    } else {
+        body.push(ARRAY_16);
+        body.put_u16(len as u16);
     }
+}
+
+/// Appends an array with one element for each item.
+pub(crate) fn put_list<T>(
+    items: &[T],
+    body: &mut Vec<u8>,
+    put: impl Fn(&T, &mut Vec<u8>) -> Result<(), EncodeError>,
+) -> Result<(), EncodeError> {
+    put_array_len(items.len(), body);
+    items.iter().try_for_each(|item| put(item, body))
 }
 
 /// Reads the fields of a body, one after the other.
 pub(crate) struct Reader<'a> {
     kind: FrameKind,
     body: &'a Bytes,
-    values: Deserializer<ReadRefReader<'a, [u8]>>,
+    /// The end of `body` that was not read yet.
+    rest: &'a [u8],
 }
 
 impl<'a> Reader<'a> {
-    /// Reads `body`, which must be an array of `len` elements.
-    fn of_array(kind: FrameKind, body: &'a Bytes, len: usize) -> Result<Self, DecodeError> {
-        let invalid = |text| invalid_body(kind, serde::de::Error::custom(text));
-        let (found, elements) = split_array(body)
-            .ok_or_else(|| invalid(format!("expected an array of {len} fields")))?;
-        if found != len {
-            return Err(invalid(format!("expected {len} fields, found {found}")));
+    /// Calls `read`, and fails if it does not consume all of `body`.
+    pub(crate) fn read_all<T>(
+        kind: FrameKind,
+        body: &'a Bytes,
+        read: impl FnOnce(&mut Self) -> Result<T, DecodeError>,
+    ) -> Result<T, DecodeError> {
+        let rest = &body[..];
+        let mut reader = Self { kind, body, rest };
+        let value = read(&mut reader)?;
+        match reader.rest {
+            [] => Ok(value),
+            _ => Err(DecodeError::Trailing { kind }),
         }
-        Ok(Self::new(kind, body, elements))
     }
 
-    /// Reads `values`, which are a part of `body`.
-    pub(crate) fn new(kind: FrameKind, body: &'a Bytes, values: &'a [u8]) -> Self {
-        let mut values = Deserializer::from_read_ref(values);
-        values.set_max_depth(DEPTH_MAX);
-        Self { kind, body, values }
+    /// Reads the header of an array, and returns its length.
+    pub(crate) fn array_len(&mut self) -> Result<usize, DecodeError> {
+        let len = match self.rest.try_get_u8() {
+            Ok(first @ FIXED_ARRAY..=0x9f) => Some(usize::from(first & 0x0f)),
+            Ok(ARRAY_16) => self.rest.try_get_u16().ok().map(usize::from),
+            Ok(ARRAY_32) => self.rest.try_get_u32().ok().map(|len| len as usize),
+            _ => None,
+        };
+        len.ok_or_else(|| self.invalid("expected an array"))
     }
 
-    /// Reads the next MessagePack value.
-    pub(crate) fn value<T: Deserialize<'a>>(&mut self) -> Result<T, DecodeError> {
-        T::deserialize(&mut self.values).map_err(|error| invalid_body(self.kind, error))
+    /// Fails if an array that should have `len` elements has another length.
+    pub(crate) fn check_field_count(&self, len: usize, found: usize) -> Result<(), DecodeError> {
+        if found != len {
+            return Err(self.invalid(format_args!("expected {len} fields, found {found}")));
+        }
+        Ok(())
     }
 
-    /// Fails if there are further values.
-    pub(crate) fn end(mut self) -> Result<(), DecodeError> {
-        expect_end(self.kind, &mut self.values)
+    /// Reads the header of an array that must have `len` elements.
+    pub(crate) fn begin_fields(&mut self, len: usize) -> Result<(), DecodeError> {
+        let found = self.array_len()?;
+        self.check_field_count(len, found)
+    }
+
+    /// Reads an array that consists of the fields of a `T`.
+    pub(crate) fn fields<T: Field>(&mut self) -> Result<T, DecodeError> {
+        self.begin_fields(T::LEN)?;
+        T::take(self)
+    }
+
+    /// Reads an array of at most `max` items.
+    pub(crate) fn list<T>(
+        &mut self,
+        max: usize,
+        mut take: impl FnMut(&mut Self) -> Result<T, DecodeError>,
+    ) -> Result<Vec<T>, DecodeError> {
+        let len = self.array_len()?;
+        if len > max {
+            return Err(self.invalid(format_args!("expected at most {max} items, found {len}")));
+        }
+        let mut items = Vec::with_capacity(len.min(ITEMS_RESERVED_MAX));
+        for _ in 0..len {
+            items.push(take(self)?);
+        }
+        Ok(items)
+    }
+
+    /// Reads a number, a flag or an id.
+    fn value<T: DeserializeOwned>(&mut self) -> Result<T, DecodeError> {
+        let value = T::deserialize(&mut Deserializer::new(&mut self.rest));
+        value.map_err(|error| self.invalid(error))
+    }
+
+    /// Reads a string or binary data, without copying it.
+    pub(crate) fn slice<T: Deserialize<'a> + AsRef<[u8]>>(&mut self) -> Result<T, DecodeError> {
+        let value: T = rmp_serde::from_slice(self.rest).map_err(|error| self.invalid(error))?;
+        // The deserializer does not report its position, but the value is a slice of `rest` and ends there.
+        let end = value.as_ref().as_ptr_range().end.addr() - self.rest.as_ptr().addr();
+        self.rest.advance(end);
+        Ok(value)
+    }
+
+    /// Returns the error for an invalid body. `why` may quote received data, so it is cut to the length of a log line.
+    #[cold]
+    pub(crate) fn invalid(&self, why: impl Display) -> DecodeError {
+        let (kind, source) = (self.kind, Error::Syntax(printable(&why.to_string())));
+        DecodeError::Body { kind, source }
     }
 }
 
@@ -154,7 +227,7 @@ pub(crate) fn put_value(
 /// A field that is a single number or id, and can be optional.
 pub(crate) trait Scalar: Copy {
     /// The type that is encoded.
-    type Encoded: Serialize + for<'a> Deserialize<'a>;
+    type Encoded: Serialize + DeserializeOwned;
 
     fn encode(self) -> Self::Encoded;
 
@@ -266,7 +339,7 @@ impl Field for Bytes {
     }
 
     fn take(body: &mut Reader<'_>) -> Result<Self, DecodeError> {
-        let data: &serde_bytes::Bytes = body.value()?;
+        let data: &serde_bytes::Bytes = body.slice()?;
         let (kind, len, max) = (body.kind, data.len(), body.kind.data_len_max());
         if len > max {
             return Err(DecodeError::Payload { kind, len, max });
@@ -324,13 +397,11 @@ impl Field for Vec<NodeId> {
     }
 
     fn put(&self, body: &mut Vec<u8>) -> Result<(), EncodeError> {
-        let ids: Vec<u64> = self.iter().map(|id| id.0).collect();
-        put_value(&ids, body)
+        put_list(self, body, NodeId::put)
     }
 
     fn take(body: &mut Reader<'_>) -> Result<Self, DecodeError> {
-        let List::<u64, MEMBERS_MAX>(ids) = body.value()?;
-        Ok(ids.into_iter().map(NodeId).collect())
+        body.list(MEMBERS_MAX, NodeId::take)
     }
 }
 
@@ -343,7 +414,7 @@ impl Field for String {
     }
 
     fn take(body: &mut Reader<'_>) -> Result<Self, DecodeError> {
-        Ok(printable(body.value()?))
+        Ok(printable(body.slice()?))
     }
 }
 
@@ -354,9 +425,10 @@ mod tests {
     #[test]
     fn every_array_header_is_read() {
         for header in [&[0x91][..], &[0xdc, 0, 1], &[0xdd, 0, 0, 0, 1]] {
-            let array = [header, &[7]].concat();
-            assert_eq!(split_array(&array), Some((1, &[7][..])));
+            let array = [header, &[7]].concat().into();
+            assert_eq!(take_body(FrameKind::Ping, &array).ok(), Some((7_u64,)));
         }
-        assert_eq!(split_array(&[0x81, 1, 2]), None);
+        let map = Bytes::from_static(&[0x81, 1, 2]);
+        assert!(take_body::<(u64,)>(FrameKind::Ping, &map).is_err());
     }
 }

@@ -5,6 +5,8 @@
 //! - The layout is the same in every protocol version, so that nodes of any two versions understand each other's
 //!   refusals.
 
+use bytes::Buf;
+
 use super::FrameKind;
 use crate::DecodeError;
 
@@ -38,27 +40,24 @@ impl Header {
         if bytes[..received] != MAGIC[..received] {
             return Err(DecodeError::Magic);
         }
-        let Some((header, _)) = bytes.split_first_chunk::<HEADER_LEN>() else {
+        let Some(mut header) = bytes.get(MAGIC.len()..HEADER_LEN) else {
             return Ok(None);
         };
-        let number = header[KIND_AT];
+        let (found, number) = (header.get_u8(), header.get_u8());
         let kind = FrameKind::from_number(number).ok_or(DecodeError::Kind { number })?;
         let expected = kind.version();
-        if header[4] != expected {
-            return Err(DecodeError::Version {
-                found: header[4],
-                expected,
-            });
+        if found != expected {
+            return Err(DecodeError::Version { found, expected });
         }
-        let flags = u16::from_be_bytes([header[6], header[7]]);
+        let flags = header.get_u16();
         if flags != 0 {
             return Err(DecodeError::Flags { flags });
         }
-        let group = u64::from_be_bytes(std::array::from_fn(|i| header[8 + i]));
+        let group = header.get_u64();
         if group != 0 {
             return Err(DecodeError::Group { group });
         }
-        let announced = u32::from_be_bytes(std::array::from_fn(|i| header[16 + i]));
+        let announced = header.get_u32();
         let body_len = usize::try_from(announced).unwrap_or(usize::MAX);
         if body_len > frame_len_max.saturating_sub(HEADER_LEN) {
             return Err(DecodeError::TooLong {
@@ -66,25 +65,20 @@ impl Header {
                 max: frame_len_max,
             });
         }
-        let crc = u32::from_be_bytes(std::array::from_fn(|i| header[CRC_AT + i]));
         Ok(Some(Self {
             kind,
             body_len,
-            crc,
+            crc: header.get_u32(),
         }))
     }
 
     /// Checks whether `frame`, the header with its body, has the right checksum.
     pub(crate) fn verify(&self, frame: &[u8]) -> Result<(), DecodeError> {
-        let found = checksum(frame);
-        if found == self.crc {
-            Ok(())
-        } else {
-            Err(DecodeError::Checksum {
-                found,
-                expected: self.crc,
-            })
+        let (found, expected) = (checksum(frame), self.crc);
+        if found != expected {
+            return Err(DecodeError::Checksum { found, expected });
         }
+        Ok(())
     }
 
     /// Writes the header into the first [`HEADER_LEN`] bytes of `frame`, which the body follows. The body must be

@@ -14,10 +14,10 @@ use raft_core::{
     PreVoteResponse, ReadIndex, ReadIndexResponse, RequestVote, TimeoutNow, VoteResponse,
 };
 
-use super::field::{Field, body, put_body, take_body};
+use super::field::{Field, Reader, body, put_body, put_list, take_body};
 use super::header::{HANDSHAKE_VERSION, VERSION_MIN};
 use super::{Frame, MANAGE_LEN_MAX, MANAGED_LEN_MAX, entries, proposals};
-use crate::{DecodeError, EncodeError, INQUIRY_ANSWER_LEN_MAX, INQUIRY_LEN_MAX};
+use crate::{DecodeError, EncodeError, INQUIRY_ANSWER_LEN_MAX, INQUIRY_LEN_MAX, ITEMS_MAX};
 
 macro_rules! kinds {
     ($($(#[$doc:meta])* $name:ident = $number:literal,)*) => {
@@ -203,7 +203,7 @@ macro_rules! frames {
                         entries::check_response(message)
                     }
                     Self::Forward(_) => Ok(()),
-                    Self::Answers(answers) => proposals::check_answers(answers),
+                    Self::Answers(answers) => answers.iter().try_for_each(proposals::check_answer),
                 }
             }
 
@@ -217,8 +217,8 @@ macro_rules! frames {
                     Self::Raft(Message::Durable(DurableMessage::AppendResponse(message))) => {
                         entries::put_response(message, body)
                     }
-                    Self::Forward(proposals) => proposals::put(proposals, body),
-                    Self::Answers(answers) => proposals::put_answers(answers, body),
+                    Self::Forward(proposals) => put_list(proposals, body, put_body),
+                    Self::Answers(answers) => put_list(answers, body, proposals::put_answer),
                 }
             }
 
@@ -231,11 +231,17 @@ macro_rules! frames {
                         let ($($field),*) = take_body(kind, body)?;
                         Self::$frame { $($field),* }
                     })*
-                    FrameKind::AppendEntries => Self::Raft(entries::take(body)?),
-                    FrameKind::AppendAccepted => Self::Raft(entries::take_accepted(body)?),
-                    FrameKind::AppendRejected => Self::Raft(entries::take_rejected(body)?),
-                    FrameKind::Forward => Self::Forward(proposals::take(body)?),
-                    FrameKind::Answers => Self::Answers(proposals::take_answers(body)?),
+                    FrameKind::AppendEntries => Self::Raft(Reader::read_all(kind, body, entries::take)?),
+                    FrameKind::AppendAccepted | FrameKind::AppendRejected => {
+                        Self::Raft(entries::take_response(kind, body)?)
+                    }
+                    FrameKind::Forward => {
+                        Self::Forward(Reader::read_all(kind, body, |reader| reader.list(ITEMS_MAX, Reader::fields))?)
+                    }
+                    FrameKind::Answers => {
+                        let answers = |reader: &mut Reader<'_>| reader.list(ITEMS_MAX, proposals::take_answer);
+                        Self::Answers(Reader::read_all(kind, body, answers)?)
+                    }
                     FrameKind::Hello
                     | FrameKind::SnapshotHello
                     | FrameKind::UrgentHello

@@ -4,7 +4,7 @@
 //! |---|---|
 //! | `kind` | every kind of frame, and the fields of the messages: the place to add a message |
 //! | `field` | the types of fields, each with its encoding and its valid values |
-//! | `entries`, `proposals` | the frames that are encoded by hand, because many of them are sent |
+//! | `entries`, `proposals` | the frames with lists: log entries, forwarded proposals and their answers |
 //! | `header`, `encode`, `decode` | from frames to bytes and back |
 //! | `outgoing` | a frame for one peer, encoded or not |
 

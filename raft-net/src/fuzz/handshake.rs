@@ -195,7 +195,7 @@ impl Node {
     }
 
     fn register(&mut self, side: Side, kind: FrameKind, theirs: &Introduction) {
-        let purpose = Purpose::of(kind);
+        let purpose = Purpose::of(kind).unwrap_or(Purpose::Main);
         let closer = Closer::child_of(&CancellationToken::new());
         let registration = match self.local.register(side, purpose, theirs, None, &closer) {
             Ok(registration) => registration,

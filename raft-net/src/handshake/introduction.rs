@@ -77,7 +77,7 @@ impl Field for Address {
     }
 
     fn take(body: &mut Reader<'_>) -> Result<Self, DecodeError> {
-        let address: &str = body.value()?;
+        let address: &str = body.slice()?;
         if !is_address(address) {
             let len = address.len();
             return Err(DecodeError::Address { len });

@@ -51,6 +51,17 @@ pub(crate) enum HandshakeError {
     Ended(DisconnectReason),
 }
 
+impl HandshakeError {
+    /// Returns the refusal that this error amounts to, or the reason why the connection has ended without one.
+    pub(crate) fn into_refusal(self) -> Result<Refusal, DisconnectReason> {
+        match self {
+            Self::Refused(refusal) => Ok(refusal),
+            Self::Malformed(error) => Ok(Refusal::malformed(&error)),
+            Self::Ended(reason) => Err(reason),
+        }
+    }
+}
+
 impl<E: Into<DisconnectReason>> From<E> for HandshakeError {
     fn from(error: E) -> Self {
         match error.into() {
@@ -85,21 +96,10 @@ pub(crate) async fn read_welcome(
     decoder: &mut FrameDecoder,
 ) -> Result<Introduction, HandshakeError> {
     let frame = read_frame(stream, decoder).await?;
-    let decoded = match frame.kind {
-        FrameKind::Welcome => Introduction::decode(&frame),
-        FrameKind::Refuse => return Err(HandshakeError::Refused(Refusal::decode(&frame)?)),
-        kind => Err(DecodeError::OutOfPlace { kind }),
-    };
-    Ok(decoded?)
-}
-
-/// Decodes the first frame of a connection, which must be a hello.
-pub(crate) fn decode_hello(frame: &RawFrame) -> Result<Introduction, DecodeError> {
     match frame.kind {
-        FrameKind::Hello | FrameKind::UrgentHello | FrameKind::SnapshotHello => {
-            Introduction::decode(frame)
-        }
-        kind => Err(DecodeError::OutOfPlace { kind }),
+        FrameKind::Welcome => Ok(Introduction::decode(&frame)?),
+        FrameKind::Refuse => Err(HandshakeError::Refused(Refusal::decode(&frame)?)),
+        kind => Err(DecodeError::OutOfPlace { kind }.into()),
     }
 }
 

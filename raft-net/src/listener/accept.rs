@@ -17,13 +17,15 @@ use tracing::Instrument;
 
 use super::limiter::{ConnectionLimiter, ConnectionPermit};
 use super::sockets::{OpenSockets, Sockets};
-use crate::handshake::HandshakeError;
+use crate::handshake::{HandshakeError, Introduction, read_frame};
+use crate::inquiry::{Inquiries, Response};
+use crate::local::Purpose;
 use crate::log_limit::LogRateLimiter;
 use crate::tls::TlsHandshakeError;
 use crate::transport::close::Closer;
 use crate::transport::in_process::{IN_PROCESS_ADDRESS, InProcessListener};
 use crate::transport::stream::{Stream, begins_with_tls};
-use crate::{DisconnectReason, Limits, Refusal, Tls};
+use crate::{DecodeError, DisconnectReason, FrameDecoder, FrameKind, Limits, Refusal, Tls};
 
 /// How long to wait after `accept` has failed, for example because there are too many open files.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
@@ -158,13 +160,24 @@ pub(crate) async fn watch_files(tls: Option<&Tls>) -> std::convert::Infallible {
     }
 }
 
-/// Begins an accepted connection, with TLS if this node uses it. The caller sets a deadline.
+/// The first frame of an accepted connection.
+pub(super) enum FirstFrame {
+    Hello(Purpose, Box<Introduction>),
+    /// An inquiry, with the response of this node.
+    Inquiry(Response),
+}
+
+/// Completes the TLS handshake if this node uses TLS, and reads the first frame. If it is an inquiry, this also waits
+/// for the response. The caller sets a deadline.
 ///
 /// `slot` contains the stream whenever frames can be sent: not during a TLS handshake, nor after a failed one.
-pub(crate) async fn begin<'a>(
+pub(super) async fn read_first_frame<'a>(
     slot: &'a mut Option<Stream>,
+    decoder: &mut FrameDecoder,
     tls: Option<&Tls>,
-) -> Result<&'a mut Stream, HandshakeError> {
+    inquiries: &Inquiries,
+    remote: SocketAddr,
+) -> Result<(&'a mut Stream, FirstFrame), HandshakeError> {
     let stream = match (tls, slot.take()) {
         (Some(tls), Some(Stream::Plain(socket))) => match tls.accept(socket).await {
             Ok(stream) => slot.insert(stream),
@@ -186,13 +199,24 @@ pub(crate) async fn begin<'a>(
     {
         return Err(HandshakeError::Refused(Refusal::NoTls));
     }
-    Ok(stream)
+    let frame = read_frame(stream, decoder).await?;
+    let first = match frame.kind {
+        FrameKind::Visit => {
+            let certificate = stream.peer_certificate();
+            FirstFrame::Inquiry(inquiries.receive(&frame, remote, certificate).await?)
+        }
+        kind => {
+            let purpose = Purpose::of(kind).ok_or(DecodeError::OutOfPlace { kind })?;
+            FirstFrame::Hello(purpose, Introduction::decode(&frame)?.into())
+        }
+    };
+    Ok((stream, first))
 }
 
-/// The refusal for a handshake that exceeds [`Limits::handshake_timeout`].
-pub(crate) fn too_slow(limits: &Limits) -> Refusal {
+/// The error for a handshake that exceeds [`Limits::handshake_timeout`].
+pub(crate) fn too_slow(limits: &Limits) -> HandshakeError {
     let limit_ms = u64::try_from(limits.handshake_timeout.as_millis()).unwrap_or(u64::MAX);
-    Refusal::Slow { limit_ms }
+    HandshakeError::Refused(Refusal::Slow { limit_ms })
 }
 
 /// Sends a refusal if that is possible without waiting, and closes the connection.

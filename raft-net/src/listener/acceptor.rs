@@ -16,11 +16,11 @@ use super::connection::Connection;
 use super::limiter::ConnectionPermit;
 use crate::inquiry::Inquiries;
 use crate::local::Purpose;
-use crate::lock::lock;
 use crate::log_limit::{LogRateLimiter, RepeatFilter};
 use crate::snapshot::Receptions;
 use crate::transport::close::Closer;
 use crate::transport::stream::Stream;
+use crate::util::lock;
 use crate::{
     DisconnectReason, Inbound, Limits, ListenerStats, LocalNode, PeerEvent, Recipients, Refusal,
     SnapshotReceiver,

@@ -3,27 +3,25 @@
 //! Invariant: frames are delivered only while the connection is registered.
 
 use std::cell::Cell;
+use std::convert::identity;
 use std::net::SocketAddr;
 use std::time::Duration;
 
 use raft_core::NodeId;
 use tokio::time::timeout;
 
-use super::accept::{ConnectionHandler, begin, too_slow};
+use super::accept::{ConnectionHandler, FirstFrame, read_first_frame, too_slow};
 use super::acceptor::Acceptor;
 use super::limiter::ConnectionPermit;
-use crate::frame::RawFrame;
-use crate::handshake::{
-    Extra, HandshakeError, Introduction, decode_hello, read_confirm, read_frame, write_frame,
-};
+use crate::handshake::{HandshakeError, Introduction, read_confirm, write_frame};
 use crate::inquiry::Response;
 use crate::local::{Purpose, Registration, Side};
-use crate::random::random_u64;
 use crate::snapshot::IncomingSnapshot;
 use crate::transport::close::Closer;
 use crate::transport::socket::{DRAIN_LEN_MAX, configure, write_last};
 use crate::transport::stream::Stream;
-use crate::{DisconnectReason, FrameDecoder, FrameKind, PeerEvent, Refusal};
+use crate::util::random_u64;
+use crate::{DisconnectReason, FrameDecoder, FrameKind, PeerEvent};
 
 /// How long the end of the main connection is not reported while the urgent one still exists.
 const URGENT_END_TIMEOUT: Duration = Duration::from_millis(500);
@@ -65,13 +63,10 @@ impl Connection<'_> {
         }
         let mut decoder = FrameDecoder::for_handshake(limits);
         let mut slot = Some(stream);
-        let handshake = timeout(
-            limits.handshake_timeout,
-            self.handshake(&mut slot, &mut decoder),
-        );
-        let begun = match self.closer.run(async { Ok(handshake.await) }).await {
-            Ok(Ok(begun)) => begun,
-            Ok(Err(_)) => Err(HandshakeError::Refused(too_slow(limits)).into()),
+        let handshake = self.handshake(&mut slot, &mut decoder);
+        let handshake = timeout(limits.handshake_timeout, handshake);
+        let begun = match self.closer.run(handshake).await {
+            Ok(begun) => begun.unwrap_or_else(|_| Err(too_slow(limits).into())),
             Err(DisconnectReason::Evicted) => {
                 acceptor.refuse(slot, self.remote);
                 return DisconnectReason::Evicted;
@@ -89,7 +84,7 @@ impl Connection<'_> {
             (Ok(Begun::Inquiry(response)), Some(stream)) => {
                 acceptor.stats().visits += 1;
                 let sent = self.closer.run(response.send(stream, limits)).await;
-                sent.err().unwrap_or(DisconnectReason::Closed)
+                sent.flatten().err().unwrap_or(DisconnectReason::Closed)
             }
             (Ok(_), None) => DisconnectReason::Closed,
             (Err(failure), slot) => self.refuse(slot, failure).await,
@@ -97,33 +92,19 @@ impl Connection<'_> {
     }
 
     /// Waits for the first frame, and completes the handshake or waits for the response. The caller sets a deadline.
-    /// `slot` is that of [`begin`].
+    /// For `slot`, see [`read_first_frame`].
     async fn handshake(
         &self,
         slot: &mut Option<Stream>,
         decoder: &mut FrameDecoder,
     ) -> Result<Begun, Failure> {
-        let stream = begin(slot, self.acceptor.local.tls()).await?;
-        let frame = read_frame(stream, decoder).await?;
-        if frame.kind == FrameKind::Visit {
-            let inquiries = &self.acceptor.inquiries;
-            let certificate = stream.peer_certificate();
-            let response = inquiries.receive(&frame, self.remote, certificate).await?;
-            return Ok(Begun::Inquiry(response));
-        }
-        self.accept_peer(stream, decoder, &frame).await
-    }
-
-    async fn accept_peer(
-        &self,
-        stream: &mut Stream,
-        decoder: &mut FrameDecoder,
-        hello: &RawFrame,
-    ) -> Result<Begun, Failure> {
-        let local = &self.acceptor.local;
-        let limits = &self.acceptor.limits;
-        let theirs = decode_hello(hello)?;
-        let purpose = Purpose::of(hello.kind);
+        let (local, limits) = (&self.acceptor.local, &self.acceptor.limits);
+        let inquiries = &self.acceptor.inquiries;
+        let first = read_first_frame(slot, decoder, local.tls(), inquiries, self.remote);
+        let (stream, purpose, theirs) = match first.await? {
+            (_, FirstFrame::Inquiry(response)) => return Ok(Begun::Inquiry(response)),
+            (stream, FirstFrame::Hello(purpose, theirs)) => (stream, purpose, theirs),
+        };
         let failure = |error| Failure {
             peer: Some(theirs.from),
             error,
@@ -131,15 +112,9 @@ impl Connection<'_> {
         let refused = |refusal| failure(HandshakeError::Refused(refusal));
         let validated = local.validate(Side::Accepted, &theirs, stream.peer_certificate());
         validated.map_err(refused)?;
-        let ours = local.introduction(theirs.from);
+        let mut ours = local.introduction(theirs.from);
         let nonce = random_u64() | 1;
-        let ours = Introduction {
-            extra: Extra {
-                nonce,
-                ..ours.extra
-            },
-            ..ours
-        };
+        ours.extra.nonce = nonce;
         let written = write_frame(stream, ours.encode(FrameKind::Welcome, limits)).await;
         written.map_err(HandshakeError::Ended)?;
         // Before the nonce has returned, the hello may be a replay. It must not replace the peer's connection.
@@ -148,16 +123,15 @@ impl Connection<'_> {
         let certificate = stream.peer_certificate();
         let registered = local.register(Side::Accepted, purpose, &theirs, certificate, self.closer);
         let registration = registered.map_err(refused)?;
-        Ok(Begun::Peer(registration, purpose, Box::new(theirs)))
+        Ok(Begun::Peer(registration, purpose, theirs))
     }
 
     /// Closes a connection that was not established, and tells the other side the reason if possible.
     async fn refuse(&self, stream: Option<Stream>, failure: Failure) -> DisconnectReason {
         let acceptor = self.acceptor;
-        let refusal = match failure.error {
-            HandshakeError::Refused(refusal) => refusal,
-            HandshakeError::Malformed(error) => Refusal::malformed(&error),
-            HandshakeError::Ended(reason) => {
+        let refusal = match failure.error.into_refusal() {
+            Ok(refusal) => refusal,
+            Err(reason) => {
                 acceptor.stats().broken += 1;
                 tracing::debug!(%reason, "the connection ended during the handshake");
                 return reason;
@@ -172,10 +146,9 @@ impl Connection<'_> {
             if let Some(event) = event {
                 let _ = acceptor.events.send(event).await;
             }
-            Err::<(), _>(DisconnectReason::Refused(refusal))
+            DisconnectReason::Refused(refusal)
         };
-        let ended = self.closer.run(refuse).await;
-        ended.err().unwrap_or(DisconnectReason::Stopped)
+        self.closer.run(refuse).await.unwrap_or_else(identity)
     }
 
     /// Handles an established connection until it ends.
@@ -188,11 +161,7 @@ impl Connection<'_> {
         theirs: &Introduction,
     ) -> DisconnectReason {
         let acceptor = self.acceptor;
-        let replaced = async {
-            registration.wait_for_replaced().await;
-            Ok(())
-        };
-        if let Err(reason) = self.closer.run(replaced).await {
+        if let Err(reason) = self.closer.run(registration.wait_for_replaced()).await {
             return reason;
         }
         if purpose == Purpose::Snapshot {
@@ -228,7 +197,7 @@ impl Connection<'_> {
             }
             self.receive(&mut stream, &mut decoder, theirs).await
         };
-        let ended: Result<(), DisconnectReason> = self.closer.run(frames).await;
+        let ended = self.closer.run(frames).await.flatten();
         let reason = ended.err().unwrap_or(DisconnectReason::Stopped);
         if is_main && reason.is_reset() {
             self.wait_for_urgent_end(peer).await;
@@ -243,7 +212,7 @@ impl Connection<'_> {
             return;
         };
         // If the urgent connection still exists after the timeout, the peer is alive.
-        let wait = async { Ok(timeout(URGENT_END_TIMEOUT, ended.cancelled()).await) };
+        let wait = timeout(URGENT_END_TIMEOUT, ended.cancelled());
         let _ = self.closer.run(wait).await;
     }
 }

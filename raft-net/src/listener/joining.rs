@@ -16,16 +16,17 @@ use tokio::time::timeout;
 use tokio_util::sync::{CancellationToken, DropGuard};
 use tracing::Instrument;
 
-use super::accept::{ConnectionHandler, accept, begin, refuse_at_once, too_slow, watch_files};
+use super::accept::{
+    ConnectionHandler, FirstFrame, accept, read_first_frame, refuse_at_once, too_slow, watch_files,
+};
 use super::limiter::ConnectionPermit;
-use crate::handshake::{HandshakeError, decode_hello, read_frame};
+use crate::handshake::HandshakeError;
 use crate::inquiry::{Inquiries, Response};
 use crate::transport::close::Closer;
 use crate::transport::socket::{DRAIN_LEN_MAX, configure, write_last};
 use crate::transport::stream::Stream;
 use crate::{
-    BoundListener, DisconnectReason, FrameDecoder, FrameKind, Inquiry, Limits, ListenError,
-    Refusal, Tls,
+    BoundListener, DisconnectReason, FrameDecoder, Inquiry, Limits, ListenError, Refusal, Tls,
 };
 
 /// A member has tried to connect to this node, which has no id yet.
@@ -115,20 +116,18 @@ struct JoiningNode {
 }
 
 impl JoiningNode {
-    /// Waits for the first frame, and for the response if it is an inquiry. `slot` is that of [`begin`].
+    /// Waits for the first frame, and for the response if it is an inquiry. For `slot`, see [`read_first_frame`].
     async fn receive(
         &self,
         slot: &mut Option<Stream>,
         decoder: &mut FrameDecoder,
         remote: SocketAddr,
     ) -> Result<Response, HandshakeError> {
-        let stream = begin(slot, self.tls.as_ref()).await?;
-        let frame = read_frame(stream, decoder).await?;
-        if frame.kind == FrameKind::Visit {
-            let certificate = stream.peer_certificate();
-            return self.inquiries.receive(&frame, remote, certificate).await;
-        }
-        let theirs = decode_hello(&frame)?;
+        let first = read_first_frame(slot, decoder, self.tls.as_ref(), &self.inquiries, remote);
+        let theirs = match first.await?.1 {
+            FirstFrame::Inquiry(response) => return Ok(response),
+            FirstFrame::Hello(_, theirs) => theirs,
+        };
         // If the channel is full, this attempt is not reported, but the member tries again.
         let _ = self.attempts.try_send(ConnectionAttempt {
             from: theirs.from,
@@ -142,7 +141,7 @@ impl JoiningNode {
 
     /// Sends the response or the refusal, and closes the connection.
     async fn respond(&self, stream: Option<Stream>, received: Result<Response, HandshakeError>) {
-        let refusal = match received {
+        let refusal = match received.map_err(HandshakeError::into_refusal) {
             Ok(response) => {
                 if let Some(stream) = stream
                     && let Err(reason) = response.send(stream, &self.limits).await
@@ -151,9 +150,8 @@ impl JoiningNode {
                 }
                 return;
             }
-            Err(HandshakeError::Refused(refusal)) => refusal,
-            Err(HandshakeError::Malformed(error)) => Refusal::malformed(&error),
-            Err(HandshakeError::Ended(reason)) => {
+            Err(Ok(refusal)) => refusal,
+            Err(Err(reason)) => {
                 tracing::debug!(%reason, "the connection ended before a request arrived");
                 return;
             }
@@ -191,17 +189,12 @@ impl ConnectionHandler for JoiningNode {
         let mut slot = Some(stream);
         let limit = self.limits.handshake_timeout;
         let receive = timeout(limit, self.receive(&mut slot, &mut decoder, remote));
-        let received = match closer.run(async { Ok(receive.await) }).await {
-            Ok(Ok(received)) => received,
-            Ok(Err(_)) => Err(HandshakeError::Refused(too_slow(&self.limits))),
+        let received = match closer.run(receive).await {
+            Ok(received) => received.unwrap_or_else(|_| Err(too_slow(&self.limits))),
             Err(DisconnectReason::Evicted) => return self.refuse(slot, remote),
             Err(_) => return,
         };
-        let respond = async {
-            self.respond(slot, received).await;
-            Ok(())
-        };
-        let _: Result<(), DisconnectReason> = closer.run(respond).await;
+        let _ = closer.run(self.respond(slot, received)).await;
         drop(permit);
     }
 }

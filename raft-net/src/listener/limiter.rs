@@ -10,8 +10,8 @@ use std::net::IpAddr;
 use std::sync::{Arc, Mutex, MutexGuard};
 
 use crate::Limits;
-use crate::lock::lock;
 use crate::transport::close::{CloseReason, Closer};
+use crate::util::lock;
 
 /// Counts the accepted connections of a listener. Clones share the numbers.
 #[derive(Clone, Debug, Default)]

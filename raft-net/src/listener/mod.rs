@@ -265,9 +265,9 @@ async fn run(socket: Socket, acceptor: &Arc<Acceptor>, stop: &CancellationToken)
     tokio::select! {
         biased;
         ended = accept(socket, acceptor, stop) => ended?,
-        never = acceptor.receptions.expire() => match never {},
+        never = acceptor.receptions.interrupted.expire() => match never {},
         never = watch_files(acceptor.local.tls()) => match never {},
     }
-    acceptor.receptions.close().await;
+    acceptor.receptions.interrupted.close().await;
     Ok(())
 }

@@ -8,10 +8,10 @@ use raft_core::NodeId;
 use rustls::pki_types::CertificateDer;
 use tokio_util::sync::CancellationToken;
 
-use super::{LocalNode, Purpose, Side, State};
+use super::{LocalNode, State};
 use crate::handshake::Introduction;
 use crate::transport::close::{CloseReason, Closer};
-use crate::{PeerHello, Refusal};
+use crate::{FrameKind, PeerHello, Refusal};
 
 /// An established connection.
 #[derive(Debug)]
@@ -151,5 +151,42 @@ impl Drop for Registration {
     fn drop(&mut self) {
         self.local.state().remove_connection(self.id);
         self.ended.cancel();
+    }
+}
+
+/// Which side has opened a connection.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Side {
+    /// This node, to reach the node with this id.
+    Dialled(NodeId),
+    /// The peer.
+    Accepted,
+}
+
+/// What a connection is used for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Purpose {
+    /// All frames but those of the other purposes. A peer counts as connected while this connection exists.
+    Main,
+    /// Votes and heartbeats.
+    Urgent,
+    /// A single snapshot.
+    Snapshot,
+}
+
+impl Purpose {
+    /// The purpose of a connection that begins with this kind of frame, or `None` if the frame is not a hello.
+    pub(crate) fn of(kind: FrameKind) -> Option<Self> {
+        let all = [Self::Main, Self::Urgent, Self::Snapshot];
+        all.into_iter().find(|purpose| purpose.hello() == kind)
+    }
+
+    /// The kind of hello with which a connection of this purpose begins.
+    pub(crate) fn hello(self) -> FrameKind {
+        match self {
+            Self::Main => FrameKind::Hello,
+            Self::Urgent => FrameKind::UrgentHello,
+            Self::Snapshot => FrameKind::SnapshotHello,
+        }
     }
 }

@@ -21,7 +21,6 @@
 
 mod claims;
 mod connections;
-mod purpose;
 mod validate;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -33,15 +32,14 @@ use tokio_util::sync::CancellationToken;
 
 use crate::frame::header::{VERSION_MAX, VERSION_MIN};
 use crate::handshake::{Address, Extra, Introduction};
-use crate::lock::lock;
-use crate::random::random_u64;
+use crate::util::lock;
+use crate::util::random_u64;
 use crate::{Abilities, Tls, TlsName, TlsStats};
 use claims::Claims;
 use connections::Connection;
 
 pub use claims::{Claim, DiskState};
-pub(crate) use connections::Registration;
-pub(crate) use purpose::{Purpose, Side};
+pub(crate) use connections::{Purpose, Registration, Side};
 #[cfg(any(test, feature = "fuzzing"))]
 pub(crate) use validate::PROVISIONAL_PEERS_MAX;
 

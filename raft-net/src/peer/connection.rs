@@ -17,18 +17,17 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::time::MissedTickBehavior;
 use tokio_util::sync::CancellationToken;
 
-use super::backoff::Backoff;
 use super::queue::{OpenQueue, Ping, Queue};
-use crate::dial::{dial, handshake};
+use crate::dial::{Connection, ConnectionError, connect_peer};
 use crate::frame::field::take_body;
-use crate::handshake::{HandshakeError, read_frame};
-use crate::local::{Purpose, Registration};
+use crate::handshake::read_frame;
+use crate::local::Purpose;
 use crate::transport::close::Closer;
 use crate::transport::socket::write_both;
-use crate::transport::stream::Stream;
+use crate::util::random_u64;
 use crate::{
-    DecodeError, DialError, DisconnectReason, EncodedFrame, FrameDecoder, FrameEncoder, FrameKind,
-    Limits, LocalNode, PeerHello, Refusal,
+    DecodeError, DisconnectReason, EncodedFrame, FrameDecoder, FrameEncoder, FrameKind, Limits,
+    LocalNode, Refusal,
 };
 
 /// After a connection that existed for this time, the next attempt to connect follows without a delay.
@@ -37,14 +36,6 @@ pub(super) const STABLE_AFTER: Duration = Duration::from_secs(1);
 const COPIED_LEN_MAX: usize = 16 << 10;
 /// The size of the buffer.
 const BUFFER_LEN_MAX: usize = 64 << 10;
-
-/// How an attempt to connect, or the connection, ended.
-#[derive(Debug)]
-pub(super) enum Outcome {
-    Unreachable(DialError),
-    Refused(Refusal),
-    Lost(DisconnectReason),
-}
 
 /// One of the two links to a peer, connected or not.
 #[derive(Clone, Debug)]
@@ -56,49 +47,15 @@ pub(super) struct Link {
     pub(super) queue: Arc<Queue>,
 }
 
-/// A connection after its handshake.
-pub(super) struct Connection {
-    stream: Stream,
-    decoder: FrameDecoder,
-    registration: Registration,
-    pub(super) hello: PeerHello,
-}
-
 impl Link {
     /// Connects to `address`, and completes the handshake.
     pub(super) async fn connect(
         &self,
         address: &str,
         closer: &Closer,
-    ) -> Result<Connection, Outcome> {
-        let dial = async { Ok(dial(address, &self.limits).await) };
-        let dialled = closer.run(dial).await.map_err(Outcome::Lost)?;
-        let stream = dialled.map_err(Outcome::Unreachable)?;
-        let mut decoder = FrameDecoder::for_handshake(&self.limits);
-        let handshake = handshake(
-            self.peer,
-            self.purpose,
-            &self.local,
-            &self.limits,
-            stream,
-            &mut decoder,
-            closer,
-        );
-        let (stream, mut registration, hello) = handshake.await.map_err(|error| match error {
-            HandshakeError::Refused(refusal) => Outcome::Refused(refusal),
-            HandshakeError::Malformed(error) => Outcome::Refused(Refusal::malformed(&error)),
-            HandshakeError::Ended(source) => Outcome::Unreachable(DialError::Handshake {
-                address: address.to_owned(),
-                source,
-            }),
-        })?;
-        registration.wait_for_replaced().await;
-        Ok(Connection {
-            stream,
-            decoder,
-            registration,
-            hello,
-        })
+    ) -> Result<Connection, ConnectionError> {
+        let (local, limits) = (&self.local, &self.limits);
+        connect_peer(self.peer, address, self.purpose, local, limits, closer).await
     }
 
     /// Opens the queue until the returned value is dropped.
@@ -238,12 +195,11 @@ pub(super) async fn keep_connected(link: Link, address: String, stop: Cancellati
             Ok(mut connection) => {
                 tracing::debug!(%address, "opened the connection for votes and heartbeats");
                 let (_open, since) = (link.open(&connection), Instant::now());
-                let run = async { Err::<(), _>(link.run(&mut connection).await) };
-                let ended = closer.run(run).await;
+                let (Ok(reason) | Err(reason)) = closer.run(link.run(&mut connection)).await;
                 if since.elapsed() > STABLE_AFTER {
                     backoff.reset();
                 }
-                Outcome::Lost(ended.err().unwrap_or(DisconnectReason::Stopped))
+                ConnectionError::Lost(reason)
             }
             Err(outcome) => outcome,
         };
@@ -253,5 +209,59 @@ pub(super) async fn keep_connected(link: Link, address: String, stop: Cancellati
             "the connection for votes and heartbeats is closed"
         );
         tokio::time::sleep(backoff.next()).await;
+    }
+}
+
+/// The delay before the next attempt to connect.
+///
+/// The delay is random, so that nodes that have lost the same peer do not connect to it at the same time. Its upper
+/// limit doubles with each failure, up to [`Limits::backoff_max`].
+#[derive(Debug)]
+pub(crate) struct Backoff {
+    min: Duration,
+    max: Duration,
+    upper: Duration,
+}
+
+impl Backoff {
+    pub(crate) fn new(limits: &Limits) -> Self {
+        Self {
+            min: limits.backoff_min,
+            max: limits.backoff_max.max(limits.backoff_min),
+            upper: limits.backoff_min,
+        }
+    }
+
+    /// Returns the delay before the next attempt.
+    pub(crate) fn next(&mut self) -> Duration {
+        let upper = self.upper;
+        self.upper = upper.saturating_mul(2).min(self.max);
+        let nanos = u64::try_from(upper.as_nanos()).unwrap_or(u64::MAX);
+        Duration::from_nanos(random_u64() % nanos.saturating_add(1).max(1))
+    }
+
+    /// Starts again with the shortest delay, after a stable connection.
+    pub(crate) fn reset(&mut self) {
+        self.upper = self.min;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn delays_stay_below_an_upper_end_that_doubles_up_to_the_bound() {
+        let limits = Limits {
+            backoff_min: Duration::from_millis(20),
+            backoff_max: Duration::from_millis(50),
+            ..Limits::default()
+        };
+        let mut backoff = Backoff::new(&limits);
+        for upper in [20, 40, 50, 50] {
+            assert!(backoff.next() <= Duration::from_millis(upper));
+        }
+        backoff.reset();
+        assert!(backoff.next() <= Duration::from_millis(20));
     }
 }

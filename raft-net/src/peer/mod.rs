@@ -13,7 +13,6 @@
 //! | `connection` | the main or the urgent connection to the peer |
 //! | `queue`, `sender` | the frames that wait for the peer, and the handle that adds them |
 
-mod backoff;
 mod connection;
 pub(crate) mod queue;
 mod sender;
@@ -32,13 +31,13 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::AbortOnDropHandle;
 use tracing::Instrument;
 
+use crate::dial::ConnectionError;
 use crate::local::Purpose;
 use crate::log_limit::RepeatFilter;
-use crate::random::random_u64;
 use crate::transport::close::Closer;
+use crate::util::random_u64;
 use crate::{DialError, DisconnectReason, Limits, LocalNode, PeerEvent, Refusal};
-use backoff::Backoff;
-use connection::{Link, Outcome, STABLE_AFTER, keep_connected};
+use connection::{Backoff, Link, STABLE_AFTER, keep_connected};
 use queue::Queue;
 
 pub use sender::{PeerSender, SendError};
@@ -186,11 +185,11 @@ impl Connector {
             if self.stop.is_cancelled() {
                 return;
             }
-            let outcome = outcome.unwrap_or(Outcome::Lost(DisconnectReason::Panicked));
+            let outcome = outcome.unwrap_or(ConnectionError::Lost(DisconnectReason::Panicked));
             // A subscriber of the log can panic, too. The event is sent nevertheless.
             catch_panic(async { self.log(&outcome, &mut repeats) }).await;
             if catch_panic(self.report(outcome)).await.is_none() {
-                catch_panic(self.report(Outcome::Lost(DisconnectReason::Panicked))).await;
+                catch_panic(self.report(ConnectionError::Lost(DisconnectReason::Panicked))).await;
             }
             let mut delay = backoff.next();
             if let Some(at) = self.connected_at.get() {
@@ -223,10 +222,10 @@ impl Connector {
     }
 
     /// Connects both links, and returns when the main one has ended.
-    async fn attempt(&self, closer: &Closer) -> Outcome {
+    async fn attempt(&self, closer: &Closer) -> ConnectionError {
         let main = &self.main;
         if self.address.is_empty() {
-            return Outcome::Unreachable(DialError::NoAddress);
+            return ConnectionError::Unreachable(DialError::NoAddress);
         }
         let mut connection = match main.connect(&self.address, closer).await {
             Ok(connection) => connection,
@@ -243,36 +242,36 @@ impl Connector {
             // If the recipient is gone, the connection stays nevertheless.
             let connected = PeerEvent::Connected { peer, hello };
             let _ = self.events.send(connected).await;
-            Err::<(), _>(main.run(&mut connection).await)
+            main.run(&mut connection).await
         };
-        let ended = closer.run(run).await;
+        let (Ok(reason) | Err(reason)) = closer.run(run).await;
         drop((open, connection));
         urgent.abort();
         // This is an error, because the task was aborted or has panicked. In both cases it has ended.
         let _ = urgent.await;
-        Outcome::Lost(ended.err().unwrap_or(DisconnectReason::Stopped))
+        ConnectionError::Lost(reason)
     }
 
-    async fn report(&self, outcome: Outcome) {
+    async fn report(&self, outcome: ConnectionError) {
         #[cfg(test)]
         crate::tests::panic_if_requested(crate::tests::Panic::Report);
         let peer = self.main.peer;
         let event = match outcome {
-            Outcome::Refused(reason) => {
+            ConnectionError::Refused(reason) => {
                 self.main.queue.refused();
                 PeerEvent::Refused { peer, reason }
             }
-            Outcome::Unreachable(reason) => PeerEvent::Unreachable {
+            ConnectionError::Unreachable(reason) => PeerEvent::Unreachable {
                 peer,
                 refused: self.address == self.last_connected && is_refused(&reason),
                 reason,
             },
-            Outcome::Lost(reason) if self.connected_at.get().is_some() => PeerEvent::Lost {
+            ConnectionError::Lost(reason) if self.connected_at.get().is_some() => PeerEvent::Lost {
                 peer,
                 reset: reason.is_reset(),
                 reason,
             },
-            Outcome::Lost(source) => PeerEvent::Unreachable {
+            ConnectionError::Lost(source) => PeerEvent::Unreachable {
                 peer,
                 refused: false,
                 reason: DialError::Handshake {
@@ -287,41 +286,43 @@ impl Connector {
         }
     }
 
-    fn log(&self, outcome: &Outcome, repeats: &mut RepeatFilter) {
+    fn log(&self, outcome: &ConnectionError, repeats: &mut RepeatFilter) {
         #[cfg(test)]
         crate::tests::panic_if_requested(crate::tests::Panic::Log);
         let address = &self.address;
         let now = Instant::now();
         match outcome {
-            Outcome::Unreachable(error)
+            ConnectionError::Unreachable(error)
                 if self.lost_at.get().is_some_and(|at| now - at < RESTART_TIME) =>
             {
                 tracing::debug!(%error, "cannot reach the peer");
             }
-            Outcome::Unreachable(error) => {
+            ConnectionError::Unreachable(error) => {
                 if let Some(suppressed) = repeats.allow(now, error.to_string()) {
                     tracing::info!(%error, suppressed, "cannot reach the peer");
                 }
             }
-            Outcome::Refused(reason @ Refusal::Joining) => {
+            ConnectionError::Refused(reason @ Refusal::Joining) => {
                 tracing::debug!(%address, %reason, "the connection was refused");
             }
             // Another node has taken this peer's place, or this node was removed, and one of the two does not know it
             // yet.
-            Outcome::Refused(reason @ (Refusal::NotMe { .. } | Refusal::Removed { .. })) => {
+            ConnectionError::Refused(
+                reason @ (Refusal::NotMe { .. } | Refusal::Removed { .. }),
+            ) => {
                 if let Some(suppressed) = repeats.allow(now, reason.to_string()) {
                     tracing::info!(%address, %reason, suppressed, "the connection was refused");
                 }
             }
-            Outcome::Refused(reason) => {
+            ConnectionError::Refused(reason) => {
                 if let Some(suppressed) = repeats.allow(now, reason.to_string()) {
                     tracing::warn!(%address, %reason, suppressed, "the connection was refused");
                 }
             }
-            Outcome::Lost(reason @ DisconnectReason::Panicked) => {
+            ConnectionError::Lost(reason @ DisconnectReason::Panicked) => {
                 tracing::error!(%address, %reason, "connection lost");
             }
-            Outcome::Lost(reason) => {
+            ConnectionError::Lost(reason) => {
                 repeats.reset();
                 self.lost_at.set(Some(now));
                 if matches!(reason, DisconnectReason::Malformed(_)) {

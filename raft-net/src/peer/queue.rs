@@ -25,7 +25,7 @@ use super::sender::SendError;
 use super::stats::{PeerStats, RoundTrip};
 use crate::frame::outgoing::{Form, InProcessFrame, InProcessSender};
 use crate::limits::URGENT_FRAME_LEN_MAX;
-use crate::lock::lock;
+use crate::util::lock;
 use crate::{EncodedFrame, Limits, Outgoing};
 
 /// The queue of a connection.

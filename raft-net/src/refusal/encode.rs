@@ -4,6 +4,7 @@
 //! - The number of a reason, and the fields that it has, never change once they are released.
 //! - A node that does not know the number shows the text that comes with it.
 
+use std::mem::swap;
 use std::time::SystemTime;
 
 use bytes::Bytes;
@@ -125,15 +126,12 @@ fn put_details<T: Field>(fields: &T) -> Result<Bytes, EncodeError> {
 }
 
 fn take_details<T: Field>(details: &Bytes) -> Result<T, DecodeError> {
-    if T::LEN > 1 {
-        return take_body(FrameKind::Refuse, details);
+    match T::LEN {
+        // The details of a reason without fields are ignored.
+        0 => Reader::read_all(FrameKind::Refuse, &Bytes::new(), T::take),
+        1 => Reader::read_all(FrameKind::Refuse, details, T::take),
+        _ => take_body(FrameKind::Refuse, details),
     }
-    let mut reader = Reader::new(FrameKind::Refuse, details, details);
-    let field = T::take(&mut reader)?;
-    if T::LEN == 1 {
-        reader.end()?;
-    }
-    Ok(field)
 }
 
 /// In seconds since 1970.
@@ -182,32 +180,22 @@ impl Refusal {
     }
 
     /// The same refusal from the view of the other node: `ours` and `theirs` are exchanged.
-    fn into_other_view(self) -> Self {
-        match self {
+    fn into_other_view(mut self) -> Self {
+        match &mut self {
             Self::Version {
                 theirs_min,
                 theirs_max,
                 ours_min,
                 ours_max,
-            } => Self::Version {
-                theirs_min: ours_min,
-                theirs_max: ours_max,
-                ours_min: theirs_min,
-                ours_max: theirs_max,
-            },
-            Self::WrongCluster { theirs, ours } => Self::WrongCluster {
-                theirs: ours,
-                ours: theirs,
-            },
-            Self::OtherPeers { theirs, ours } => Self::OtherPeers {
-                theirs: ours,
-                ours: theirs,
-            },
-            Self::Certificate { ours, problem } => Self::Certificate {
-                ours: !ours,
-                problem,
-            },
-            same => same,
+            } => {
+                swap(theirs_min, ours_min);
+                swap(theirs_max, ours_max);
+            }
+            Self::WrongCluster { theirs, ours } => swap(theirs, ours),
+            Self::OtherPeers { theirs, ours } => swap(theirs, ours),
+            Self::Certificate { ours, .. } => *ours = !*ours,
+            _ => {}
         }
+        self
     }
 }

@@ -18,7 +18,7 @@ use tokio::time::{Instant, sleep_until};
 use super::wire::SnapshotFrame;
 use super::{ChunkSink, NotTaken, SnapshotOffer, WhyNotTaken};
 use crate::Limits;
-use crate::lock::lock;
+use crate::util::lock;
 
 /// A partly received snapshot.
 pub(super) struct PartialSnapshot {
@@ -71,7 +71,7 @@ struct State {
     closed: bool,
 }
 
-pub(super) struct InterruptedTransfers {
+pub(crate) struct InterruptedTransfers {
     max: usize,
     timeout: Duration,
     state: Mutex<State>,
@@ -126,7 +126,7 @@ impl InterruptedTransfers {
     }
 
     /// Discards transfers when they have been kept long enough.
-    pub(super) async fn expire(&self) -> Infallible {
+    pub(crate) async fn expire(&self) -> Infallible {
         loop {
             let until = self
                 .state()
@@ -159,7 +159,7 @@ impl InterruptedTransfers {
     }
 
     /// Discards all transfers, and keeps no more.
-    pub(super) async fn close(&self) {
+    pub(crate) async fn close(&self) {
         let all = {
             let mut state = self.state();
             state.closed = true;

@@ -27,15 +27,17 @@ pub(crate) mod fuzz;
 mod interrupted;
 mod receive;
 mod send;
-mod thread;
 mod throttle;
 pub(crate) mod wire;
 
-use std::fmt;
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::thread::Builder;
+use std::{fmt, io};
 
 use actix::Message;
 use bytes::Bytes;
 use raft_core::{InstallSnapshot, NodeId};
+use tracing::Instrument;
 
 use crate::limits::SNAPSHOT_CHUNK_LEN_MAX;
 
@@ -224,4 +226,31 @@ whys! {
     Malformed = 9, "malformed", "malformed";
     /// The offer or a chunk did not arrive in time.
     Slow = 10, "slow", "the transfer is too slow";
+}
+
+/// Runs `work` on a new thread with a tokio runtime, and then calls `done` with the result, or `None` if `work` has
+/// panicked. By then, everything that `work` owned was dropped. The operating system shows the first 15 bytes of
+/// `name`.
+///
+/// A transfer takes long, reads or writes files, and computes checksums. On its own thread, it delays neither the node
+/// nor its heartbeats.
+///
+/// # Errors
+/// The thread cannot be started. Then `done` is not called.
+fn spawn_transfer<F: Future>(
+    name: String,
+    work: impl FnOnce() -> F + Send + 'static,
+    done: impl FnOnce(Option<io::Result<F::Output>>) + Send + 'static,
+) -> io::Result<()> {
+    let span = tracing::Span::current();
+    Builder::new().name(name).spawn(move || {
+        let result = catch_unwind(AssertUnwindSafe(|| {
+            let runtime = tokio::runtime::Builder::new_current_thread()
+                .enable_all()
+                .build()?;
+            Ok(runtime.block_on(async { work().instrument(span).await }))
+        }));
+        done(result.ok());
+    })?;
+    Ok(())
 }

@@ -1,10 +1,8 @@
 //! Receives snapshots: writes the chunks to a sink, and then asks the node to install the snapshot.
 
 use std::collections::BTreeMap;
-use std::convert::Infallible;
 use std::fmt;
 use std::sync::{Arc, Mutex, MutexGuard};
-use std::time::Duration;
 
 use actix::Recipient;
 use futures_util::FutureExt;
@@ -15,13 +13,15 @@ use tokio::time::timeout;
 
 use super::interrupted::{InterruptedTransfers, PartialSnapshot};
 use super::wire::SnapshotFrame;
-use super::{NotTaken, SnapshotArrived, SnapshotOffer, SnapshotReceiver, WhyNotTaken, thread};
+use super::{
+    NotTaken, SnapshotArrived, SnapshotOffer, SnapshotReceiver, WhyNotTaken, spawn_transfer,
+};
 use crate::frame::RawFrame;
 use crate::limits::{FRAME_OVERHEAD_LEN, SNAPSHOT_FRAME_LEN_MAX};
-use crate::lock::lock;
 use crate::transport::close::Closer;
 use crate::transport::socket::{write_both, write_last};
 use crate::transport::stream::Stream;
+use crate::util::lock;
 use crate::{DisconnectReason, FrameDecoder, FrameEncoder, FrameKind, Limits, Refusal};
 
 /// How much is read at once before the chunks arrive.
@@ -54,7 +54,7 @@ pub(crate) struct Receptions {
     arrived: Recipient<SnapshotArrived>,
     limits: Limits,
     permits: Semaphore,
-    interrupted: InterruptedTransfers,
+    pub(crate) interrupted: InterruptedTransfers,
     stats: Mutex<ReceptionStats>,
 }
 
@@ -128,20 +128,10 @@ impl Receptions {
             // During a stop, the future that waits for this may have been dropped.
             let _ = ended.send(reason);
         };
-        if let Err(error) = thread::run(format!("snap-in-{from}"), work, done) {
+        if let Err(error) = spawn_transfer(format!("snap-in-{from}"), work, done) {
             return DisconnectReason::Io(error);
         }
         wait.await.unwrap_or(DisconnectReason::Panicked)
-    }
-
-    /// Discards interrupted transfers when they have been kept long enough.
-    pub(crate) async fn expire(&self) -> Infallible {
-        self.interrupted.expire().await
-    }
-
-    /// Discards all interrupted transfers, and keeps no more.
-    pub(crate) async fn close(&self) {
-        self.interrupted.close().await;
     }
 
     pub(crate) fn stats(&self) -> MutexGuard<'_, ReceptionStats> {
@@ -225,15 +215,9 @@ impl Transfer<'_> {
         *self.shared.stats().not_taken.entry(number).or_default() += 1;
         tracing::warn!(peer = %self.from, %not_taken, "rejected a snapshot");
         let frame = SnapshotFrame::Done(Err(not_taken)).encode(&mut self.encoder);
-        let refuse = async {
-            write_last(&mut self.stream, frame, DRAIN_LEN_MAX).await;
-            Ok(())
-        };
-        self.closer
-            .run(refuse)
-            .await
-            .err()
-            .unwrap_or(DisconnectReason::Closed)
+        let refuse = write_last(&mut self.stream, frame, DRAIN_LEN_MAX);
+        let ended = self.closer.run(refuse).await;
+        ended.err().unwrap_or(DisconnectReason::Closed)
     }
 
     async fn receive(&mut self) -> Result<(), Failed> {
@@ -320,8 +304,7 @@ impl Transfer<'_> {
             message: offer.message,
         });
         let limit = self.shared.limits.snapshot_finish_timeout;
-        let answer = async { Ok(timeout(limit, installed).await) };
-        match self.closer.run(answer).await? {
+        match self.closer.run(timeout(limit, installed)).await? {
             Ok(Ok(true)) => Ok(()),
             Ok(Ok(false)) => Err(Failed::because(
                 WhyNotTaken::Unwanted,
@@ -341,7 +324,7 @@ impl Transfer<'_> {
             .map_err(std::io::Error::other)?;
         let stall = self.shared.limits.stall_timeout;
         let write = write_both(&mut self.stream, encoded.as_bytes(), &[], stall);
-        self.closer.run(write).await.map(drop)
+        self.closer.run(write).await?.map(drop)
     }
 
     /// Waits for the next frame, with the timeout for a chunk. Memory for a whole chunk is reserved at once, because
@@ -349,9 +332,10 @@ impl Transfer<'_> {
     async fn next_frame(&mut self, read_len: usize) -> Result<SnapshotFrame, Failed> {
         let limit = self.shared.limits.snapshot_chunk_timeout;
         let (stream, decoder) = (&mut self.stream, &mut self.decoder);
-        let read = async { Ok(timeout(limit, read_frame(stream, decoder, read_len)).await) };
+        let read = timeout(limit, read_frame(stream, decoder, read_len));
         let Ok(frame) = self.closer.run(read).await? else {
-            return Err(slow(limit));
+            let text = format_args!("no complete chunk arrived within {limit:?}");
+            return Err(Failed::because(WhyNotTaken::Slow, text));
         };
         let frame = frame?;
         if frame.kind == FrameKind::Refuse {
@@ -359,13 +343,6 @@ impl Transfer<'_> {
         }
         Ok(SnapshotFrame::decode(&frame)?)
     }
-}
-
-fn slow(limit: Duration) -> Failed {
-    Failed::because(
-        WhyNotTaken::Slow,
-        format_args!("no complete chunk arrived within {limit:?}"),
-    )
 }
 
 /// Waits for the next frame, and reserves `read_len` bytes when the buffer is full.

@@ -15,13 +15,12 @@ use tokio_util::task::task_tracker::TaskTrackerToken;
 
 use super::throttle::Throttle;
 use super::wire::SnapshotFrame;
-use super::{ChunkSource, NotTaken, SnapshotOffer, thread};
-use crate::dial::{dial, handshake};
-use crate::handshake::{HandshakeError, read_frame};
-use crate::local::{Purpose, Registration};
+use super::{ChunkSource, NotTaken, SnapshotOffer, spawn_transfer};
+use crate::dial::{ConnectionError, connect_peer};
+use crate::handshake::read_frame;
+use crate::local::Purpose;
 use crate::transport::close::Closer;
 use crate::transport::socket::{DRAIN_TIMEOUT, write_both};
-use crate::transport::stream::Stream;
 use crate::{
     DecodeError, DialError, DisconnectReason, EncodeError, EncodedFrame, FrameDecoder,
     FrameEncoder, FrameKind, Limits, LocalNode, Refusal,
@@ -75,6 +74,19 @@ impl<E: Into<DisconnectReason>> From<E> for TransferError {
             DisconnectReason::Stopped => Self::Stopped,
             reason => Self::Lost(reason),
         }
+    }
+}
+
+/// Converts the error of an attempt to connect.
+fn connect_error(error: ConnectionError) -> TransferError {
+    match error {
+        ConnectionError::Unreachable(DialError::Handshake {
+            source: DisconnectReason::Stopped,
+            ..
+        }) => TransferError::Stopped,
+        ConnectionError::Unreachable(error) => TransferError::Unreachable(error),
+        ConnectionError::Refused(refusal) => TransferError::Refused(refusal),
+        ConnectionError::Lost(reason) => reason.into(),
     }
 }
 
@@ -163,14 +175,8 @@ impl SnapshotSender {
                 None => report.set(Err(TransferError::Panicked)),
             }
         };
-        let started = span.in_scope(|| {
-            thread::run(
-                format!("snap-out-{peer}"),
-                move || snapshot.run(source),
-                done,
-            )
-        });
-        if let Err(error) = started {
+        let (name, work) = (format!("snap-out-{peer}"), move || snapshot.run(source));
+        if let Err(error) = span.in_scope(|| spawn_transfer(name, work, done)) {
             report.set(Err(TransferError::Thread(error)));
         }
         transfer
@@ -270,16 +276,22 @@ impl OutgoingSnapshot {
     async fn transfer(&mut self, mut source: Box<dyn ChunkSource>) -> Result<(), TransferError> {
         let encoded = SnapshotFrame::Offer(self.offer.clone()).encode(&mut self.encoder);
         let offer = encoded.map_err(TransferError::Offer)?;
-        let dial = async { Ok(dial(&self.address, &self.limits).await) };
-        let dialled = self.closer.run(dial).await?;
-        let stream = dialled.map_err(TransferError::Unreachable)?;
-        // All answers are short.
-        let mut decoder = FrameDecoder::for_handshake(&self.limits);
-        let (stream, _registration) = self.handshake(stream, &mut decoder).await?;
-        let (mut read, mut write) = tokio::io::split(stream);
+        let (local, limits, closer) = (&self.local, &self.limits, &self.closer);
+        let connect = connect_peer(
+            self.peer,
+            &self.address,
+            Purpose::Snapshot,
+            local,
+            limits,
+            closer,
+        );
+        let connection = connect.await.map_err(connect_error)?;
+        // All answers are short, so the decoder keeps the limit of the handshake.
+        let (mut decoder, _registration) = (connection.decoder, connection.registration);
+        let (mut read, mut write) = tokio::io::split(connection.stream);
 
         let answer = self.offer(offer, &mut read, &mut write, &mut decoder);
-        let from = self.closer.run(async { Ok(answer.await) }).await??;
+        let from = self.closer.run(answer).await??;
         self.progress.from.store(from, Ordering::Relaxed);
         tracing::debug!(address = %self.address, last = %self.offer.message.snapshot.last, bytes = self.offer.bytes, from, "sending a snapshot");
         for number in from..self.offer.chunks() {
@@ -293,7 +305,7 @@ impl OutgoingSnapshot {
                     written = write => written.map(Ok),
                 }
             };
-            match self.closer.run(work).await {
+            match self.closer.run(work).await? {
                 Err(reason) if reason.is_reset() => {
                     let rejection = unread_rejection(&mut read, &mut decoder).await;
                     return Err(rejection.unwrap_or_else(|| reason.into()));
@@ -304,43 +316,12 @@ impl OutgoingSnapshot {
         }
         drop(source);
         let limit = self.limits.snapshot_finish_timeout;
-        let last = async { Ok(timeout(limit, read_answer(&mut read, &mut decoder)).await) };
+        let last = timeout(limit, read_answer(&mut read, &mut decoder));
         match self.closer.run(last).await? {
             Ok(Ok(Answer::Arrived)) => Ok(()),
             Ok(Ok(answer)) => out_of_place(answer),
             Ok(Err(error)) => Err(error),
             Err(_) => Err(DisconnectReason::Stalled(limit).into()),
-        }
-    }
-
-    async fn handshake(
-        &self,
-        stream: Stream,
-        decoder: &mut FrameDecoder,
-    ) -> Result<(Stream, Registration), TransferError> {
-        let handshake = handshake(
-            self.peer,
-            Purpose::Snapshot,
-            &self.local,
-            &self.limits,
-            stream,
-            decoder,
-            &self.closer,
-        );
-        match handshake.await {
-            Ok((stream, registration, _)) => Ok((stream, registration)),
-            Err(HandshakeError::Refused(refusal)) => Err(TransferError::Refused(refusal)),
-            Err(HandshakeError::Malformed(error)) => {
-                Err(TransferError::Refused(Refusal::malformed(&error)))
-            }
-            Err(HandshakeError::Ended(DisconnectReason::Stopped)) => Err(TransferError::Stopped),
-            Err(HandshakeError::Ended(source)) => {
-                let address = self.address.clone();
-                Err(TransferError::Unreachable(DialError::Handshake {
-                    address,
-                    source,
-                }))
-            }
         }
     }
 

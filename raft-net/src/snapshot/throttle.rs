@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use tokio::time::{Instant, sleep_until};
 
-use crate::lock::lock;
+use crate::util::lock;
 
 /// The lowest rate. With a lower one, two transfers could exceed the receiver's timeout for a chunk.
 const BYTES_PER_S_MIN: u64 = 128 << 10;

@@ -38,7 +38,7 @@ use tokio::net::TcpStream;
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
-use crate::lock::lock;
+use crate::util::lock;
 use crate::{
     BoundListener, DiskState, EncodedFrame, Forwarded, Frame, FrameEncoder, Inbound, Inquiry,
     KnownMember, Limits, Listener, LocalNode, PeerConnection, PeerEvent, PeerSender, Recipients,

@@ -18,7 +18,7 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::time::{sleep, timeout};
 
 use super::{CLUSTER, Node, ONE, PATIENCE, THREE, TWO, encode, heartbeat, limits, local};
-use crate::random::random_u64;
+use crate::util::random_u64;
 use crate::{
     ChunkSink, ChunkSource, DiskState, Frame, GetListenerStats, Limits, LocalNode, NotTaken,
     PeerEvent, ReceptionStats, Refusal, SnapshotOffer, SnapshotReceiver, SnapshotSender,

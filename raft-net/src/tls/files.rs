@@ -117,10 +117,11 @@ pub(super) struct Content {
 
 impl Content {
     pub(super) fn read(files: &TlsFiles) -> Result<Self, TlsFileError> {
+        let read = |file| read_file(files.path(file), file).map_err(|why| files.error(file, why));
         Ok(Self {
-            ca: read(&files.ca, TlsFile::Ca)?,
-            cert: read(&files.cert, TlsFile::Cert)?,
-            key: read(&files.key, TlsFile::Key)?,
+            ca: read(TlsFile::Ca)?,
+            cert: read(TlsFile::Cert)?,
+            key: read(TlsFile::Key)?,
         })
     }
 }
@@ -140,24 +141,12 @@ pub(crate) struct LoadedFiles {
 }
 
 impl LoadedFiles {
-    pub(super) fn load(files: &TlsFiles, name: Option<&TlsName>) -> Result<Self, TlsFileError> {
-        Self::parse(Content::read(files)?, files, name)
-    }
-
     pub(super) fn parse(
         content: Content,
         files: &TlsFiles,
         name: Option<&TlsName>,
     ) -> Result<Self, TlsFileError> {
-        Self::from_content(content, name).map_err(|(file, problem)| TlsFileError {
-            file,
-            path: match file {
-                TlsFile::Ca => files.ca.clone(),
-                TlsFile::Cert => files.cert.clone(),
-                TlsFile::Key => files.key.clone(),
-            },
-            problem,
-        })
+        Self::from_content(content, name).map_err(|(file, problem)| files.error(file, problem))
     }
 
     fn from_content(content: Content, name: Option<&TlsName>) -> Result<Self, InvalidFile> {
@@ -277,15 +266,26 @@ fn certificates(pem: &[u8]) -> Result<Vec<CertificateDer<'static>>, TlsFileProbl
     Ok(certificates)
 }
 
-fn read(path: &Path, file: TlsFile) -> Result<Vec<u8>, TlsFileError> {
-    content(path, file).map_err(|problem| TlsFileError {
-        file,
-        path: path.to_owned(),
-        problem,
-    })
+impl TlsFiles {
+    fn path(&self, file: TlsFile) -> &Path {
+        match file {
+            TlsFile::Ca => &self.ca,
+            TlsFile::Cert => &self.cert,
+            TlsFile::Key => &self.key,
+        }
+    }
+
+    fn error(&self, file: TlsFile, problem: TlsFileProblem) -> TlsFileError {
+        let path = self.path(file).to_owned();
+        TlsFileError {
+            file,
+            path,
+            problem,
+        }
+    }
 }
 
-fn content(path: &Path, file: TlsFile) -> Result<Vec<u8>, TlsFileProblem> {
+fn read_file(path: &Path, file: TlsFile) -> Result<Vec<u8>, TlsFileProblem> {
     let unreadable = |error: io::Error| match error.kind() {
         io::ErrorKind::NotFound => TlsFileProblem::Missing,
         _ => TlsFileProblem::Unreadable(error),

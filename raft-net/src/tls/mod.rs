@@ -20,7 +20,7 @@ mod watch;
 
 use std::fmt;
 use std::io;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock};
+use std::sync::{Arc, Mutex, MutexGuard, RwLock};
 use std::time::SystemTime;
 
 use raft_core::NodeId;
@@ -35,10 +35,10 @@ pub use problem::CertificateProblem;
 pub(crate) use problem::{explain, time, unix_seconds};
 
 use crate::handshake::{HandshakeError, read_frame};
-use crate::lock::lock;
 use crate::refusal::printable;
 use crate::transport::socket::wait_until_read;
 use crate::transport::stream::{HandshakeSocket, HandshakeTooLong, NotTls, Stream};
+use crate::util::{lock, unpoisoned};
 use crate::{DisconnectReason, FrameDecoder, FrameKind, Refusal};
 use watch::WatchState;
 
@@ -76,7 +76,7 @@ impl Tls {
     /// # Errors
     /// A file is invalid.
     pub fn load(files: TlsFiles, name: Option<TlsName>) -> Result<Self, TlsFileError> {
-        let loaded = LoadedFiles::load(&files, name.as_ref())?;
+        let loaded = LoadedFiles::parse(files::Content::read(&files)?, &files, name.as_ref())?;
         let tls = Self(Arc::new(Shared {
             files,
             name,
@@ -191,8 +191,8 @@ impl Tls {
     }
 
     fn loaded(&self) -> Arc<LoadedFiles> {
-        let loaded = self.0.loaded.read();
-        Arc::clone(&loaded.unwrap_or_else(PoisonError::into_inner))
+        let loaded = unpoisoned(self.0.loaded.read());
+        Arc::clone(&loaded)
     }
 
     fn watching(&self) -> MutexGuard<'_, WatchState> {
@@ -300,13 +300,12 @@ pub(crate) enum TlsHandshakeError {
 /// Reads the unencrypted refusal of the node at the dialled address. An attacker could have sent it, so only reasons
 /// that explain why there is no connection are accepted.
 async fn plaintext_refusal(mut socket: TcpStream, decoder: &mut FrameDecoder) -> HandshakeError {
-    match read_frame(&mut socket, decoder).await {
-        Ok(frame) if frame.kind == FrameKind::Refuse => match Refusal::decode(&frame) {
-            Ok(refusal @ (Refusal::NoTls | Refusal::TooManyConnections)) => {
-                HandshakeError::Refused(refusal)
-            }
-            _ => HandshakeError::Ended(DisconnectReason::NotTls),
-        },
-        _ => HandshakeError::Ended(DisconnectReason::NotTls),
+    if let Ok(frame) = read_frame(&mut socket, decoder).await
+        && frame.kind == FrameKind::Refuse
+        && let Ok(refusal @ (Refusal::NoTls | Refusal::TooManyConnections)) =
+            Refusal::decode(&frame)
+    {
+        return HandshakeError::Refused(refusal);
     }
+    HandshakeError::Ended(DisconnectReason::NotTls)
 }

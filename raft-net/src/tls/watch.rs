@@ -8,7 +8,7 @@
 
 use std::convert::Infallible;
 use std::path::Display;
-use std::sync::{Arc, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime};
 
 use humantime::format_rfc3339_seconds;
@@ -17,6 +17,7 @@ use tokio::time::MissedTickBehavior;
 use super::files::{Content, LoadedFiles};
 use super::validity::Validity;
 use super::{Tls, TlsFileError};
+use crate::util::unpoisoned;
 
 /// How often the files are checked.
 const CHECK_INTERVAL: Duration = Duration::from_secs(3);
@@ -96,8 +97,7 @@ impl Tls {
 
     fn replace_files(&self, loaded: LoadedFiles) {
         let until = format_rfc3339_seconds(loaded.validity.not_after);
-        let in_use = self.0.loaded.write();
-        *in_use.unwrap_or_else(PoisonError::into_inner) = Arc::new(loaded);
+        *unpoisoned(self.0.loaded.write()) = Arc::new(loaded);
         let mut watching = self.watching();
         watching.reloads += 1;
         watching.warned = None;

@@ -49,15 +49,12 @@ impl Closer {
         }
     }
 
-    /// Runs `work` until it ends or the connection is to be closed.
-    pub(crate) async fn run<T>(
-        &self,
-        work: impl Future<Output = Result<T, DisconnectReason>>,
-    ) -> Result<T, DisconnectReason> {
+    /// Runs `work`. If the connection is closed first, this drops `work` and returns the reason.
+    pub(crate) async fn run<F: Future>(&self, work: F) -> Result<F::Output, DisconnectReason> {
         tokio::select! {
             biased;
             reason = self.closed() => Err(reason),
-            result = work => result,
+            result = work => Ok(result),
         }
     }
 }

@@ -21,8 +21,8 @@ use tokio::io::{DuplexStream, duplex};
 use tokio::sync::mpsc;
 
 use crate::frame::outgoing::{InProcessReceiver, InProcessSender};
-use crate::lock::lock;
 use crate::peer::queue::FastPath;
+use crate::util::lock;
 
 /// The prefix of addresses within a process. No host name can begin with it.
 const PREFIX: &str = "memory/";

@@ -61,7 +61,7 @@ mod tests {
                 "transport::vectored::tests::writing_to_a_closed_connection_raises_no_sigpipe";
             let mut child = Command::new(std::env::current_exe().unwrap());
             let child = child.args(["--exact", name]).env(CHILD, "1");
-            let _running = crate::lock::lock(&crate::tests::CHILD_PROCESS);
+            let _running = crate::util::lock(&crate::tests::CHILD_PROCESS);
             let output = child.output().unwrap();
             assert!(output.status.success(), "{output:?}");
             return;

@@ -1,0 +1,21 @@
+//! Locks and random numbers.
+
+use std::hash::{BuildHasher, Hasher, RandomState};
+use std::sync::{LockResult, Mutex, MutexGuard, PoisonError};
+
+/// Returns the guard of a lock, even if a thread has panicked while it held the lock. No update in this crate can panic
+/// halfway, so the data is still consistent.
+pub(crate) fn unpoisoned<Guard>(result: LockResult<Guard>) -> Guard {
+    result.unwrap_or_else(PoisonError::into_inner)
+}
+
+/// Locks `mutex`, even if it is poisoned.
+pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    unpoisoned(mutex.lock())
+}
+
+/// Returns a random number that need not be secret. The standard library seeds its hash keys with randomness from the
+/// operating system.
+pub(crate) fn random_u64() -> u64 {
+    RandomState::new().build_hasher().finish()
+}
