@@ -30,6 +30,7 @@ pub type Record = MetadataUpdate;
 
 impl LogStorage {
     /// The old name of [`start_on_current_thread`](Self::start_on_current_thread).
+    #[doc(hidden)]
     #[deprecated(note = "use `start_on_current_thread`")]
     #[must_use]
     pub fn start_here(

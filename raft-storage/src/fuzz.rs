@@ -21,9 +21,9 @@ use crate::{
     },
     folder::mark,
     format::{
-        checksummed,
+        Field, checksummed,
         records::{
-            self, CURSOR, FolderOwner, ForcedConfiguration, MemberFolders, RecordBody, RecordCount,
+            self, CURSOR, FolderOwner, ForcedConfiguration, MemberFolders, RecordCount,
             SnapshotPointer,
         },
         run,
@@ -210,7 +210,7 @@ fn record(flags: u8, bytes: &[u8], fix_checksums: bool) {
 }
 
 /// Returns whether the record can be decoded, and checks that it is encoded as the same value again.
-fn same_again<T: RecordBody + Debug + PartialEq>(key: &[u8], value: &[u8]) -> bool {
+fn same_again<T: Field + Debug + PartialEq>(key: &[u8], value: &[u8]) -> bool {
     let Ok(record) = records::decode::<T>(key, value) else {
         return false;
     };

@@ -32,6 +32,7 @@ mod format;
 #[cfg(feature = "fuzzing")]
 #[doc(hidden)]
 pub mod fuzz;
+mod lock;
 mod memory;
 pub mod offline;
 mod outline;
@@ -49,6 +50,7 @@ pub use actors::{
 };
 pub use batch::Batch;
 pub use database::StoreKind;
+#[doc(hidden)]
 #[allow(deprecated)]
 pub use deprecated::{Claim, Durable, Item, Misfit, Opened, Record, Written};
 pub use error::{Cause, Damage, DurableState, InvalidWrite, OpenError, StorageError, StoredItem};

@@ -6,14 +6,14 @@
 //!   repeated can succeed although the data is lost, as PostgreSQL has found out.
 //! - A closed store holds no resources: the same process can open the same folder again at once.
 
-use std::{collections::BTreeMap, sync::Arc};
+use std::{collections::BTreeMap, path::Path, sync::Arc};
 
 use raft_core::{
     ClusterId, Entry, Incarnation, LogIndex, NodeId, Recovered,
     membership::{ChangeError, Configuration},
 };
 
-use crate::{Batch, InvalidWrite, Snapshots, StorageError};
+use crate::{Batch, InvalidWrite, OpenError, Snapshots, StorageError};
 
 /// A log on disk, with the term and the vote. One thread writes it, and [`LogReader`]s read it on other threads.
 pub trait LogStore: Send + 'static {
@@ -177,6 +177,22 @@ pub(crate) fn check_id(node: Option<NodeId>) -> Result<(), InvalidWrite> {
     }
 }
 
+/// Fails if the store at `dir` belongs to another node than the requested one.
+pub(crate) fn check_node(
+    dir: &Path,
+    belongs_to: Option<NodeId>,
+    asked: Option<NodeId>,
+) -> Result<(), OpenError> {
+    match (belongs_to, asked) {
+        (Some(belongs_to), Some(asked)) if belongs_to != asked => Err(OpenError::WrongNode {
+            dir: dir.to_owned(),
+            belongs_to,
+            asked,
+        }),
+        _ => Ok(()),
+    }
+}
+
 /// A store after it was opened.
 pub struct OpenedStore {
     /// The store.
@@ -200,8 +216,8 @@ impl std::fmt::Debug for OpenedStore {
 }
 
 /// Returns the random id of a new data folder.
-pub(crate) fn random_incarnation() -> Result<Incarnation, crate::OpenError> {
+pub(crate) fn random_incarnation() -> Result<Incarnation, OpenError> {
     let mut bytes = [0; 16];
-    getrandom::fill(&mut bytes).map_err(crate::OpenError::NoRandomness)?;
+    getrandom::fill(&mut bytes).map_err(OpenError::NoRandomness)?;
     Ok(Incarnation(u128::from_be_bytes(bytes)))
 }

@@ -16,11 +16,11 @@ use crate::{
     Batch, Damage, Identity, LogStore, MetadataUpdate, OpenError, OpenedStore, StorageError,
     StoredItem,
     format::{
-        checksummed::Fields,
-        records::{self, FolderOwner, RecordBody, put_id, read_id},
+        Field, read,
+        records::{self, FolderOwner, put_bytes},
     },
     outline::LogOutline,
-    store::{check_id, random_incarnation},
+    store::{check_id, check_node, random_incarnation},
 };
 
 /// The name of the encoded state, in its checksum and in errors.
@@ -81,16 +81,8 @@ impl StoreState {
     /// log contains an invalid list of members, and [`Storage`](OpenError::Storage) if the id is 0.
     pub fn start(&mut self, node: Option<NodeId>) -> Result<(), OpenError> {
         check_id(node).map_err(StorageError::Refused)?;
+        check_node(&self.path, self.node, node)?;
         let dir = self.path.clone();
-        if let (Some(belongs_to), Some(asked)) = (self.node, node)
-            && belongs_to != asked
-        {
-            return Err(OpenError::WrongNode {
-                dir,
-                belongs_to,
-                asked,
-            });
-        }
         for (index, data) in &self.configurations {
             if let Err(error) = Configuration::decode(data) {
                 let cause = self.damaged(StoredItem::Entry(*index), error.into());
@@ -240,7 +232,7 @@ impl StoreState {
 }
 
 /// A list begins with its length, and an `Option` is a list of at most one item.
-impl RecordBody for StoreState {
+impl Field for StoreState {
     fn write(&self, out: &mut Vec<u8>) {
         self.owner().write(out);
         self.hard_state.write(out);
@@ -249,11 +241,11 @@ impl RecordBody for StoreState {
             put_bytes(out, &known.encode());
         });
         put_list(out, self.snapshot.iter(), |out, meta| {
-            put_id(out, meta.last);
+            meta.last.write(out);
             put_bytes(out, &meta.configuration.encode());
         });
-        put_id(out, self.outline.start());
-        put_list(out, self.outline.terms().iter().copied(), put_id);
+        self.outline.start().write(out);
+        put_list(out, self.outline.terms().iter(), |out, id| id.write(out));
         out.put_u64(self.outline.last().index.0);
         put_list(out, self.configurations.iter(), |out, (index, data)| {
             out.put_u64(index.0);
@@ -265,30 +257,28 @@ impl RecordBody for StoreState {
         });
     }
 
-    fn read(fields: &mut Fields<'_>) -> Result<Self, Damage> {
-        let members = |fields: &mut Fields<'_>| Ok(Configuration::decode(&read_bytes(fields)?)?);
-        let owner = FolderOwner::read(fields)?;
-        let hard_state = HardState::read(fields)?;
-        let cluster = read_list(fields, ClusterId::read)?.pop();
-        let known = read_list(fields, members)?.pop();
-        let mut snapshot = read_list(fields, |fields| {
+    fn read(input: &mut &[u8]) -> Result<Self, Damage> {
+        let members = |input: &mut &[u8]| Ok(Configuration::decode(&read_bytes(input)?)?);
+        let owner = FolderOwner::read(input)?;
+        let hard_state = HardState::read(input)?;
+        let cluster = read_list(input, ClusterId::read)?.pop();
+        let known = read_list(input, members)?.pop();
+        let mut snapshot = read_list(input, |input| {
             Ok(SnapshotMeta {
-                last: read_id(fields)?,
-                configuration: Arc::new(members(fields)?),
+                last: read(input)?,
+                configuration: Arc::new(members(input)?),
             })
         })?;
         let covered = snapshot.last().map(|meta| meta.last).unwrap_or_default();
-        let mut outline = LogOutline::new(read_id(fields)?, covered);
-        let (terms, last) = (read_list(fields, read_id)?, LogIndex(fields.u64()?));
+        let mut outline = LogOutline::new(read(input)?, covered);
+        let (terms, last) = (read_list(input, read)?, read(input)?);
         for first in terms {
             outline.append(first, last);
         }
-        let configurations = read_list(fields, |fields| {
-            Ok((LogIndex(fields.u64()?), read_bytes(fields)?))
-        })?;
-        let cursors = read_list(fields, |fields| {
-            let name = String::from_utf8_lossy(&read_bytes(fields)?).into_owned();
-            Ok((name, LogIndex(fields.u64()?)))
+        let configurations = read_list(input, |input| Ok((read(input)?, read_bytes(input)?)))?;
+        let cursors = read_list(input, |input| {
+            let name = String::from_utf8_lossy(&read_bytes(input)?).into_owned();
+            Ok((name, read(input)?))
         })?;
         Ok(Self {
             path: PathBuf::new(),
@@ -316,20 +306,15 @@ fn put_list<T>(
 }
 
 fn read_list<T>(
-    fields: &mut Fields<'_>,
-    read: impl Fn(&mut Fields<'_>) -> Result<T, Damage>,
+    input: &mut &[u8],
+    read: impl Fn(&mut &[u8]) -> Result<T, Damage>,
 ) -> Result<Vec<T>, Damage> {
-    (0..fields.u64()?).map(|_| read(fields)).collect()
+    (0..u64::read(input)?).map(|_| read(input)).collect()
 }
 
-fn put_bytes(out: &mut Vec<u8>, bytes: &[u8]) {
-    out.put_u64(bytes.len() as u64);
-    out.put_slice(bytes);
-}
-
-fn read_bytes(fields: &mut Fields<'_>) -> Result<Bytes, Damage> {
-    let len = usize::try_from(fields.u64()?).map_err(|_| Damage::Length)?;
-    let bytes = fields.0.split_off(..len).ok_or(Damage::Length)?;
+fn read_bytes(input: &mut &[u8]) -> Result<Bytes, Damage> {
+    let len = usize::try_from(u64::read(input)?).map_err(|_| Damage::Length)?;
+    let bytes = input.split_off(..len).ok_or(Damage::Length)?;
     Ok(Bytes::copy_from_slice(bytes))
 }
 

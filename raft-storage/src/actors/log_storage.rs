@@ -62,20 +62,39 @@ pub struct Write(pub Vec<Persist>);
 
 /// Receives the results of writes, on the thread that writes and after the sync. The next batch waits until it returns.
 /// Every recipient of [`WriteResult`] is a listener.
+///
+/// Implement both methods. Their default implementations only serve listeners that use their earlier names.
+#[allow(deprecated)]
 pub trait WriteListener: Send {
     /// Handles a result. After an error, there are no more results.
-    fn hear(&mut self, written: WriteResult);
+    fn on_result(&mut self, result: WriteResult) {
+        self.hear(result);
+    }
 
     /// Returns whether results are still needed. If not, the actor ends.
-    fn is_there(&self) -> bool;
+    fn is_connected(&self) -> bool {
+        self.is_there()
+    }
+
+    #[doc(hidden)]
+    #[deprecated(note = "use `on_result`")]
+    fn hear(&mut self, result: WriteResult) {
+        self.on_result(result);
+    }
+
+    #[doc(hidden)]
+    #[deprecated(note = "use `is_connected`")]
+    fn is_there(&self) -> bool {
+        self.is_connected()
+    }
 }
 
 impl WriteListener for Recipient<WriteResult> {
-    fn hear(&mut self, written: WriteResult) {
-        self.do_send(written);
+    fn on_result(&mut self, result: WriteResult) {
+        self.do_send(result);
     }
 
-    fn is_there(&self) -> bool {
+    fn is_connected(&self) -> bool {
         self.connected()
     }
 }
@@ -186,19 +205,19 @@ impl LogStorage {
 
     /// Makes all waiting writes durable, and then releases the messages that depend on them.
     fn flush(&mut self, ctx: &mut Context<Self>) {
-        let PendingWrites {
-            batch,
-            through,
-            then,
-            ..
-        } = std::mem::take(&mut self.pending);
-        let Some(through) = through else { return };
+        let pending = std::mem::take(&mut self.pending);
+        let Some(through) = pending.through else {
+            return;
+        };
         let began = Instant::now();
         // The timer has to wait for 256 messages, each of which can be a full batch.
         if began >= self.settled_at + SETTLE_EVERY {
             self.settle();
         }
-        if self.call_store(|store| store.write(&batch)).is_err() {
+        if self
+            .call_store(|store| store.write(&pending.batch))
+            .is_err()
+        {
             return;
         }
         let took = began.elapsed();
@@ -213,10 +232,8 @@ impl LogStorage {
                 );
             }
         }
-        let messages = then
-            .into_iter()
-            .flat_map(WithheldMessages::release)
-            .collect();
+        let withheld = pending.then.into_iter();
+        let messages = withheld.flat_map(WithheldMessages::release).collect();
         self.report(Ok(DurableWrites { through, messages }));
         self.end_if_unneeded(ctx);
     }
@@ -247,7 +264,7 @@ impl LogStorage {
     }
 
     fn report(&mut self, result: Result<DurableWrites, StorageError>) {
-        self.listener.hear(WriteResult(result));
+        self.listener.on_result(WriteResult(result));
     }
 
     /// Closes and drops the store.
@@ -269,7 +286,7 @@ impl LogStorage {
     /// Ends the actor if the listener no longer needs it, or if its last address was dropped. The latter alone does not
     /// end an actor with a timer.
     fn end_if_unneeded(&mut self, ctx: &mut Context<Self>) {
-        if !self.listener.is_there() || !ctx.connected() {
+        if !self.listener.is_connected() || !ctx.connected() {
             // The mailbox may still contain writes, which come first.
             ctx.address().do_send(Close);
         }

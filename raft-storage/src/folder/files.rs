@@ -1,16 +1,42 @@
-//! Detects that files were deleted or replaced while the store is open. Writes to an open file succeed even then, but
-//! the next start would not find them.
+//! Operations on files that several parts of a data folder need.
 
 use std::{
-    fs,
+    fs::{self, DirEntry, OpenOptions},
     io::ErrorKind::{NotADirectory, NotFound},
-    os::unix::fs::MetadataExt,
+    os::unix::fs::{MetadataExt, OpenOptionsExt},
     path::{self, Path, PathBuf},
 };
 
 use crate::StorageError;
 
+/// Returns the options to open a file for writing. If it is missing, it is created, and only this user has access.
+pub(crate) fn private_file() -> OpenOptions {
+    let mut options = OpenOptions::new();
+    options.write(true).create(true).mode(0o600);
+    options
+}
+
+/// Returns the files in `dir`, or none if it does not exist.
+pub(crate) fn list_folder(dir: &Path) -> Result<Vec<DirEntry>, StorageError> {
+    let files = match fs::read_dir(dir) {
+        Err(error) if error.kind() == NotFound => Ok(Vec::new()),
+        files => files.and_then(Iterator::collect),
+    };
+    files.map_err(StorageError::io("list", dir))
+}
+
+/// Deletes a file, if it exists.
+pub(crate) fn remove_file(path: &Path) -> Result<(), StorageError> {
+    match fs::remove_file(path) {
+        Err(error) if error.kind() == NotFound => Ok(()),
+        removed => removed.map_err(StorageError::io("remove", path)),
+    }
+}
+
 /// A path, with the device and the inode of the file that it led to.
+///
+/// It detects that a file was deleted or replaced while the store is open. Writes to an open file succeed even then,
+/// but the next start would not find them.
 pub(crate) struct KnownFile(PathBuf, (u64, u64));
 
 impl KnownFile {

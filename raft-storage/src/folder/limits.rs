@@ -6,13 +6,13 @@
 use std::{
     fs::File,
     path::Path,
-    sync::{Mutex, PoisonError},
+    sync::Mutex,
     thread::{self, Builder},
 };
 
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
-use crate::OpenError;
+use crate::{OpenError, lock::lock};
 
 /// The number of open files that a node needs: about 30 for its database, 15 for its threads, and up to 6 for each
 /// peer.
@@ -55,7 +55,7 @@ fn free_threads() -> usize {
     let gate = Mutex::new(());
     thread::scope(|scope| {
         let closed = gate.lock();
-        let wait = || drop(gate.lock().unwrap_or_else(PoisonError::into_inner));
+        let wait = || drop(lock(&gate));
         let start = || Builder::new().spawn_scoped(scope, wait).ok();
         let started = std::iter::from_fn(start).take(THREADS_MIN).count();
         drop(closed);

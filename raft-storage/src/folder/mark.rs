@@ -22,20 +22,21 @@
 use std::{
     fs::{self, File, OpenOptions},
     io::ErrorKind,
-    os::unix::fs::{FileExt, OpenOptionsExt},
+    os::unix::fs::FileExt,
     path::{Path, PathBuf},
     time::{Duration, Instant},
 };
 
-use raft_core::{HardState, Incarnation, LogId, LogIndex, NodeId, Term};
+use raft_core::{Incarnation, LogId, NodeId};
 
 use crate::{
     Damage, DurableState, OpenError, StorageError, StoreKind,
     database::segments::FrameId,
-    folder::sync_folder,
+    folder::{files::private_file, sync_folder},
     format::{
-        checksummed::{self, Fields, VERSION_1, VERSION_3},
-        records::{put_node, read_node},
+        Field,
+        checksummed::{self, VERSION_1, VERSION_3},
+        fields, read, read_owner,
     },
 };
 
@@ -107,14 +108,8 @@ impl Mark {
     /// Creates the mark file of a new folder, durably and as a whole.
     pub(crate) fn create(dir: &Path, record: MarkRecord) -> Result<Self, StorageError> {
         let (path, path_new) = (dir.join(FILE), dir.join(FILE_NEW));
-        let file = OpenOptions::new()
-            .read(true)
-            .write(true)
-            .create(true)
-            .truncate(true)
-            .mode(0o600)
-            .open(&path_new)
-            .map_err(StorageError::io("create", &path_new))?;
+        let file = private_file().read(true).truncate(true).open(&path_new);
+        let file = file.map_err(StorageError::io("create", &path_new))?;
         let mut mark = Self {
             file,
             path: path_new.clone(),
@@ -277,37 +272,29 @@ impl Mark {
 
 /// Returns the bytes of a slot: a magic number, and a value with a checksum that is padded with zeros.
 pub(crate) fn encode(sequence: u64, record: &MarkRecord) -> Vec<u8> {
-    let MarkRecord {
-        node,
-        incarnation,
-        claim,
-        store,
-        frame,
-        conversion,
-    } = record;
     let mut value = Vec::with_capacity(SLOT_LEN);
-    let is_old = *store == StoreKind::RocksDb && conversion.is_none();
-    checksummed::begin_as(if is_old { VERSION_1 } else { VERSION_3 }, &mut value);
-    value.extend_from_slice(&sequence.to_be_bytes());
-    put_node(&mut value, *node);
-    value.extend_from_slice(&incarnation.0.to_be_bytes());
-    value.extend_from_slice(&claim.starts.to_be_bytes());
-    value.extend_from_slice(&claim.records.to_be_bytes());
-    value.extend_from_slice(&claim.hard_state.term.0.to_be_bytes());
-    checksummed::put_option_u64(&mut value, claim.hard_state.voted_for.map(|node| node.0));
-    value.extend_from_slice(&claim.position.term.0.to_be_bytes());
-    value.extend_from_slice(&claim.position.index.0.to_be_bytes());
+    let is_version_1 = record.store == StoreKind::RocksDb && record.conversion.is_none();
+    checksummed::begin_as(if is_version_1 { VERSION_1 } else { VERSION_3 }, &mut value);
+    sequence.write(&mut value);
+    record.node.unwrap_or(NodeId(0)).write(&mut value);
+    record.incarnation.write(&mut value);
+    record.claim.write(&mut value);
     // In version 1, the rest is zeros.
-    value.push(u8::from(*store == StoreKind::Segments));
-    value.extend_from_slice(&frame.segment.to_be_bytes());
-    value.extend_from_slice(&frame.number.to_be_bytes());
-    checksummed::put_option_u64(&mut value, *conversion);
+    value.push(u8::from(record.store == StoreKind::Segments));
+    record.frame.write(&mut value);
+    record.conversion.write(&mut value);
     value.resize(SLOT_LEN - MAGIC.len(), 0);
     checksummed::finish(MAGIC, &mut value);
-    let mut slot = MAGIC.to_vec();
-    slot.extend_from_slice(&value);
-    slot
+    [MAGIC, &value].concat()
 }
+
+fields!(DurableState {
+    starts,
+    records,
+    hard_state,
+    position
+});
+fields!(FrameId { segment, number });
 
 /// Returns the current slot: its sequence number, its content, and which of the two it is.
 fn newest(file: &File, path: &Path) -> Result<(u64, MarkRecord, usize), OpenError> {
@@ -341,30 +328,19 @@ fn read_slot(file: &File, at: u64) -> std::io::Result<Result<(u64, MarkRecord), 
 
 pub(crate) fn decode(slot: &[u8; SLOT_LEN]) -> Result<(u64, MarkRecord), Damage> {
     let value = slot.strip_prefix(MAGIC).ok_or(Damage::Checksum)?;
-    let mut fields = Fields(checksummed::open_up_to(VERSION_3, MAGIC, value)?);
-    let sequence = fields.u64()?;
+    let input = &mut checksummed::open_up_to(VERSION_3, MAGIC, value)?;
+    let sequence = read(input)?;
     let record = MarkRecord {
-        node: read_node(&mut fields)?,
-        incarnation: Incarnation(fields.u128()?),
-        claim: DurableState {
-            starts: fields.u64()?,
-            records: fields.u64()?,
-            hard_state: HardState {
-                term: Term(fields.u64()?),
-                voted_for: fields.option_u64()?.map(NodeId),
-            },
-            position: LogId::new(Term(fields.u64()?), LogIndex(fields.u64()?)),
-        },
-        store: match fields.u8()? {
+        node: read_owner(input)?,
+        incarnation: read(input)?,
+        claim: read(input)?,
+        store: match u8::read(input)? {
             0 => StoreKind::RocksDb,
             1 => StoreKind::Segments,
             _ => return Err(Damage::Unknown),
         },
-        frame: FrameId {
-            segment: fields.u64()?,
-            number: fields.u64()?,
-        },
-        conversion: fields.option_u64()?,
+        frame: read(input)?,
+        conversion: read(input)?,
     };
     Ok((sequence, record))
 }

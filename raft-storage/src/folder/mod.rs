@@ -4,16 +4,16 @@
 //! - A folder that was opened is on disk with all its parent folders, and no other node uses it.
 //! - A folder that contains unrelated files is not changed.
 
+pub(crate) mod files;
 pub(crate) mod limits;
 pub(crate) mod mark;
-pub(crate) mod presence;
 pub(crate) mod store;
 
 use std::{
     collections::BTreeMap,
-    fs::{self, DirBuilder, File, OpenOptions, Permissions},
+    fs::{self, DirBuilder, File, Permissions},
     io::{self, ErrorKind},
-    os::unix::fs::{DirBuilderExt, OpenOptionsExt, PermissionsExt},
+    os::unix::fs::{DirBuilderExt, PermissionsExt},
     path::{Path, PathBuf},
     sync::Arc,
     thread,
@@ -58,18 +58,10 @@ impl Folder {
             return Err(OpenError::EmptyPath);
         }
         make(dir)?;
-        if let Some(found) = unrelated_file(dir).map_err(StorageError::io("list", dir))? {
-            let dir = dir.to_owned();
-            return Err(OpenError::NotEmpty { dir, found });
-        }
+        check_no_unrelated_file(dir)?;
         let path = dir.join(LOCK);
-        let lock = OpenOptions::new()
-            .write(true)
-            .create(true)
-            .truncate(false)
-            .mode(0o600)
-            .open(&path)
-            .map_err(StorageError::io("open", &path))?;
+        let lock = files::private_file().open(&path);
+        let lock = lock.map_err(StorageError::io("open", &path))?;
         let mut locked = try_lock(&lock);
         for _ in 1..LOCK_TRIES {
             if locked == Err(rustix::io::Errno::WOULDBLOCK) {
@@ -377,8 +369,15 @@ pub(crate) fn sync_folder(dir: &Path) -> Result<(), StorageError> {
         .map_err(StorageError::io("sync", dir))
 }
 
+/// Fails unless the folder is empty or a data folder.
+pub(crate) fn check_no_unrelated_file(dir: &Path) -> Result<(), OpenError> {
+    let found = unrelated_file(dir).map_err(StorageError::io("list", dir))?;
+    let dir = dir.to_owned();
+    found.map_or(Ok(()), |found| Err(OpenError::NotEmpty { dir, found }))
+}
+
 /// Returns a file which shows that the folder has another purpose, or `None` if the folder is empty or a data folder.
-pub(crate) fn unrelated_file(dir: &Path) -> io::Result<Option<String>> {
+fn unrelated_file(dir: &Path) -> io::Result<Option<String>> {
     let mut strange = None;
     for file in fs::read_dir(dir)? {
         let name = file?.file_name().to_string_lossy().into_owned();

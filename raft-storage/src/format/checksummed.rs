@@ -71,51 +71,6 @@ fn checksum(key: &[u8], value: &[u8]) -> u32 {
     crc32c::crc32c_append(sum, &value[HEADER_LEN..])
 }
 
-/// Reads a body, field by field.
-pub(crate) struct Fields<'v>(pub(crate) &'v [u8]);
-
-impl<'v> Fields<'v> {
-    /// Returns everything that was not read yet.
-    pub(crate) fn rest(&mut self) -> &'v [u8] {
-        std::mem::take(&mut self.0)
-    }
-
-    fn take<const N: usize>(&mut self) -> Result<[u8; N], Damage> {
-        let (field, rest) = self.0.split_first_chunk::<N>().ok_or(Damage::Length)?;
-        self.0 = rest;
-        Ok(*field)
-    }
-
-    pub(crate) fn u8(&mut self) -> Result<u8, Damage> {
-        self.take().map(u8::from_be_bytes)
-    }
-
-    pub(crate) fn u32(&mut self) -> Result<u32, Damage> {
-        self.take().map(u32::from_be_bytes)
-    }
-
-    pub(crate) fn u64(&mut self) -> Result<u64, Damage> {
-        self.take().map(u64::from_be_bytes)
-    }
-
-    pub(crate) fn u128(&mut self) -> Result<u128, Damage> {
-        self.take().map(u128::from_be_bytes)
-    }
-
-    /// Reads an optional number: a byte that is 1 if there is a number, and the number or 0.
-    pub(crate) fn option_u64(&mut self) -> Result<Option<u64>, Damage> {
-        let present = self.u8()?;
-        let number = self.u64()?;
-        Ok((present == 1).then_some(number))
-    }
-}
-
-/// Writes an optional number, for [`Fields::option_u64`].
-pub(crate) fn put_option_u64(out: &mut Vec<u8>, number: Option<u64>) {
-    out.push(u8::from(number.is_some()));
-    out.extend_from_slice(&number.unwrap_or(0).to_be_bytes());
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;

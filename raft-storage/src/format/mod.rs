@@ -3,3 +3,98 @@
 pub(crate) mod checksummed;
 pub(crate) mod records;
 pub(crate) mod run;
+
+use bytes::{Buf, BufMut};
+use raft_core::membership::Configuration;
+use raft_core::{ClusterId, HardState, Incarnation, LogId, LogIndex, NodeId, Term};
+
+use crate::Damage;
+
+/// A stored value, or a part of one. Numbers are big-endian.
+pub(crate) trait Field: Sized {
+    /// Appends the field to `out`.
+    fn write(&self, out: &mut Vec<u8>);
+
+    /// Reads the field from the start of `input`, and advances `input`.
+    fn read(input: &mut &[u8]) -> Result<Self, Damage>;
+}
+
+/// Calls [`Field::read`] for a type that the compiler infers.
+pub(crate) fn read<T: Field>(input: &mut &[u8]) -> Result<T, Damage> {
+    T::read(input)
+}
+
+/// Implements [`Field`] for integers, with the methods of [`BufMut`] and [`Buf`] that write and read them.
+macro_rules! integers {
+    ($($type:ty: $put:ident, $get:ident;)*) => {$(
+        impl Field for $type {
+            fn write(&self, out: &mut Vec<u8>) {
+                out.$put(*self);
+            }
+
+            fn read(input: &mut &[u8]) -> Result<Self, Damage> {
+                input.$get().map_err(|_| Damage::Length)
+            }
+        }
+    )*};
+}
+
+integers! {
+    u8: put_u8, try_get_u8;
+    u32: put_u32, try_get_u32;
+    u64: put_u64, try_get_u64;
+    u128: put_u128, try_get_u128;
+}
+
+/// Implements [`Field`] for a struct that is stored as its fields, in this order.
+macro_rules! fields {
+    ($type:ty { $($field:tt),* }) => {
+        impl $crate::format::Field for $type {
+            fn write(&self, out: &mut Vec<u8>) {
+                $($crate::format::Field::write(&self.$field, out);)*
+            }
+
+            fn read(input: &mut &[u8]) -> Result<Self, $crate::Damage> {
+                Ok(Self { $($field: $crate::format::read(input)?),* })
+            }
+        }
+    };
+}
+pub(crate) use fields;
+
+fields!(NodeId { 0 });
+fields!(Term { 0 });
+fields!(LogIndex { 0 });
+fields!(ClusterId { 0 });
+fields!(Incarnation { 0 });
+fields!(LogId { term, index });
+fields!(HardState { term, voted_for });
+
+/// A byte that is 1 if there is a value, followed by the value or by zeros.
+impl<T: Field + Copy + Default> Field for Option<T> {
+    fn write(&self, out: &mut Vec<u8>) {
+        out.push(u8::from(self.is_some()));
+        self.unwrap_or_default().write(out);
+    }
+
+    fn read(input: &mut &[u8]) -> Result<Self, Damage> {
+        let (present, value) = (u8::read(input)?, T::read(input)?);
+        Ok((present == 1).then_some(value))
+    }
+}
+
+/// A configuration is stored without its length, so it must be the last field of a value.
+impl Field for Configuration {
+    fn write(&self, out: &mut Vec<u8>) {
+        out.extend_from_slice(&self.encode());
+    }
+
+    fn read(input: &mut &[u8]) -> Result<Self, Damage> {
+        Ok(Self::decode(std::mem::take(input))?)
+    }
+}
+
+/// Reads the owner of a folder. Ids start at 1, and 0 means that there is none.
+pub(crate) fn read_owner(input: &mut &[u8]) -> Result<Option<NodeId>, Damage> {
+    Ok(Some(read(input)?).filter(|node| *node != NodeId(0)))
+}

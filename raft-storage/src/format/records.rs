@@ -9,19 +9,12 @@
 use std::{collections::BTreeMap, sync::Arc};
 
 use raft_core::{
-    ClusterId, HardState, Incarnation, LogId, LogIndex, NodeId, SnapshotMeta, Term,
+    ClusterId, HardState, Incarnation, LogId, LogIndex, NodeId, SnapshotMeta,
     membership::Configuration,
 };
 
-use crate::{
-    Damage,
-    database::Records,
-    format::{
-        checksummed::{self, Fields},
-        run::GROUP,
-    },
-    snapshot::files::SnapshotFileId,
-};
+use super::{Field, checksummed, fields, read, read_owner, run::GROUP};
+use crate::{Damage, database::Records, snapshot::files::SnapshotFileId};
 
 /// The group number of records that belong to the folder as a whole.
 const FOLDER: u64 = u64::MAX;
@@ -34,17 +27,8 @@ pub(crate) fn key(name: &str) -> Vec<u8> {
     [&group.to_be_bytes(), name.as_bytes()].concat()
 }
 
-/// The content of a record.
-pub(crate) trait RecordBody: Sized {
-    /// Appends the content to `out`.
-    fn write(&self, out: &mut Vec<u8>);
-
-    /// Reads the content. The caller checks that there is nothing after it.
-    fn read(fields: &mut Fields<'_>) -> Result<Self, Damage>;
-}
-
 /// Returns the value of a record that is stored under `key`.
-pub(crate) fn encode(key: &[u8], body: &impl RecordBody) -> Vec<u8> {
+pub(crate) fn encode(key: &[u8], body: &impl Field) -> Vec<u8> {
     let mut value = Vec::new();
     checksummed::begin(&mut value);
     body.write(&mut value);
@@ -53,18 +37,14 @@ pub(crate) fn encode(key: &[u8], body: &impl RecordBody) -> Vec<u8> {
 }
 
 /// Decodes a record that was found under `key`.
-pub(crate) fn decode<T: RecordBody>(key: &[u8], value: &[u8]) -> Result<T, Damage> {
-    let mut fields = Fields(checksummed::open(key, value)?);
-    let record = T::read(&mut fields)?;
-    if fields.0.is_empty() {
-        Ok(record)
-    } else {
-        Err(Damage::Length)
-    }
+pub(crate) fn decode<T: Field>(key: &[u8], value: &[u8]) -> Result<T, Damage> {
+    let mut input = checksummed::open(key, value)?;
+    let record = T::read(&mut input)?;
+    input.is_empty().then_some(record).ok_or(Damage::Length)
 }
 
 /// Returns the record with this name, if it exists.
-pub(crate) fn find<T: RecordBody>(records: &Records, name: &str) -> Result<Option<T>, Damage> {
+pub(crate) fn find<T: Field>(records: &Records, name: &str) -> Result<Option<T>, Damage> {
     let key = key(name);
     records
         .get(&key)
@@ -93,6 +73,12 @@ pub(crate) fn check(key: &[u8], value: &[u8]) -> Result<(), (String, Damage)> {
     checked.map_err(|damage| (name.into_owned(), damage))
 }
 
+/// Appends `bytes` after their length.
+pub(crate) fn put_bytes(out: &mut Vec<u8>, bytes: &[u8]) {
+    (bytes.len() as u64).write(out);
+    out.extend_from_slice(bytes);
+}
+
 /// The owner of a folder.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct FolderOwner {
@@ -102,71 +88,37 @@ pub(crate) struct FolderOwner {
     pub(crate) starts: u64,
 }
 
-impl RecordBody for FolderOwner {
+impl Field for FolderOwner {
     fn write(&self, out: &mut Vec<u8>) {
-        put_node(out, self.node);
-        out.extend_from_slice(&self.incarnation.0.to_be_bytes());
-        out.extend_from_slice(&self.starts.to_be_bytes());
+        self.node.unwrap_or(NodeId(0)).write(out);
+        self.incarnation.write(out);
+        self.starts.write(out);
     }
 
-    fn read(fields: &mut Fields<'_>) -> Result<Self, Damage> {
+    fn read(input: &mut &[u8]) -> Result<Self, Damage> {
         Ok(Self {
-            node: read_node(fields)?,
-            incarnation: Incarnation(fields.u128()?),
-            starts: fields.u64()?,
+            node: read_owner(input)?,
+            incarnation: read(input)?,
+            starts: read(input)?,
         })
-    }
-}
-
-impl RecordBody for HardState {
-    fn write(&self, out: &mut Vec<u8>) {
-        out.extend_from_slice(&self.term.0.to_be_bytes());
-        checksummed::put_option_u64(out, self.voted_for.map(|node| node.0));
-    }
-
-    fn read(fields: &mut Fields<'_>) -> Result<Self, Damage> {
-        Ok(Self {
-            term: Term(fields.u64()?),
-            voted_for: fields.option_u64()?.map(NodeId),
-        })
-    }
-}
-
-impl RecordBody for ClusterId {
-    fn write(&self, out: &mut Vec<u8>) {
-        out.extend_from_slice(&self.0.to_be_bytes());
-    }
-
-    fn read(fields: &mut Fields<'_>) -> Result<Self, Damage> {
-        Ok(Self(fields.u128()?))
-    }
-}
-
-impl RecordBody for Configuration {
-    fn write(&self, out: &mut Vec<u8>) {
-        out.extend_from_slice(&self.encode());
-    }
-
-    fn read(fields: &mut Fields<'_>) -> Result<Self, Damage> {
-        Ok(Self::decode(fields.rest())?)
     }
 }
 
 /// The data folder of each member. An earlier version stored only this.
 pub(crate) type MemberFolders = BTreeMap<NodeId, Incarnation>;
 
-impl RecordBody for MemberFolders {
+impl Field for MemberFolders {
     fn write(&self, out: &mut Vec<u8>) {
         for (node, incarnation) in self {
-            out.extend_from_slice(&node.0.to_be_bytes());
-            out.extend_from_slice(&incarnation.0.to_be_bytes());
+            node.write(out);
+            incarnation.write(out);
         }
     }
 
-    fn read(fields: &mut Fields<'_>) -> Result<Self, Damage> {
+    fn read(input: &mut &[u8]) -> Result<Self, Damage> {
         let mut members = Self::new();
-        while !fields.0.is_empty() {
-            members.insert(NodeId(fields.u64()?), Incarnation(fields.u128()?));
+        while !input.is_empty() {
+            members.insert(read(input)?, read(input)?);
         }
         Ok(members)
     }
@@ -196,21 +148,20 @@ impl SnapshotPointer {
     }
 }
 
-impl RecordBody for SnapshotPointer {
+impl Field for SnapshotPointer {
     fn write(&self, out: &mut Vec<u8>) {
-        put_id(out, self.meta.last);
-        put_id(out, self.log_start);
-        out.extend_from_slice(&self.id.to_be_bytes());
-        out.extend_from_slice(&self.bytes.to_be_bytes());
-        out.extend_from_slice(&self.first_run.0.to_be_bytes());
-        out.extend_from_slice(&self.meta.configuration.encode());
+        self.meta.last.write(out);
+        self.log_start.write(out);
+        self.id.write(out);
+        self.bytes.write(out);
+        self.first_run.write(out);
+        self.meta.configuration.write(out);
     }
 
-    fn read(fields: &mut Fields<'_>) -> Result<Self, Damage> {
-        let (last, log_start) = (read_id(fields)?, read_id(fields)?);
-        let (id, bytes) = (fields.u128()?, fields.u64()?);
-        let first_run = LogIndex(fields.u64()?);
-        let configuration = Arc::new(Configuration::decode(fields.rest())?);
+    fn read(input: &mut &[u8]) -> Result<Self, Damage> {
+        let (last, log_start) = (read(input)?, read(input)?);
+        let (id, bytes, first_run) = (read(input)?, read(input)?, read(input)?);
+        let configuration = Arc::new(read(input)?);
         Ok(Self {
             meta: SnapshotMeta {
                 last,
@@ -231,21 +182,10 @@ pub(crate) struct ForcedConfiguration {
     pub(crate) configuration: Configuration,
 }
 
-impl RecordBody for ForcedConfiguration {
-    fn write(&self, out: &mut Vec<u8>) {
-        out.extend_from_slice(&self.through.0.to_be_bytes());
-        out.extend_from_slice(&self.configuration.encode());
-    }
-
-    fn read(fields: &mut Fields<'_>) -> Result<Self, Damage> {
-        let through = LogIndex(fields.u64()?);
-        let configuration = Configuration::decode(fields.rest())?;
-        Ok(Self {
-            through,
-            configuration,
-        })
-    }
-}
+fields!(ForcedConfiguration {
+    through,
+    configuration
+});
 
 /// How often the rarely written records were changed, and a checksum of all of them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -254,47 +194,4 @@ pub(crate) struct RecordCount {
     pub(crate) sum: u32,
 }
 
-impl RecordBody for RecordCount {
-    fn write(&self, out: &mut Vec<u8>) {
-        out.extend_from_slice(&self.records.to_be_bytes());
-        out.extend_from_slice(&self.sum.to_be_bytes());
-    }
-
-    fn read(fields: &mut Fields<'_>) -> Result<Self, Damage> {
-        Ok(Self {
-            records: fields.u64()?,
-            sum: fields.u32()?,
-        })
-    }
-}
-
-/// The position of a cursor.
-impl RecordBody for LogIndex {
-    fn write(&self, out: &mut Vec<u8>) {
-        out.extend_from_slice(&self.0.to_be_bytes());
-    }
-
-    fn read(fields: &mut Fields<'_>) -> Result<Self, Damage> {
-        Ok(Self(fields.u64()?))
-    }
-}
-
-/// Reads an optional node id. Ids start at 1, and 0 means that there is none.
-pub(crate) fn read_node(fields: &mut Fields<'_>) -> Result<Option<NodeId>, Damage> {
-    let node = NodeId(fields.u64()?);
-    Ok((node != NodeId(0)).then_some(node))
-}
-
-pub(crate) fn put_node(out: &mut Vec<u8>, node: Option<NodeId>) {
-    let NodeId(number) = node.unwrap_or(NodeId(0));
-    out.extend_from_slice(&number.to_be_bytes());
-}
-
-pub(crate) fn read_id(fields: &mut Fields<'_>) -> Result<LogId, Damage> {
-    Ok(LogId::new(Term(fields.u64()?), LogIndex(fields.u64()?)))
-}
-
-pub(crate) fn put_id(out: &mut Vec<u8>, id: LogId) {
-    out.extend_from_slice(&id.term.0.to_be_bytes());
-    out.extend_from_slice(&id.index.0.to_be_bytes());
-}
+fields!(RecordCount { records, sum });

@@ -29,10 +29,9 @@ use std::ops::Range;
 use bytes::Bytes;
 use raft_core::{Entry, EntryKind, LogId, LogIndex, Term};
 
-use crate::{
-    Damage, VERSION_SWITCH,
-    format::checksummed::{self, Fields, HEADER_LEN, VERSION_1, VERSION_2},
-};
+use super::checksummed::{self, HEADER_LEN, VERSION_1, VERSION_2};
+use super::{Field, read};
+use crate::{Damage, VERSION_SWITCH};
 
 /// The group in all keys. There is only one at the moment.
 pub(crate) const GROUP: u64 = 0;
@@ -141,10 +140,9 @@ fn small(length: usize) -> [u8; 4] {
 
 /// Checks the checksum of a value, and returns the run without its data.
 pub(crate) fn header(first: LogIndex, value: &[u8]) -> Result<Run, Damage> {
-    let mut fields = Fields(checksummed::open_up_to(VERSION_2, &key(first), value)?);
-    let first = LogId::new(Term(fields.u64()?), first);
-    let term_before = Term(fields.u64()?);
-    let count = fields.u32()?;
+    let input = &mut checksummed::open_up_to(VERSION_2, &key(first), value)?;
+    let first = LogId::new(read(input)?, first);
+    let (term_before, count): (Term, u32) = (read(input)?, read(input)?);
     let behind = first.index.0.checked_add(u64::from(count));
     // The highest indexes are not valid, either.
     if count == 0 || behind.is_none_or(|behind| behind - 1 > LogIndex::LIMIT.0) {
@@ -160,7 +158,7 @@ pub(crate) fn header(first: LogIndex, value: &[u8]) -> Result<Run, Damage> {
 /// Returns the index of the last entry of a run, without checking the value. If it is damaged, this is any valid index
 /// from `first` on.
 pub(crate) fn unchecked_last(first: LogIndex, value: &[u8]) -> LogIndex {
-    let count = Fields(value.get(HEADER_LEN + COUNT_AT..).unwrap_or_default()).u32();
+    let count = u32::read(&mut value.get(HEADER_LEN + COUNT_AT..).unwrap_or_default());
     let others = count.map_or(0, |count| count.saturating_sub(1));
     LogIndex(first.0.saturating_add(others.into())).min(LogIndex::LIMIT)
 }
@@ -202,10 +200,10 @@ fn rows(
 ) -> Result<(), Damage> {
     let table_at = HEADER_LEN + TABLE_AT;
     let mut data_at = table_at + run.count as usize * ROW_LEN;
-    let mut table = Fields(value.get(table_at..data_at).ok_or(Damage::Length)?);
+    let table = &mut value.get(table_at..data_at).ok_or(Damage::Length)?;
     for index in (run.first.index.0..).take(run.count as usize).map(LogIndex) {
-        let kind = table.u8()?;
-        let data_end = data_at + table.u32()? as usize;
+        let kind = u8::read(table)?;
+        let data_end = data_at + u32::read(table)? as usize;
         if data_end > value.len() {
             return Err(Damage::Length);
         }

@@ -12,11 +12,12 @@ mod store;
 
 use std::{
     collections::BTreeMap,
-    sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError},
+    sync::{Arc, Condvar, Mutex, MutexGuard},
 };
 
 use raft_core::{Incarnation, LogId, LogIndex, NodeId};
 
+use crate::lock::{lock, unpoisoned};
 use crate::{OpenError, OpenedStore, StoreState};
 use runs::EntryRuns;
 use snapshots::MemorySnapshot;
@@ -46,7 +47,7 @@ struct Disk {
     state: StoreState,
     log: EntryRuns,
     /// All complete snapshots.
-    snapshots: BTreeMap<LogId, Arc<MemorySnapshot>>,
+    snapshots: BTreeMap<LogId, MemorySnapshot>,
 
     in_use: bool,
     crashes: u64,
@@ -130,7 +131,7 @@ impl MemoryDisk {
     pub fn wait_until_held(&self) {
         let disk = self.shared.lock();
         let waits = self.shared.changed.wait_while(disk, |disk| !disk.waiting);
-        drop(waits.unwrap_or_else(PoisonError::into_inner));
+        drop(unpoisoned(waits));
     }
 
     /// Makes the `nth` write from now fail, which also makes the node fail. Pass 1 for the next write. No part of the
@@ -148,7 +149,7 @@ impl MemoryDisk {
 
 impl Shared {
     fn lock(&self) -> MutexGuard<'_, Disk> {
-        self.disk.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.disk)
     }
 }
 

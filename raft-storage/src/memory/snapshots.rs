@@ -1,7 +1,5 @@
 //! Snapshots on the memory disk. They appear when they are finished, like a file that is renamed.
 
-use std::sync::Arc;
-
 use bytes::Bytes;
 use raft_core::{LogId, SnapshotMeta};
 
@@ -11,41 +9,32 @@ use crate::{
     StoredItem, snapshot::random_id,
 };
 
-pub(super) struct MemorySnapshots {
-    pub(super) view: StoreView,
-}
-
-/// A complete snapshot.
+/// A complete snapshot. Clones share its state.
+#[derive(Clone)]
 pub(super) struct MemorySnapshot {
     info: SnapshotInfo,
     state: Bytes,
 }
 
-impl Snapshots for MemorySnapshots {
+impl Snapshots for StoreView {
     fn create(&self, meta: &SnapshotMeta) -> Result<Box<dyn SnapshotSink>, StorageError> {
-        let cluster = self.view.disk()?.state.cluster;
         let info = SnapshotInfo {
             meta: meta.clone(),
-            cluster,
+            cluster: self.disk()?.state.cluster,
             id: random_id()?,
             bytes: 0,
         };
-        Ok(Box::new(MemorySink {
-            view: self.view.clone(),
-            info,
-            state: Vec::new(),
-        }))
+        let (view, state) = (self.clone(), Vec::new());
+        Ok(Box::new(MemorySink { view, info, state }))
     }
 
     fn open(&self, last: LogId) -> Result<Box<dyn SnapshotSource>, StorageError> {
-        let disk = self.view.disk()?;
-        let snapshot = disk.snapshots.get(&last);
-        let snapshot = snapshot.ok_or(StorageError::NoSnapshot { last })?;
-        Ok(Box::new(MemorySource(Arc::clone(snapshot))))
+        let snapshot = self.disk()?.snapshots.get(&last).cloned();
+        Ok(Box::new(snapshot.ok_or(StorageError::NoSnapshot { last })?))
     }
 
     fn remove(&self, last: LogId) -> Result<(), StorageError> {
-        if let Ok(mut disk) = self.view.disk()
+        if let Ok(mut disk) = self.disk()
             && disk.state.snapshot.as_ref().map(|meta| meta.last) != Some(last)
         {
             disk.snapshots.remove(&last);
@@ -67,28 +56,25 @@ impl SnapshotSink for MemorySink {
         Ok(())
     }
 
-    fn finish(mut self: Box<Self>) -> Result<SnapshotInfo, StorageError> {
-        self.info.bytes = self.state.len() as u64;
+    fn finish(self: Box<Self>) -> Result<SnapshotInfo, StorageError> {
+        let (mut info, state) = (self.info, Bytes::from(self.state));
+        info.bytes = state.len() as u64;
         let snapshot = MemorySnapshot {
-            info: self.info.clone(),
-            state: std::mem::take(&mut self.state).into(),
+            info: info.clone(),
+            state,
         };
-        let mut disk = self.view.disk()?;
-        disk.snapshots
-            .insert(self.info.meta.last, Arc::new(snapshot));
-        Ok(self.info.clone())
+        self.view.disk()?.snapshots.insert(info.meta.last, snapshot);
+        Ok(info)
     }
 }
 
-struct MemorySource(Arc<MemorySnapshot>);
-
-impl SnapshotSource for MemorySource {
+impl SnapshotSource for MemorySnapshot {
     fn info(&self) -> &SnapshotInfo {
-        &self.0.info
+        &self.info
     }
 
     fn read_chunk(&self, number: u64) -> Result<Bytes, StorageError> {
-        if number >= self.0.info.chunks() {
+        if number >= self.info.chunks() {
             return Err(StorageError::Damaged {
                 path: PLACE.into(),
                 item: StoredItem::Chunk(number),
@@ -96,7 +82,7 @@ impl SnapshotSource for MemorySource {
             });
         }
         let from = number as usize * CHUNK_BYTES;
-        let end = (from + CHUNK_BYTES).min(self.0.state.len());
-        Ok(self.0.state.slice(from..end))
+        let end = (from + CHUNK_BYTES).min(self.state.len());
+        Ok(self.state.slice(from..end))
     }
 }

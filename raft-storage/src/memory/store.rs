@@ -1,10 +1,11 @@
 //! The log store on a [`MemoryDisk`](super::MemoryDisk).
 
-use std::sync::{Arc, MutexGuard, PoisonError};
+use std::sync::{Arc, MutexGuard};
 
 use raft_core::{Entry, LogIndex, SnapshotMeta};
 
-use super::{Disk, Shared, snapshots::MemorySnapshots};
+use super::{Disk, Shared};
+use crate::lock::unpoisoned;
 use crate::{Batch, InvalidWrite, LogReader, LogStore, MetadataUpdate, Snapshots, StorageError};
 
 /// Each write frees at least this many of the entries that were removed from the start of the log, and twice as many as
@@ -41,8 +42,7 @@ impl DiskHandle {
             disk.waiting = true;
             self.shared.changed.notify_all();
             let waits = |disk: &mut Disk| disk.held && disk.crashes == self.crashes;
-            let synced = self.shared.changed.wait_while(disk, waits);
-            disk = synced.unwrap_or_else(PoisonError::into_inner);
+            disk = unpoisoned(self.shared.changed.wait_while(disk, waits));
             disk.waiting = false;
         }
         if disk.crashes != self.crashes {
@@ -68,15 +68,15 @@ impl MemoryStore {
         }
     }
 
-    fn alive(&self) -> Result<(), StorageError> {
-        self.failed.clone().map_or(Ok(()), Err)
-    }
-
-    fn remember_error<T>(&mut self, result: Result<T, StorageError>) -> Result<T, StorageError> {
-        if let Err(error) = &result {
-            self.failed = Some(error.clone());
+    /// Runs a call that writes. If it fails, no further call is run.
+    fn run_write(
+        &mut self,
+        call: impl FnOnce(&Self) -> Result<(), StorageError>,
+    ) -> Result<(), StorageError> {
+        if self.failed.is_none() {
+            self.failed = call(self).err();
         }
-        result
+        self.failed.clone().map_or(Ok(()), Err)
     }
 
     fn try_write(&self, batch: &Batch) -> Result<(), StorageError> {
@@ -114,27 +114,19 @@ impl MemoryStore {
 
 impl LogStore for MemoryStore {
     fn write(&mut self, batch: &Batch) -> Result<(), StorageError> {
-        self.alive()?;
-        let result = self.try_write(batch);
-        self.remember_error(result)
+        self.run_write(|store| store.try_write(batch))
     }
 
     fn record(&mut self, record: &MetadataUpdate) -> Result<(), StorageError> {
-        self.alive()?;
-        let result = (self.handle.synced()).and_then(|mut disk| disk.state.record(record));
-        self.remember_error(result)
+        self.run_write(|store| store.handle.synced()?.state.record(record))
     }
 
     fn reader(&self) -> Arc<dyn LogReader> {
-        Arc::new(MemoryReader {
-            view: self.handle.view(),
-        })
+        Arc::new(self.handle.view())
     }
 
     fn snapshots(&self) -> Arc<dyn Snapshots> {
-        Arc::new(MemorySnapshots {
-            view: self.handle.view(),
-        })
+        Arc::new(self.handle.view())
     }
 
     fn close(&mut self) -> Result<(), StorageError> {
@@ -143,9 +135,8 @@ impl LogStore for MemoryStore {
         {
             disk.in_use = false;
         }
-        let result = self.alive();
-        self.failed = Some(StorageError::Closed);
-        result
+        let failed = self.failed.replace(StorageError::Closed);
+        failed.map_or(Ok(()), Err)
     }
 }
 
@@ -182,18 +173,14 @@ impl StoreView {
     }
 }
 
-struct MemoryReader {
-    view: StoreView,
-}
-
-impl LogReader for MemoryReader {
+impl LogReader for StoreView {
     fn read(
         &self,
         from: LogIndex,
         through: LogIndex,
         bytes_max: usize,
     ) -> Result<Vec<Entry>, StorageError> {
-        let disk = self.view.disk()?;
+        let disk = self.disk()?;
         let stored = disk.log.since(from).cloned().map(Ok);
         disk.state.read(from, through, bytes_max, stored)
     }

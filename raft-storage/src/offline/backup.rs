@@ -12,9 +12,9 @@
 //!   rely on it.
 
 use std::{
-    fs::{self, DirBuilder, File, OpenOptions},
+    fs::{self, DirBuilder},
     io::ErrorKind,
-    os::unix::fs::{DirBuilderExt, OpenOptionsExt},
+    os::unix::fs::DirBuilderExt,
     path::{Path, PathBuf},
 };
 
@@ -31,6 +31,8 @@ use crate::{
     database::{self, Change, Database, Purpose, segments::FrameId},
     folder::{
         DATABASE, Folder,
+        files::{list_folder, private_file},
+        make_private_folder,
         mark::{self, Mark, MarkRecord},
         parent,
         store::{
@@ -127,15 +129,9 @@ pub(super) fn copy_folder(
 }
 
 pub(super) fn check_target(dir: &Path, to: &Path) -> Result<(), OfflineError> {
-    match fs::read_dir(to) {
-        Ok(mut files) => {
-            if files.next().is_some() {
-                let path = to.to_owned();
-                return Err(OfflineError::NotEmpty { path });
-            }
-        }
-        Err(error) if error.kind() == ErrorKind::NotFound => {}
-        Err(error) => return Err(StorageError::io("list", to)(error).into()),
+    if !list_folder(to)?.is_empty() {
+        let path = to.to_owned();
+        return Err(OfflineError::NotEmpty { path });
     }
     check_outside(dir, to)
 }
@@ -195,18 +191,11 @@ fn copy_database(
 
 fn copy_snapshot(source: &SnapshotReader, to: &Path) -> Result<(), StorageError> {
     let folder = to.join(SNAPSHOTS);
-    DirBuilder::new()
-        .mode(0o700)
-        .create(&folder)
-        .map_err(StorageError::io("create", &folder))?;
+    make_private_folder(&folder).map_err(StorageError::io("create", &folder))?;
     let info = source.info();
     let path = SnapshotFiles::new(to, info.cluster, None).file(info.meta.last);
-    let mut file: File = OpenOptions::new()
-        .write(true)
-        .create_new(true)
-        .mode(0o600)
-        .open(&path)
-        .map_err(StorageError::io("create", &path))?;
+    let file = private_file().create_new(true).open(&path);
+    let mut file = file.map_err(StorageError::io("create", &path))?;
     write(source, info, ExportFormat::Framed, &mut file, &path)?;
     file.sync_all().map_err(StorageError::io("sync", &path))?;
     sync_folder(&folder)
@@ -227,10 +216,8 @@ impl TemporaryFolder {
             // An earlier process with the same id was killed.
             fs::remove_dir_all(&dir).map_err(StorageError::io("remove", &dir))?;
         }
-        DirBuilder::new()
-            .mode(0o700)
-            .create(&dir)
-            .map_err(StorageError::io("create", &dir))?;
+        let created = DirBuilder::new().mode(0o700).create(&dir);
+        created.map_err(StorageError::io("create", &dir))?;
         Ok(Self { dir, kept: false })
     }
 

@@ -15,16 +15,17 @@ use std::{
     time::Duration,
 };
 
-use raft_core::Incarnation;
+use raft_core::{Entry, Incarnation, LogIndex};
 
 use super::OfflineError;
 use crate::{
     OpenError, StorageError, StoreKind,
     database::{self, Database, Purpose, segments::SEGMENT},
     folder::{
-        DATABASE, exists, is_in_use,
+        DATABASE, FolderUse, exists, folder_use, is_in_use,
         limits::files_limit,
         mark::{self, Mark, MarkRecord},
+        store::content::each_entry,
         store::open::{FolderView, inspect},
     },
     snapshot::reader::SnapshotReader,
@@ -57,7 +58,7 @@ pub(super) fn read_consistently<T>(
     let mut wait = WAIT_FIRST;
     for tried in 1..=TRIES {
         let used_before = is_in_use(dir);
-        let logs = log_files(dir);
+        let logs = files(dir, "log");
         let result = once();
         let moved = !logs.iter().all(|log| log.exists());
         let used = used_before || is_in_use(dir);
@@ -73,9 +74,19 @@ pub(super) fn read_consistently<T>(
 }
 
 /// Reads and checks a data folder like a node that opens it.
-pub(super) fn view(dir: &Path) -> Result<Result<FolderView, OpenError>, OfflineError> {
+pub(super) fn view(dir: &Path) -> Result<FolderView, OfflineError> {
     check_is_data_folder(dir)?;
-    read_consistently(dir, || inspect(dir), Result::is_ok)
+    Ok(read_consistently(dir, || inspect(dir), Result::is_ok)??)
+}
+
+/// Like [`view`], but fails while a node uses the folder.
+pub(super) fn view_stopped(dir: &Path) -> Result<FolderView, OfflineError> {
+    check_is_data_folder(dir)?;
+    if folder_use(dir)? != FolderUse::Free {
+        let dir = dir.to_owned();
+        return Err(OpenError::Locked { dir }.into());
+    }
+    view(dir)
 }
 
 /// A folder at a single moment, with its snapshot. The snapshot is open, so it can be read even if a running node
@@ -122,10 +133,6 @@ pub(super) fn open_unchecked(dir: &Path) -> Result<Option<Box<dyn Database>>, Op
     }
 }
 
-fn log_files(dir: &Path) -> Vec<PathBuf> {
-    files(dir, "log")
-}
-
 /// Returns the files of the database with this extension.
 fn files(dir: &Path, extension: &str) -> Vec<PathBuf> {
     let files = fs::read_dir(dir.join(DATABASE)).into_iter().flatten();
@@ -148,4 +155,34 @@ fn check_files(dir: &Path) -> Result<(), OfflineError> {
     }
     let dir = dir.to_owned();
     Err(OfflineError::TooFewFiles { dir, needed, limit })
+}
+
+/// A range of log entries.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct EntryRange {
+    /// The first entry. If it is missing, the range starts with the first entry in the log.
+    pub from: LogIndex,
+    /// The last entry. If it is missing, the range ends with the log.
+    pub through: LogIndex,
+}
+
+/// Calls `each` with the entries in `range`, in order, until it returns false. Only a few entries are in memory at a
+/// time.
+///
+/// # Errors
+/// See [`OfflineError`]. If an entry is damaged, the error follows after all entries before it.
+pub fn entries(
+    dir: &Path,
+    range: EntryRange,
+    each: impl FnMut(Entry) -> bool,
+) -> Result<(), OfflineError> {
+    let Some((db, found, _)) = view(dir)?.content else {
+        return Ok(());
+    };
+    let first = range.from.max(found.outline.start().index.next());
+    if first > range.through.min(found.outline.last().index) {
+        return Ok(());
+    }
+    let read = each_entry(&*db, first, range.through, each);
+    read.map_err(|error| OpenError::from(error).in_folder(dir).into())
 }

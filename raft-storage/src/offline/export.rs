@@ -1,9 +1,8 @@
 //! Exports the snapshot of a data folder as a file.
 
 use std::{
-    fs::{self, File, OpenOptions},
+    fs::{self, File},
     io::{self, Write},
-    os::unix::fs::OpenOptionsExt,
     path::{Path, PathBuf},
     sync::Arc,
 };
@@ -17,7 +16,7 @@ use super::{
 };
 use crate::{
     SnapshotInfo, SnapshotSource as _, StorageError,
-    folder::sync_folder,
+    folder::{files::private_file, sync_folder},
     snapshot::{format, random_id, reader::SnapshotReader},
 };
 
@@ -63,16 +62,11 @@ pub fn export(
     form: ExportFormat,
     to: ExportTarget<'_>,
 ) -> Result<ExportSummary, OfflineError> {
-    if let ExportTarget::File {
-        path,
-        replace: false,
-    } = &to
-        && path.exists()
-    {
-        let path = path.to_path_buf();
-        return Err(OfflineError::Exists { path });
-    }
-    if let ExportTarget::File { path, .. } = &to {
+    if let ExportTarget::File { path, replace } = to {
+        if !replace && path.exists() {
+            let path = path.to_owned();
+            return Err(OfflineError::Exists { path });
+        }
         check_outside(dir, path)?;
     }
     let (source, info) = open_current(dir)?;
@@ -152,13 +146,8 @@ impl TemporaryFile {
         let mut name = whole.file_name().unwrap_or_default().to_owned();
         name.push(format!(".part-{}", std::process::id()));
         let path = whole.with_file_name(name);
-        let file = OpenOptions::new()
-            .write(true)
-            .create(true)
-            .truncate(true)
-            .mode(0o600)
-            .open(&path)
-            .map_err(StorageError::io("create", &path))?;
+        let file = private_file().truncate(true).open(&path);
+        let file = file.map_err(StorageError::io("create", &path))?;
         Ok(Self { file, path })
     }
 

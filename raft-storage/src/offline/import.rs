@@ -8,14 +8,9 @@ use std::{
 
 use raft_core::{HardState, LogId, SnapshotWrite, Term};
 
-use super::{
-    FolderUse, OfflineError,
-    consistent::{check_is_data_folder, view},
-};
+use super::{OfflineError, consistent::view_stopped};
 use crate::{
-    Batch, Damage, OpenError, OpenedStore, SnapshotInfo, SnapshotSource as _, StorageError,
-    StoreKind,
-    folder::folder_use,
+    Batch, Damage, OpenError, SnapshotInfo, SnapshotSource as _, StorageError, StoreKind,
     open_folder,
     snapshot::{format, reader::SnapshotReader},
 };
@@ -59,12 +54,7 @@ impl Import {
     /// See [`OfflineError`]. For example, the snapshot belongs to another cluster, is damaged, or is not newer than
     /// that of the folder. Returns [`OpenError::Locked`] while the node is running.
     pub fn plan(dir: &Path, file: &Path) -> Result<Self, OfflineError> {
-        check_is_data_folder(dir)?;
-        if let FolderUse::By(_) = folder_use(dir)? {
-            let dir = dir.to_owned();
-            return Err(OpenError::Locked { dir }.into());
-        }
-        let view = view(dir)??;
+        let view = view_stopped(dir)?;
         let Some((_, found, owner)) = &view.content else {
             let dir = dir.to_owned();
             return Err(OfflineError::Empty { dir });
@@ -129,15 +119,10 @@ impl Import {
     /// Those of [`plan`](Self::plan), and [`OfflineError::Moving`] if the folder has changed since then.
     pub fn carry_out(&self) -> Result<(), OfflineError> {
         let opened = open_folder(&self.dir, self.node, StoreKind::default())?;
-        let OpenedStore {
-            mut store,
-            recovered,
-            identity,
-            ..
-        } = opened;
-        let same = recovered.last == self.last
-            && recovered.hard_state == self.hard_state
-            && identity.cluster == self.info.cluster;
+        let mut store = opened.store;
+        let same = opened.recovered.last == self.last
+            && opened.recovered.hard_state == self.hard_state
+            && opened.identity.cluster == self.info.cluster;
         if !same {
             let (dir, tries) = (self.dir.clone(), 1);
             return Err(OfflineError::Moving { dir, tries });

@@ -23,7 +23,6 @@ mod backup;
 mod consistent;
 mod convert;
 mod deprecated;
-mod entries;
 mod error;
 mod export;
 mod import;
@@ -33,12 +32,13 @@ mod verify;
 
 pub use crate::folder::{FolderUse, folder_use, limits::raise_files_limit};
 pub use backup::{BackupSummary, backup};
+pub use consistent::{EntryRange, entries};
 pub use convert::convert;
+#[doc(hidden)]
 #[allow(deprecated)]
 pub use deprecated::{
     Checked, Content, Copied, Effect, Export, Exported, Form, Range, Recovered, Report, Status, Use,
 };
-pub use entries::{EntryRange, entries};
 pub use error::OfflineError;
 pub use export::{ExportFormat, ExportSummary, ExportTarget, export};
 pub use import::{Import, ImportEffect};

@@ -23,15 +23,12 @@ use std::{
 
 use raft_core::{ClusterId, LogId, LogIndex, NodeId, membership::Configuration};
 
-use super::{
-    FolderUse, OfflineError,
-    consistent::{check_is_data_folder, view},
-};
+use super::{OfflineError, consistent::view_stopped};
 use crate::{
     OpenError, StorageError,
     database::{Change, Purpose},
     folder::{
-        Folder, folder_use,
+        Folder,
         mark::Mark,
         store::{
             open::{FolderView, inspect_folder, make_writable},
@@ -84,12 +81,7 @@ impl Recovery {
     /// See [`OfflineError`]. For example, one of the voters is not a member. Returns [`OpenError::Locked`] while the
     /// node is running.
     pub fn plan(dir: &Path, voters: &BTreeSet<NodeId>) -> Result<Self, OfflineError> {
-        check_is_data_folder(dir)?;
-        if let FolderUse::By(_) = folder_use(dir)? {
-            let dir = dir.to_owned();
-            return Err(OpenError::Locked { dir }.into());
-        }
-        Self::of(dir, &view(dir)??, voters, ClusterId(random_id()?))
+        Self::of(dir, &view_stopped(dir)?, voters, ClusterId(random_id()?))
     }
 
     /// `random` becomes the cluster id of a single voter.

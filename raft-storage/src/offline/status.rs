@@ -178,18 +178,16 @@ pub fn store_kind(dir: &Path) -> Result<StoreKind, OfflineError> {
 
 fn status_once(dir: &Path) -> FolderStatus {
     let mark = Mark::read(dir).ok().flatten();
-    let inspected = inspect(dir);
-    let mut content = None;
-    let mut snapshot = None;
-    let refusal = match inspected {
+    let (mut content, mut snapshot) = (None, None);
+    let mut describe =
+        |folder: &Folder, db: &dyn Database, state: &NodeRecords, found: Option<&_>| {
+            content = Some(content_of(db, state, found));
+            snapshot = state.pointer.as_ref().map(|p| snapshot_of(folder, p));
+        };
+    let refusal = match inspect(dir) {
         Ok(view) => {
             if let Some((db, found, _)) = &view.content {
-                content = Some(content_of(&**db, &found.state, Some(found)));
-                snapshot = found
-                    .state
-                    .pointer
-                    .as_ref()
-                    .map(|p| snapshot_of(&view.folder, p));
+                describe(&view.folder, &**db, &found.state, Some(found));
             }
             None
         }
@@ -199,11 +197,7 @@ fn status_once(dir: &Path) -> FolderStatus {
                 && let Ok(state) = NodeRecords::load(&*db)
             {
                 let found = DatabaseContent::load(&*db).ok();
-                content = Some(content_of(&*db, &state, found.as_ref()));
-                snapshot = state
-                    .pointer
-                    .as_ref()
-                    .map(|p| snapshot_of(&Folder::unlocked(dir), p));
+                describe(&Folder::unlocked(dir), &*db, &state, found.as_ref());
             }
             Some(refusal)
         }

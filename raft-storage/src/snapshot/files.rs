@@ -12,7 +12,7 @@ use std::{
     io::ErrorKind,
     os::unix::fs::DirBuilderExt,
     path::{Path, PathBuf},
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::{Arc, Mutex, MutexGuard},
 };
 
 use raft_core::{ClusterId, LogId, LogIndex, SnapshotMeta, Term};
@@ -21,7 +21,11 @@ use super::{
     SnapshotInfo, SnapshotSink, SnapshotSource, Snapshots, random_id, reader::SnapshotReader,
     writer::SnapshotWriter,
 };
-use crate::{Batch, InvalidWrite, OpenError, StorageError, StoreState, folder::sync_folder};
+use crate::folder::{
+    files::{list_folder, remove_file},
+    sync_folder,
+};
+use crate::{Batch, InvalidWrite, OpenError, StorageError, StoreState, lock::lock};
 
 /// The name of the folder within the data folder.
 pub(crate) const FOLDER: &str = "snapshots";
@@ -44,12 +48,7 @@ pub(crate) struct SnapshotFileId {
 #[derive(Clone, Debug)]
 pub struct SnapshotFiles {
     pub(super) dir: PathBuf,
-    shared: Arc<Shared>,
-}
-
-#[derive(Debug, Default)]
-struct Shared {
-    state: Mutex<State>,
+    state: Arc<Mutex<State>>,
 }
 
 #[derive(Debug, Default)]
@@ -125,18 +124,14 @@ impl SnapshotFiles {
             named,
             ..State::default()
         };
-        let shared = Shared {
-            state: state.into(),
-        };
         Self {
             dir: data_dir.join(FOLDER),
-            shared: shared.into(),
+            state: Arc::new(state.into()),
         }
     }
 
     pub(super) fn state(&self) -> MutexGuard<'_, State> {
-        let state = self.shared.state.lock();
-        state.unwrap_or_else(PoisonError::into_inner)
+        lock(&self.state)
     }
 
     /// Sets the cluster to which later snapshots belong.
@@ -169,11 +164,7 @@ impl SnapshotFiles {
             return Err(StorageError::Refused(InvalidWrite::SnapshotAbsent { last }));
         }
         let source = SnapshotReader::open(&file)?;
-        let named = SnapshotFileId {
-            last,
-            id: source.info.id,
-            bytes: source.info.bytes,
-        };
+        let named = source.file_id(last);
         source.check_matches(&named)?;
         Ok(named)
     }
@@ -205,12 +196,7 @@ impl SnapshotFiles {
     /// Deletes files of this library. `goes` receives the last entry of a complete snapshot, or `None` for an
     /// incomplete one.
     fn remove_where(&self, goes: impl Fn(Option<LogId>) -> bool) -> Result<(), StorageError> {
-        let names = match fs::read_dir(&self.dir) {
-            Ok(files) => files.collect::<Result<Vec<_>, _>>(),
-            Err(error) if error.kind() == ErrorKind::NotFound => return Ok(()),
-            Err(error) => Err(error),
-        };
-        for file in names.map_err(StorageError::io("list", &self.dir))? {
+        for file in list_folder(&self.dir)? {
             let name = file.file_name().to_string_lossy().into_owned();
             let part = name.contains(PART);
             let last = snapshot_of(&name);
@@ -224,16 +210,9 @@ impl SnapshotFiles {
 
     /// Returns the last entries of all complete snapshots, in order.
     pub(crate) fn list(&self) -> Result<BTreeSet<LogId>, StorageError> {
-        let files = match fs::read_dir(&self.dir) {
-            Ok(files) => files.collect::<Result<Vec<_>, _>>(),
-            Err(error) if error.kind() == ErrorKind::NotFound => Ok(Vec::new()),
-            Err(error) => Err(error),
-        };
-        let files = files.map_err(StorageError::io("list", &self.dir))?;
-        let names = files.iter().map(fs::DirEntry::file_name);
-        Ok(names
-            .filter_map(|name| snapshot_of(&name.to_string_lossy()))
-            .collect())
+        let files = list_folder(&self.dir)?.into_iter();
+        let snapshots = files.filter_map(|file| snapshot_of(&file.file_name().to_string_lossy()));
+        Ok(snapshots.collect())
     }
 
     fn make_folder(&self) -> Result<(), StorageError> {
@@ -278,11 +257,7 @@ impl Snapshots for SnapshotFiles {
             error => error,
         })?;
         let named = self.state().named.filter(|named| named.last == last);
-        source.check_matches(&named.unwrap_or(SnapshotFileId {
-            last,
-            id: source.info.id,
-            bytes: source.info.bytes,
-        }))?;
+        source.check_matches(&named.unwrap_or(source.file_id(last)))?;
         Ok(Box::new(source))
     }
 
@@ -291,12 +266,6 @@ impl Snapshots for SnapshotFiles {
         if state.closed || state.is_needed(last) {
             return Ok(());
         }
-        let path = self.file(last);
-        match fs::remove_file(&path) {
-            Err(error) if error.kind() != ErrorKind::NotFound => {
-                Err(StorageError::io("remove", &path)(error))
-            }
-            _ => Ok(()),
-        }
+        remove_file(&self.file(last))
     }
 }

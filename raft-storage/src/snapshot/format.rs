@@ -17,12 +17,13 @@
 
 use std::sync::Arc;
 
-use raft_core::{ClusterId, LogId, LogIndex, SnapshotMeta, Term, membership::Configuration};
+use bytes::Buf;
+use raft_core::{ClusterId, SnapshotMeta};
 
 use super::{CHUNK_BYTES, SnapshotInfo};
 use crate::{
     Damage,
-    format::checksummed::{self, Fields},
+    format::{Field, checksummed, read},
 };
 
 pub(crate) const MAGIC: &[u8; 8] = b"raftsnap";
@@ -38,42 +39,32 @@ const GROUP: u64 = 0;
 pub(crate) fn header(info: &SnapshotInfo) -> Vec<u8> {
     let mut body = Vec::new();
     checksummed::begin(&mut body);
-    body.extend_from_slice(&GROUP.to_be_bytes());
-    body.extend_from_slice(&info.id.to_be_bytes());
-    body.extend_from_slice(&info.meta.last.term.0.to_be_bytes());
-    body.extend_from_slice(&info.meta.last.index.0.to_be_bytes());
-    body.push(u8::from(info.cluster.is_some()));
-    let cluster = info.cluster.map_or(0, |cluster| cluster.0);
-    body.extend_from_slice(&cluster.to_be_bytes());
-    body.extend_from_slice(&(CHUNK_BYTES as u32).to_be_bytes());
-    body.extend_from_slice(&info.meta.configuration.encode());
+    GROUP.write(&mut body);
+    info.id.write(&mut body);
+    info.meta.last.write(&mut body);
+    info.cluster.map(|cluster| cluster.0).write(&mut body);
+    (CHUNK_BYTES as u32).write(&mut body);
+    info.meta.configuration.write(&mut body);
     checksummed::finish(MAGIC, &mut body);
-    let mut header = MAGIC.to_vec();
     let len = u32::try_from(body.len()).unwrap_or(u32::MAX);
-    header.extend_from_slice(&len.to_be_bytes());
-    header.extend_from_slice(&body);
-    header
+    [&MAGIC[..], &len.to_be_bytes(), &body].concat()
 }
 
 /// Decodes the header, without the magic number and the length. Only the trailer contains the size of the state.
 pub(crate) fn read_header(value: &[u8]) -> Result<SnapshotInfo, Damage> {
-    let mut fields = Fields(checksummed::open(MAGIC, value)?);
-    let group = fields.u64()?;
-    let id = fields.u128()?;
-    let last = LogId::new(Term(fields.u64()?), LogIndex(fields.u64()?));
-    let has_cluster = fields.u8()? == 1;
-    let cluster = ClusterId(fields.u128()?);
-    let chunk_bytes = fields.u32()?;
+    let input = &mut checksummed::open(MAGIC, value)?;
+    let (group, id, last) = (u64::read(input)?, read(input)?, read(input)?);
+    let cluster: Option<u128> = read(input)?;
+    let chunk_bytes = u32::read(input)?;
     if group != GROUP || chunk_bytes as usize != CHUNK_BYTES {
         return Err(Damage::Length);
     }
-    let configuration = Configuration::decode(fields.0)?;
     Ok(SnapshotInfo {
         meta: SnapshotMeta {
             last,
-            configuration: Arc::new(configuration),
+            configuration: Arc::new(read(input)?),
         },
-        cluster: has_cluster.then_some(cluster),
+        cluster: cluster.map(ClusterId),
         id,
         bytes: 0,
     })
@@ -121,9 +112,9 @@ pub(crate) fn trailer(info: &SnapshotInfo) -> [u8; TRAILER_LEN] {
 /// Decodes the end of a file, and returns the size of the state.
 pub(crate) fn read_trailer(id: u128, trailer: &[u8; TRAILER_LEN]) -> Result<u64, Damage> {
     let sum = checksum(id, u64::MAX, &trailer[8..]);
-    let mut fields = Fields(trailer);
-    let (tag, stored) = (fields.u32()?, fields.u32()?);
-    let (chunks, bytes) = (fields.u64()?, fields.u64()?);
+    let mut input = &trailer[..];
+    let (tag, stored) = (input.get_u32(), input.get_u32());
+    let (chunks, bytes) = (input.get_u64(), input.get_u64());
     let whole = tag == TRAILER_TAG && stored == sum;
     if whole && chunks == bytes.div_ceil(CHUNK_BYTES as u64) {
         Ok(bytes)
@@ -154,6 +145,8 @@ pub(crate) fn file_len(info: &SnapshotInfo, header_len: u64) -> Option<u64> {
 
 #[cfg(test)]
 mod tests {
+    use raft_core::{LogId, LogIndex, Term, membership::Configuration};
+
     use raft_core::NodeId;
 
     use super::*;

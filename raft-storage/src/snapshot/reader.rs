@@ -8,7 +8,7 @@ use std::{
 };
 
 use bytes::{Bytes, BytesMut};
-use raft_core::SnapshotMeta;
+use raft_core::{LogId, SnapshotMeta};
 
 use super::{SnapshotInfo, SnapshotSource, files::SnapshotFileId, format};
 use crate::{Damage, StorageError, StoredItem};
@@ -49,14 +49,15 @@ impl SnapshotReader {
         }
     }
 
+    /// Returns how the database would refer to this file as the snapshot that ends at `last`.
+    pub(super) fn file_id(&self, last: LogId) -> SnapshotFileId {
+        let SnapshotInfo { id, bytes, .. } = self.info;
+        SnapshotFileId { last, id, bytes }
+    }
+
     /// Checks that this is the snapshot to which the name and the database refer.
     pub(crate) fn check_matches(&self, named: &SnapshotFileId) -> Result<(), StorageError> {
-        let found = SnapshotFileId {
-            last: self.info.meta.last,
-            id: self.info.id,
-            bytes: self.info.bytes,
-        };
-        if found != *named {
+        if self.file_id(self.info.meta.last) != *named {
             return Err(self.damaged(StoredItem::Snapshot, Damage::OtherName));
         }
         Ok(())
@@ -70,10 +71,7 @@ impl SnapshotReader {
             return Err(Damage::Checksum.into());
         }
         let header_len = u32::from_be_bytes(header_len.try_into().unwrap_or_default()) as usize;
-        if header_len > format::HEADER_LEN_MAX {
-            return Err(Damage::Length.into());
-        }
-        if 12 + header_len as u64 > len {
+        if header_len > format::HEADER_LEN_MAX || 12 + header_len as u64 > len {
             return Err(Damage::Length.into());
         }
         self.info = format::read_header(&self.read_at(12, header_len)?)?;
@@ -96,11 +94,8 @@ impl SnapshotReader {
     }
 
     fn damaged(&self, item: StoredItem, damage: Damage) -> StorageError {
-        StorageError::Damaged {
-            path: self.path.clone(),
-            item,
-            damage,
-        }
+        let path = self.path.clone();
+        StorageError::Damaged { path, item, damage }
     }
 }
 

@@ -1,9 +1,8 @@
 //! Writing a snapshot file: in chunks, under a temporary name until it is complete and durable.
 
 use std::{
-    fs::{self, File, OpenOptions},
+    fs::{self, File},
     io::Write as _,
-    os::unix::fs::OpenOptionsExt,
     path::PathBuf,
 };
 
@@ -13,7 +12,7 @@ use super::{
     format,
     reader::SnapshotReader,
 };
-use crate::{StorageError, folder::sync_folder};
+use crate::{StorageError, folder::files::private_file, folder::sync_folder};
 
 /// A file is synced each time after this many bytes. If a large file is only synced at its end, the sync of the log has
 /// to wait for all of it, because file systems keep this order.
@@ -41,8 +40,7 @@ impl SnapshotWriter {
             if state.closed {
                 return Err(StorageError::Closed);
             }
-            let mut new = OpenOptions::new();
-            let file = new.write(true).create_new(true).mode(0o600).open(&path);
+            let file = private_file().create_new(true).open(&path);
             file.map_err(StorageError::io("create", &path))?
         };
         let mut sink = Self {

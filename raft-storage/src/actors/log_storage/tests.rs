@@ -512,11 +512,11 @@ fn writes_that_are_dropped_with_the_system_are_reported() {
     struct Results(mpsc::Sender<WriteResult>);
 
     impl WriteListener for Results {
-        fn hear(&mut self, written: WriteResult) {
+        fn on_result(&mut self, written: WriteResult) {
             self.0.send(written).unwrap();
         }
 
-        fn is_there(&self) -> bool {
+        fn is_connected(&self) -> bool {
             true
         }
     }

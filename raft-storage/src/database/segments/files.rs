@@ -12,15 +12,15 @@
 
 use std::{
     collections::BTreeSet,
-    fs::{self, File, OpenOptions},
+    fs::{self, File},
     io::{ErrorKind, Write as _},
-    os::unix::fs::OpenOptionsExt,
     path::{Path, PathBuf},
-    sync::{Mutex, MutexGuard, PoisonError},
+    sync::{Mutex, MutexGuard},
     time::{Duration, Instant},
 };
 
-use crate::{StorageError, folder::sync_folder};
+use crate::folder::files::{list_folder, private_file, remove_file};
+use crate::{StorageError, folder::sync_folder, lock::lock};
 
 pub(crate) const SEGMENT: &str = "segment";
 const SPARE: &str = "spare";
@@ -61,7 +61,7 @@ impl SegmentFiles {
     }
 
     fn spares(&self) -> MutexGuard<'_, Spares> {
-        self.spares.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.spares)
     }
 
     pub(super) fn has_spare(&self) -> bool {
@@ -87,11 +87,7 @@ impl SegmentFiles {
     }
 
     fn list(&self, extension: &str) -> Result<BTreeSet<u64>, StorageError> {
-        let files = match fs::read_dir(&self.dir) {
-            Err(error) if error.kind() == ErrorKind::NotFound => Ok(Vec::new()),
-            files => files.and_then(Iterator::collect),
-        };
-        let files: Vec<fs::DirEntry> = files.map_err(StorageError::io("list", &self.dir))?;
+        let files = list_folder(&self.dir)?;
         let number = |file: &fs::DirEntry| {
             let path = file.path();
             let number = path.file_stem()?.to_str()?.parse().ok()?;
@@ -110,7 +106,7 @@ impl SegmentFiles {
     pub(super) fn start_writing(&self, segment: u64) -> Result<(), StorageError> {
         create(&self.dir.join(LOCK))?;
         for later in self.segments()?.range(segment + 1..) {
-            remove(&self.path(*later))?;
+            remove_file(&self.path(*later))?;
         }
         self.spares().numbers = self.list(SPARE)?;
         Ok(())
@@ -154,7 +150,7 @@ impl SegmentFiles {
                 let renamed = fs::rename(&path, self.spare_path(segment));
                 renamed.map_err(StorageError::io("rename", &path))?;
             } else {
-                remove(&path)?;
+                remove_file(&path)?;
             }
             drop(lock);
             sync_folder(&self.dir)?;
@@ -177,14 +173,14 @@ impl SegmentFiles {
             return Ok(());
         }
         // An existing file with this name may be a spare that the writer has just taken.
-        let mut file = match options().create_new(true).open(&path) {
+        let mut file = match private_file().create_new(true).open(&path) {
             Err(error) if error.kind() == ErrorKind::AlreadyExists => return Ok(()),
             created => created.map_err(StorageError::io("create", &path))?,
         };
         let zeros = vec![0; bytes.min(ZEROS_BYTES) as usize];
         for _ in (0..bytes / zeros.len() as u64).take_while(|_| goes_on()) {
             if let Err(error) = file.write_all(&zeros).and_then(|()| file.sync_data()) {
-                remove(&path)?;
+                remove_file(&path)?;
                 return Err(StorageError::io("write", &path)(error));
             }
         }
@@ -207,26 +203,12 @@ impl SegmentFiles {
             }
             let oldest = spares.numbers.pop_first().unwrap_or_default();
             drop(spares);
-            remove(&self.spare_path(oldest))?;
+            remove_file(&self.spare_path(oldest))?;
         }
     }
 }
 
-fn options() -> OpenOptions {
-    let mut options = OpenOptions::new();
-    options.write(true).create(true).mode(0o600);
-    options
-}
-
 fn create(path: &Path) -> Result<File, StorageError> {
-    options()
-        .open(path)
-        .map_err(StorageError::io("create", path))
-}
-
-fn remove(path: &Path) -> Result<(), StorageError> {
-    match fs::remove_file(path) {
-        Err(error) if error.kind() == ErrorKind::NotFound => Ok(()),
-        removed => removed.map_err(StorageError::io("remove", path)),
-    }
+    let file = private_file().open(path);
+    file.map_err(StorageError::io("create", path))
 }

@@ -20,12 +20,13 @@
 
 use std::ops::Range;
 
+use bytes::Buf;
 use crc32c::{crc32c, crc32c_append};
 
 use crate::{
     database::{Change, Item},
     format::{
-        checksummed::{self, Fields, VERSION_3},
+        checksummed::{self, VERSION_3},
         run,
     },
 };
@@ -66,18 +67,17 @@ impl Header {
     /// Returns the header at the start of `bytes`, if it was written for this position.
     pub(crate) fn decode(bytes: &[u8], at: Position) -> Option<Self> {
         let header = bytes.first_chunk::<HEADER_LEN>()?;
-        let ([version @ VERSION_3..=u8::MAX, 0, 0, 0], rest) = header.split_at(4) else {
+        let ([version @ VERSION_3..=u8::MAX, 0, 0, 0], mut rest) = header.split_at(4) else {
             return None;
         };
-        let mut fields = Fields(rest);
         let decoded = Self {
             version: *version,
-            log: fields.u64().ok()?,
-            number: fields.u64().ok()?,
-            len: fields.u64().ok()?,
-            items_sum: fields.u32().ok()?,
+            log: rest.get_u64(),
+            number: rest.get_u64(),
+            len: rest.get_u64(),
+            items_sum: rest.get_u32(),
         };
-        (fields.u32() == Ok(header_sum(header, at))).then_some(decoded)
+        (rest.get_u32() == header_sum(header, at)).then_some(decoded)
     }
 
     /// Returns the frame with which `bytes` begin, if it is intact.

@@ -22,7 +22,7 @@ use std::{
     os::unix::fs::FileExt,
     path::Path,
     sync::{
-        Mutex, MutexGuard, PoisonError,
+        Mutex,
         atomic::{AtomicU64, Ordering},
     },
     time::Duration,
@@ -33,7 +33,8 @@ use raft_core::LogIndex;
 use super::{Change, Database, LogPart, Purpose, Records, Written};
 use crate::{
     Damage, StorageError, StoredItem,
-    folder::{mark::MarkRecord, presence::KnownFile},
+    folder::{files::KnownFile, mark::MarkRecord},
+    lock::lock,
     snapshot::random_id,
 };
 pub(crate) use files::SEGMENT;
@@ -348,10 +349,6 @@ impl Database for Segments {
 fn damaged(files: &SegmentFiles, segment: u64, damage: Damage) -> StorageError {
     let (path, item) = (files.path(segment), StoredItem::SEGMENT);
     StorageError::Damaged { path, item, damage }
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 #[cfg(test)]

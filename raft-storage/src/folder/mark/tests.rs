@@ -1,5 +1,7 @@
 //! The mark file with incomplete or damaged slots, and when it is lowered.
 
+use raft_core::{HardState, LogIndex, Term};
+
 use super::*;
 
 const NODE: NodeId = NodeId(7);

@@ -4,7 +4,7 @@ use std::collections::VecDeque;
 
 use bytes::Bytes;
 use raft_core::{
-    Entry, HardState, LogId, LogIndex, NodeId, Recovered, SnapshotMeta, membership::Configuration,
+    Entry, HardState, LogId, LogIndex, Recovered, SnapshotMeta, membership::Configuration,
 };
 
 use super::state::NodeRecords;
@@ -17,6 +17,7 @@ use crate::{
         run::{self, Run},
     },
     outline::LogOutline,
+    store::check_node,
 };
 
 /// The size of the last entries that are passed to `raft_core`, for followers that are slightly behind.
@@ -150,11 +151,7 @@ impl DatabaseContent {
                 starts: 0,
             });
         };
-        if let (Some(marked), Some(found)) = (record.node, owner.node)
-            && marked != found
-        {
-            return Err(wrong_node(folder, found, marked));
-        }
+        check_node(folder.path(), owner.node, record.node)?;
         if owner.incarnation != record.incarnation {
             return Err(OpenError::Mixed {
                 dir: folder.path().to_owned(),
@@ -264,12 +261,4 @@ pub(crate) fn each_entry(
         });
         decoded.map(|()| goes_on).map_err(db.damaged_run(run))
     })
-}
-
-pub(crate) fn wrong_node(folder: &Folder, belongs_to: NodeId, asked: NodeId) -> OpenError {
-    OpenError::WrongNode {
-        dir: folder.path().to_owned(),
-        belongs_to,
-        asked,
-    }
 }

@@ -24,8 +24,8 @@ use raft_core::{Entry, HardState, LogId, LogIndex, SnapshotMeta, Term};
 
 use super::{
     Folder,
+    files::KnownFile,
     mark::{self, Mark},
-    presence::KnownFile,
 };
 use crate::{
     Batch, Damage, DurableState, LogReader, LogStore, MetadataUpdate, Snapshots, StorageError,

@@ -16,7 +16,7 @@ use raft_core::{LogIndex, NodeId};
 use super::{
     FolderStore, SharedDatabase,
     cleanup::CleanupThread,
-    content::{DatabaseContent, wrong_node},
+    content::DatabaseContent,
     crash_point::{self, CrashPoint},
     state::{self, NodeRecords},
 };
@@ -24,14 +24,15 @@ use crate::{
     Damage, Identity, OpenError, OpenedStore, StorageError, StoreKind, StoredItem,
     database::{self, Change, Database, Purpose},
     folder::{
-        Folder, exists, limits,
+        Folder, check_no_unrelated_file, exists,
+        files::KnownFile,
+        limits,
         mark::{self, Mark, MarkRecord},
-        presence::KnownFile,
-        sync_folder, unrelated_file,
+        sync_folder,
     },
     format::records::{FolderOwner, SnapshotPointer},
     snapshot::files::SnapshotFiles,
-    store::{check_id, random_incarnation},
+    store::{check_id, check_node, random_incarnation},
 };
 
 /// Opens the data folder of `node`. If the folder is missing or empty, it is created with the store `new`. An existing
@@ -92,7 +93,7 @@ fn open_locked(
 ) -> Result<OpenedStore, OpenError> {
     let mut mark = open_mark(&folder, node, new)?;
     let record = mark.record();
-    check_node(&folder, record.node, node)?;
+    check_node(folder.path(), record.node, node)?;
     has_database(&folder, record)?;
     crash_point::reached(CrashPoint::MarkMade)?;
     let mut purpose = Purpose::Start;
@@ -101,7 +102,7 @@ fn open_locked(
         purpose = Purpose::Create;
     }
     let (mut db, found, owner) = open_checked(&folder, record, purpose)?;
-    check_node(&folder, owner.node, node)?;
+    check_node(folder.path(), owner.node, node)?;
     db.limit_segments(segment_bytes);
     let (db, mut found) = (make_writable(db, &found)?, found);
     crash_point::reached(CrashPoint::DatabaseMade)?;
@@ -214,10 +215,7 @@ pub(crate) fn inspect(dir: &Path) -> Result<FolderView, OpenError> {
 /// Does the same for a folder that may be locked already.
 pub(crate) fn inspect_folder(folder: Folder, purpose: Purpose) -> Result<FolderView, OpenError> {
     let dir = folder.path();
-    if let Some(found) = unrelated_file(dir).map_err(StorageError::io("list", dir))? {
-        let dir = dir.to_owned();
-        return Err(OpenError::NotEmpty { dir, found });
-    }
+    check_no_unrelated_file(dir)?;
     let Some(mark) = Mark::read(dir)? else {
         let mark = dir.join(mark::FILE);
         return Err(OpenError::MarkMissing { mark });
@@ -283,20 +281,6 @@ pub(crate) fn make_writable(
     Err(db.damaged(StoredItem::Database, Damage::Changed))
 }
 
-/// Checks that a folder belongs to the requested node, if it has an owner.
-fn check_node(
-    folder: &Folder,
-    belongs_to: Option<NodeId>,
-    asked: Option<NodeId>,
-) -> Result<(), OpenError> {
-    match (belongs_to, asked) {
-        (Some(belongs_to), Some(asked)) if belongs_to != asked => {
-            Err(wrong_node(folder, belongs_to, asked))
-        }
-        _ => Ok(()),
-    }
-}
-
 /// Opens the mark file of a folder, or creates it if the folder is new.
 fn open_mark(folder: &Folder, node: Option<NodeId>, new: StoreKind) -> Result<Mark, OpenError> {
     let dir = folder.path();
@@ -338,13 +322,8 @@ impl OpenError {
                 ..
             }) => Self::NewerFormat { path, found, known },
             Self::Storage(cause @ StorageError::Damaged { .. }) => Self::Damaged { dir, cause },
-            Self::Storage(cause @ StorageError::Database { .. }) => {
-                if cause.is_corruption() {
-                    Self::Damaged { dir, cause }
-                } else {
-                    Self::Refused { cause }
-                }
-            }
+            Self::Storage(cause) if cause.is_corruption() => Self::Damaged { dir, cause },
+            Self::Storage(cause @ StorageError::Database { .. }) => Self::Refused { cause },
             error => error.or_refused(),
         }
     }

@@ -9,7 +9,7 @@
 
 use std::{
     sync::{
-        Arc, PoisonError, RwLock, RwLockReadGuard,
+        Arc, RwLock, RwLockReadGuard,
         atomic::{AtomicU64, Ordering},
     },
     time::Duration,
@@ -18,7 +18,7 @@ use std::{
 use raft_core::{Entry, LogIndex};
 
 use super::content::each_entry;
-use crate::{LogReader, StorageError, database::Database, outline::LogOutline};
+use crate::{LogReader, StorageError, database::Database, lock::unpoisoned, outline::LogOutline};
 
 /// The state that the writer and the readers share.
 pub(super) struct SharedDatabase {
@@ -43,12 +43,12 @@ impl SharedDatabase {
     }
 
     pub(super) fn lock(&self) -> RwLockReadGuard<'_, Option<Box<dyn Database>>> {
-        self.db.read().unwrap_or_else(PoisonError::into_inner)
+        unpoisoned(self.db.read())
     }
 
     pub(super) fn close(&self) {
         // This waits for the reads in progress, whose size is limited.
-        *self.db.write().unwrap_or_else(PoisonError::into_inner) = None;
+        *unpoisoned(self.db.write()) = None;
     }
 
     /// Announces that the next write removes the whole log, which ends at `last`. From now on, missing entries are
@@ -90,10 +90,8 @@ impl SharedDatabase {
     /// See [`Database::maintain`].
     pub(super) fn maintain(&self, goes_on: &dyn Fn() -> bool) -> Result<Duration, StorageError> {
         let guard = self.lock();
-        guard
-            .as_ref()
-            .ok_or(StorageError::Closed)?
-            .maintain(goes_on)
+        let db = guard.as_ref().ok_or(StorageError::Closed)?;
+        db.maintain(goes_on)
     }
 }
 

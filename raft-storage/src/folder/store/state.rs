@@ -26,8 +26,9 @@ use raft_core::{ClusterId, HardState, LogIndex, membership::Configuration};
 use crate::{
     Damage, StorageError, StoredItem,
     database::{Change, Database, Records},
+    format::Field,
     format::records::{
-        self, CURSOR, FolderOwner, ForcedConfiguration, MemberFolders, RecordBody, RecordCount,
+        self, CURSOR, FolderOwner, ForcedConfiguration, MemberFolders, RecordCount,
         SnapshotPointer, key,
     },
 };
@@ -51,29 +52,22 @@ impl NodeRecords {
     /// Returns a checksum of everything that is written rarely.
     fn sum(&self) -> u32 {
         let mut all = Vec::new();
-        all.extend_from_slice(&self.records.to_be_bytes());
-        all.push(u8::from(self.cluster.is_some()));
-        all.extend_from_slice(&self.cluster.map_or(0, |cluster| cluster.0).to_be_bytes());
-        all.push(u8::from(self.members.is_some()));
-        let members = self.members.iter().flatten();
-        all.extend_from_slice(&(members.clone().count() as u64).to_be_bytes());
-        for (node, incarnation) in members {
-            all.extend_from_slice(&node.0.to_be_bytes());
-            all.extend_from_slice(&incarnation.0.to_be_bytes());
+        self.records.write(&mut all);
+        self.cluster.map(|cluster| cluster.0).write(&mut all);
+        let member_count = self.members.as_ref().map(|members| members.len() as u64);
+        member_count.write(&mut all);
+        if let Some(members) = &self.members {
+            members.write(&mut all);
         }
         if let Some(known) = &self.known {
-            let known = known.encode();
-            all.extend_from_slice(&(known.len() as u64).to_be_bytes());
-            all.extend_from_slice(&known);
+            records::put_bytes(&mut all, &known.encode());
         }
         if let Some(forced) = &self.forced {
-            all.extend_from_slice(&forced.through.0.to_be_bytes());
-            all.extend_from_slice(&forced.configuration.encode());
+            forced.write(&mut all);
         }
         for (name, at) in &self.cursors {
-            all.extend_from_slice(&(name.len() as u64).to_be_bytes());
-            all.extend_from_slice(name.as_bytes());
-            all.extend_from_slice(&at.0.to_be_bytes());
+            records::put_bytes(&mut all, name.as_bytes());
+            at.write(&mut all);
         }
         crc32c::crc32c(&all)
     }
@@ -135,7 +129,7 @@ fn cursors(all: &Records) -> Result<BTreeMap<String, LogIndex>, Damage> {
     Ok(cursors)
 }
 
-fn load<T: RecordBody>(
+fn load<T: Field>(
     db: &dyn Database,
     all: &Records,
     name: &'static str,
@@ -144,7 +138,7 @@ fn load<T: RecordBody>(
 }
 
 /// Sets the record with this name.
-pub(crate) fn put(change: &mut Change, name: &str, body: &impl RecordBody) {
+pub(crate) fn put(change: &mut Change, name: &str, body: &impl Field) {
     let key = key(name);
     change.put_record(&key, &records::encode(&key, body));
 }
