@@ -6,34 +6,34 @@ use raft_core::NodeId;
 
 use crate::packet::Packet;
 
-/// One thing that can happen next.
+/// A transition of the model from one cluster state to the next.
 #[derive(Clone, PartialEq, Eq)]
 pub enum Action {
     /// A packet is delivered.
     Deliver(Packet),
-    /// A packet is delivered, and will be once more.
+    /// A packet is delivered, and a copy stays in the network.
     Duplicate(Packet),
-    /// A snapshot is lost, and its sender is told.
+    /// A snapshot transfer fails, and the sender is notified.
     LoseSnapshot(Packet),
-    /// The first writes of a node, so many, become durable.
+    /// This number of a node's oldest pending writes become durable.
     Sync(NodeId, usize),
-    /// A node crashes; of its pending writes it finds the first, so many.
+    /// A node crashes and restarts. This number of its oldest pending writes survive.
     Crash(NodeId, usize),
-    /// A node's election timer runs out.
+    /// A node's election timer expires.
     Campaign(NodeId),
     /// A leader's heartbeat is due.
     Tick(NodeId),
     /// A command is proposed to a leader.
     Propose(NodeId),
-    /// A read that a node asked of its own log comes back.
+    /// A node's oldest pending read of its own log completes.
     AnswerRead(NodeId),
-    /// A node's snapshot of all that it has applied is durable.
+    /// A node takes a snapshot of its applied state, which is durable at once.
     TakeSnapshot(NodeId),
-    /// A leader is asked for a change, by its place in the scene's list.
+    /// A leader receives the membership change with this index in `Scene::changes`.
     Change(NodeId, usize),
-    /// A leader is asked to hand over.
+    /// The first node is asked to transfer its leadership to the second.
     Transfer(NodeId, NodeId),
-    /// A node is asked for a read.
+    /// A client starts a linearizable read on a node.
     Read(NodeId),
 }
 

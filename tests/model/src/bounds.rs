@@ -2,33 +2,33 @@
 //!
 //! Each state includes the remaining budgets, so the search ends when no further action is possible.
 
-/// How often something may still happen, each for the cluster as a whole.
+/// How often each kind of action may still happen in the whole cluster.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Budget {
-    /// Election timers that run out.
+    /// Election timeouts.
     pub campaigns: u8,
-    /// Heartbeats of leaders that become due.
+    /// Heartbeat rounds sent by leaders.
     pub heartbeats: u8,
     /// Commands that clients propose.
     pub proposals: u8,
-    /// Crashes, each followed by a start.
+    /// Crashes, each followed by a restart.
     pub crashes: u8,
-    /// Packets that are delivered and stay.
+    /// Packets that are delivered more than once.
     pub duplicates: u8,
     /// Snapshots that are taken.
     pub snapshots: u8,
-    /// Snapshots that are lost on their way, so that the sender is told.
+    /// Snapshot transfers that fail.
     pub lost_snapshots: u8,
-    /// Changes of the configuration that are asked for.
+    /// Requests to change the membership.
     pub changes: u8,
-    /// Transfers of the leadership that are asked for.
+    /// Requests to transfer the leadership.
     pub transfers: u8,
-    /// Reads that clients ask for.
+    /// Linearizable reads by clients.
     pub reads: u8,
 }
 
 impl Budget {
-    /// More than any beginning takes.
+    /// A budget that the prologue of a scene cannot exhaust.
     pub const UNLIMITED: Self = Self {
         campaigns: 100,
         heartbeats: 100,
@@ -42,7 +42,7 @@ impl Budget {
         reads: 100,
     };
 
-    /// Takes one from `left`. Says whether there was one.
+    /// Decrements `left`. Returns `false` if it was already zero.
     pub(crate) fn spend(left: &mut u8) -> bool {
         let one = *left > 0;
         *left -= u8::from(one);

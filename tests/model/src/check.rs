@@ -15,55 +15,55 @@ use crate::figures;
 use crate::law::Broken;
 use crate::scene::Scene;
 
-/// What came of one scene.
+/// The result of checking one scene.
 #[derive(Debug, Default)]
 pub struct Report {
-    /// The model.
+    /// The name of the model.
     pub model: &'static str,
-    /// The scene.
+    /// The name of the scene.
     pub scene: &'static str,
-    /// Whether its bounds were the small ones.
+    /// Whether the scene ran with the small bounds of `--quick`.
     pub quick: bool,
-    /// How many different states there were.
+    /// The number of distinct states.
     pub states: u64,
-    /// How often a state was come to, the same ones again included.
+    /// The number of states generated, including duplicates.
     pub visits: u64,
-    /// The length of the longest way without a detour.
+    /// The maximum depth of the breadth-first search.
     pub depth: u64,
-    /// How long it took.
+    /// The duration of the search.
     pub time: Duration,
-    /// What must never and what must once be found, and whether it is as it must be.
+    /// The result for each invariant and each expected event.
     pub properties: Vec<Verdict>,
-    /// How a law was broken.
+    /// The counterexample, if an invariant was violated.
     pub violation: Option<Violation>,
-    /// How many different nodes there were, and different steps of nodes.
+    /// The numbers of distinct node states and of distinct node steps.
     pub worked_out: (usize, usize),
 }
 
-/// What came of one property.
+/// The result for one invariant or expected event.
 #[derive(Clone, Copy, Debug)]
 pub struct Verdict {
-    /// Its name.
+    /// The name of the property in reports.
     pub name: &'static str,
-    /// Whether it must hold always; if not, once.
+    /// `true` for an invariant, `false` for an event that must occur at least once.
     pub always: bool,
-    /// Whether it is as it must be.
+    /// Whether the invariant held, or the event occurred.
     pub good: bool,
 }
 
-/// A law that does not hold.
+/// A violated invariant with the steps that lead to the violation.
 #[derive(Debug)]
 pub struct Violation {
-    /// The law's name.
+    /// The name of the invariant.
     pub property: &'static str,
-    /// What holds instead.
+    /// A description of the violation.
     pub by: String,
-    /// The way there, one action in each line, between the first state and the last one.
+    /// Lines to print: the initial state, each action, and the final state.
     pub path: Vec<String>,
 }
 
 impl Report {
-    /// Whether everything is as it must be.
+    /// Whether all invariants held and all expected events occurred.
     #[must_use]
     pub fn is_good(&self) -> bool {
         self.violation.is_none() && self.properties.iter().all(|verdict| verdict.good)
@@ -112,8 +112,8 @@ impl std::fmt::Display for Verdict {
     }
 }
 
-/// Walks every state of `scene`, on one thread: a broken law is then found by a shortest way, and by the same
-/// one each time.
+/// Checks every state of `scene`. The search uses one thread, so that a counterexample is as short as possible and the
+/// same in every run.
 #[must_use]
 pub fn run(scene: Scene) -> Report {
     let (model, name, quick, begin) = (scene.model, scene.name, scene.quick, Instant::now());
@@ -164,7 +164,7 @@ pub fn run(scene: Scene) -> Report {
     }
 }
 
-/// A scene that cannot begin, because what it takes for granted breaks a law already.
+/// Returns the report for a scene whose prologue already violates an invariant.
 fn broken_before(model: &'static str, scene: &'static str, broken: Broken) -> Report {
     let violation = Violation {
         property: broken.law.name(),
@@ -179,7 +179,7 @@ fn broken_before(model: &'static str, scene: &'static str, broken: Broken) -> Re
     }
 }
 
-/// The way to a state, one action in each line, between its ends.
+/// Formats a counterexample: the initial state, one line per action, and the final state.
 fn tell(path: &[(State, Option<Action>)]) -> Vec<String> {
     let whole = |state: Option<&(State, Option<Action>)>| -> Vec<String> {
         let state = state
@@ -197,14 +197,13 @@ fn tell(path: &[(State, Option<Action>)]) -> Vec<String> {
     lines
 }
 
-/// Walks all `scenes`, so many at a time, and prints what comes of each. Ends the program at the first law that
-/// is broken: what else is under way does not matter any more.
+/// Checks all `scenes` on `threads` threads and prints their reports. Exits the process at the first violation.
 ///
 /// # Errors
 /// The figures cannot be written.
 pub fn run_all(scenes: Vec<Scene>, threads: usize) -> Result<ExitCode> {
     let begin = Instant::now();
-    // A panic of the core is a broken law, and told as one.
+    // Do not print panics of the core: they are reported as violations of `no-panic`.
     std::panic::set_hook(Box::new(|_| {}));
     let waiting = Mutex::new(VecDeque::from(scenes));
     let (done, reports) = mpsc::channel();

@@ -17,27 +17,27 @@ use crate::node::{Happening, Node};
 use crate::packet::{Body, Network, Packet};
 use crate::scene::Scene;
 
-/// One model: a scene, and the steps that were worked out for it.
+/// The model that the checker explores: a scene and a cache of node steps.
 #[derive(Debug)]
 pub struct Cluster {
-    /// Its bounds and its beginning.
+    /// The bounds and the prologue of the model.
     pub scene: Scene,
     memo: Mutex<Memo>,
     begin: State,
 }
 
-/// Everything that there is at one moment.
+/// The state of the whole cluster.
 #[derive(Clone)]
 pub struct State {
     /// The nodes, in the order of their ids.
     pub nodes: Vec<Arc<Node>>,
-    /// What is on its way.
+    /// The packets in flight.
     pub network: Network,
-    /// What happened so far.
+    /// The elections, votes, commits and reads so far.
     pub history: Arc<History>,
-    /// What may still happen.
+    /// The number of actions of each kind that may still happen.
     pub budget: Budget,
-    /// What the last action brought about. No part of the state.
+    /// The events that the last action caused. Not compared or hashed.
     events: Events,
     broken: Option<Arc<Broken>>,
 }
@@ -63,13 +63,13 @@ impl Hash for State {
 }
 
 impl State {
-    /// The law that is broken.
+    /// Returns the violation, if this state violates an invariant.
     #[must_use]
     pub fn broken(&self) -> Option<&Broken> {
         self.broken.as_deref()
     }
 
-    /// What the last action brought about.
+    /// Returns the events that the last action caused.
     #[must_use]
     pub fn events(&self) -> Events {
         self.events
@@ -77,10 +77,10 @@ impl State {
 }
 
 impl Cluster {
-    /// The model of `scene`.
+    /// Creates the model of `scene` and runs its prologue.
     ///
     /// # Errors
-    /// The scene's beginning cannot be played.
+    /// The prologue violates an invariant.
     pub fn new(scene: Scene) -> Result<Self, Broken> {
         let nodes: Result<Vec<_>, _> = scene.nodes().map(|node| node.map(Arc::new)).collect();
         let begin = State {
@@ -100,7 +100,7 @@ impl Cluster {
         Ok(cluster)
     }
 
-    /// How many different nodes there were, and how many different steps of nodes.
+    /// Returns the numbers of distinct node states and of distinct node steps so far.
     #[must_use]
     pub fn worked_out(&self) -> (usize, usize) {
         self.memo().len()
@@ -110,7 +110,7 @@ impl Cluster {
         self.memo.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Plays what the scene says has happened before it begins, without loss and in order.
+    /// Runs the actions of the prologue in order. After each, all syncs, reads and deliveries complete.
     fn play_prologue(&mut self) -> Result<(), Broken> {
         let silence = self.scene.silence;
         for (action, unheard) in self.scene.prologue.clone() {
@@ -174,7 +174,7 @@ impl Cluster {
         (node, Happening::Step(input))
     }
 
-    /// What the network, the budget and the history have of an action, beside the node that it happens to.
+    /// Applies `action` to the network, the budget and the history. Returns `false` if its budget is used up.
     fn account(&self, next: &mut State, action: &Action) -> bool {
         let budget = &mut next.budget;
         match action {
@@ -297,7 +297,7 @@ impl Cluster {
     }
 }
 
-/// The name of the next read.
+/// Returns an unused id for the next read.
 fn read_id(state: &State) -> ReadId {
     ReadId(u64::from(state.budget.reads))
 }

@@ -10,7 +10,7 @@ use crate::law::{Broken, Law, demand};
 use crate::node::Node;
 use crate::packet::{Body, Packet};
 
-/// What a message that has just left claims of its sender's disk must be on it.
+/// Checks that the term, vote or entries that a message reports are on its sender's disk when it is sent.
 pub(crate) fn claims_are_true(
     nodes: &[Arc<Node>],
     node: &Node,
@@ -61,18 +61,18 @@ pub(crate) fn claims_are_true(
     }
 }
 
-/// Whether more than half of `voters` have something; where nobody votes, nobody is missing.
+/// Whether `has` is true for more than half of `voters`. An empty set counts as a majority.
 pub(crate) fn majority(voters: &BTreeSet<NodeId>, has: impl Fn(&NodeId) -> bool) -> bool {
     voters.is_empty() || voters.iter().filter(|id| has(id)).count() * 2 > voters.len()
 }
 
-/// Whether two logs hold the same through `index`, where both still hold anything.
+/// Whether both logs reach `index` and are equal up to it, ignoring compacted entries.
 fn equal_through(a: &Log, b: &Log, index: LogIndex) -> bool {
     let mut entries = a.entries.iter().filter(|entry| entry.id.index <= index);
     a.last().index >= index && b.last().index >= index && entries.all(|entry| b.covers(entry))
 }
 
-/// The log of the node at `at` against everybody else's.
+/// Checks log matching between the node at `at` and every other node.
 pub(crate) fn logs_match(nodes: &[Arc<Node>], at: usize) -> Result<(), Broken> {
     let own = &nodes[at].view.log;
     for (_, other) in nodes.iter().enumerate().filter(|(i, _)| *i != at) {
@@ -93,7 +93,7 @@ pub(crate) fn logs_match(nodes: &[Arc<Node>], at: usize) -> Result<(), Broken> {
     Ok(())
 }
 
-/// Every leader's idea of what its peers have, against their disks.
+/// Checks that the match index of each leader for each peer agrees with that peer's disk.
 pub(crate) fn acknowledged_is_durable(nodes: &[Arc<Node>]) -> Result<(), Broken> {
     for leader in nodes.iter().filter(|node| node.view.role == Role::Leader) {
         for (id, matched) in &leader.view.matched {
@@ -114,7 +114,7 @@ pub(crate) fn acknowledged_is_durable(nodes: &[Arc<Node>]) -> Result<(), Broken>
     Ok(())
 }
 
-/// Whether a leader has an entry of an older term that it knows a majority to have, and cannot commit yet.
+/// Whether a leader knows that a majority has an entry of an older term, but cannot commit it yet (figure 8).
 pub(crate) fn older_term_waits(nodes: &[Arc<Node>], leader: &Node) -> bool {
     let view = &leader.view;
     let own = leader.disk.log.last().index;

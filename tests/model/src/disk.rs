@@ -13,22 +13,22 @@ use raft_core::{
 };
 use sim::{Log, drop_outdated_messages};
 
-/// What a sync made true: its last write, and the messages that waited for it.
+/// The result of a sync: the id of its last write, and the messages that may now be sent.
 pub(crate) type Synced = (WriteId, Vec<(NodeId, DurableMessage)>);
 
 /// One node's disk.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Disk {
-    /// Term and vote, durable.
+    /// The durable term and vote.
     pub hard_state: HardState,
-    /// The snapshot that the log begins behind, or covers.
+    /// The latest durable snapshot.
     pub snapshot: Option<SnapshotMeta>,
-    /// The log, durable.
+    /// The durable log entries.
     pub log: Log,
     /// Writes that are not durable yet, the oldest first.
     pub pending: VecDeque<Persist>,
-    /// A bug on purpose: messages leave when the write begins, not when it is durable. Only tests turn it
-    /// on, to see that the properties catch it.
+    /// Injects a bug: messages are sent when a write begins instead of when it is durable. Tests use it to show that
+    /// the checker finds the bug.
     pub hasty: bool,
 }
 
@@ -52,7 +52,7 @@ fn apply_to_log(log: &mut Log, persist: &Persist) {
 }
 
 impl Disk {
-    /// Begins a write. A hasty disk hands out at once what the write withholds.
+    /// Queues a write. Returns no messages, unless the bug [`Disk::hasty`] is injected.
     pub(crate) fn write(&mut self, persist: Persist) -> Vec<(NodeId, DurableMessage)> {
         let early = if self.hasty {
             persist.then.peek().to_vec()
@@ -63,8 +63,7 @@ impl Disk {
         early
     }
 
-    /// Makes the first `count` pending writes durable, in one batch as a storage does; nothing if none is
-    /// pending.
+    /// Makes the first `count` pending writes durable in one batch. Returns `None` if no write is pending.
     pub(crate) fn sync(&mut self, count: usize) -> Option<Synced> {
         let mut batch = self.take(count);
         drop_outdated_messages(&mut batch);
@@ -77,8 +76,8 @@ impl Disk {
         Some((through, released))
     }
 
-    /// The power fails: of what was pending the first `keep` writes are found later, though nobody was told;
-    /// the rest is gone.
+    /// Simulates a power failure. The first `keep` pending writes survive without being acknowledged, and the rest are
+    /// lost.
     pub(crate) fn crash(&mut self, keep: usize) {
         for persist in self.take(keep) {
             self.apply(&persist);
@@ -86,14 +85,14 @@ impl Disk {
         self.pending.clear();
     }
 
-    /// What a start finds. The state machine is the snapshot's: it has no disk of its own.
+    /// Returns the state from which the node restarts. The state machine is restored from the snapshot.
     pub(crate) fn recover(&self) -> Recovered {
         let (snapshot, applied) = (self.snapshot.clone(), self.snapshot_last().index);
         self.log
             .recover(self.hard_state, snapshot, applied, usize::MAX)
     }
 
-    /// The log as the node sees it: with all that is pending carried out.
+    /// Returns the log as the node sees it, including pending writes.
     #[must_use]
     pub fn log_with_pending(&self) -> Log {
         let mut log = self.log.clone();
@@ -103,7 +102,7 @@ impl Disk {
         log
     }
 
-    /// The snapshot's last entry.
+    /// Returns the last entry that the snapshot covers, or zero without a snapshot.
     #[must_use]
     pub fn snapshot_last(&self) -> LogId {
         self.snapshot.as_ref().map_or(LogId::ZERO, |s| s.last)

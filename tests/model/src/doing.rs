@@ -9,7 +9,7 @@ use crate::law::{Broken, Event, Law, demand};
 use crate::node::{Habits, Happening, Node, Outcome};
 use crate::packet::{Body, Packet};
 
-/// A step that is being worked out.
+/// Runs one step on a copy of a node and collects the outcome.
 pub(crate) struct Doing<'a> {
     pub(crate) node: Node,
     pub(crate) habits: &'a Habits,
@@ -75,9 +75,9 @@ impl Doing<'_> {
         }
     }
 
-    /// Who hears a leader refuses to vote against it until it has not heard from it for an election timeout.
-    /// That is a matter of time, and time may always have passed: so it has, before such a request is
-    /// delivered. What this leaves out are refusals, and a refusal is no more than a loss.
+    /// A follower refuses votes until its leader has been silent for an election timeout. The model has no clock, so
+    /// this lets that time pass before a vote request is delivered. That omits only refusals, which have the same
+    /// effect as lost messages.
     fn grow_tired(&mut self, envelope: &Envelope) -> Result<(), Broken> {
         let asks = match &envelope.message {
             Message::Durable(DurableMessage::RequestVote(m)) => !m.transfer,
@@ -115,7 +115,7 @@ impl Doing<'_> {
         Ok(())
     }
 
-    /// Steps the core, and carries out what it asks for.
+    /// Passes `input` to the core and carries out the effects.
     fn feed(&mut self, input: Input) -> Result<(), Broken> {
         let own = self.node.id();
         for effect in self.node.raft.step(input) {
@@ -230,7 +230,7 @@ impl Doing<'_> {
         self.feed(Input::Persisted { through })
     }
 
-    /// Lets happen by itself what this model does not want to see in between.
+    /// Grants pre-votes and syncs writes within this step, if the scene does not explore them as separate actions.
     pub(crate) fn finish(&mut self) -> Result<(), Broken> {
         loop {
             if self.node.raft.role() != Role::PreCandidate {
@@ -252,7 +252,7 @@ impl Doing<'_> {
         }
     }
 
-    /// Names what happened, by the difference between before and after.
+    /// Records the events that follow from comparing the node before and after the step.
     pub(crate) fn look_back(&mut self, before: &Node) {
         let (was, is, events) = (&before.view, &self.node.view, &mut self.out.events);
         let crashed = before.config.start != self.node.config.start;

@@ -9,19 +9,19 @@ use sim::Figures;
 use crate::check::Report;
 use crate::models;
 
-/// The states that the largest scene must have, in a whole run.
+/// The minimum number of states in the largest scene of a full run.
 const STATES_MIN: u64 = 1_000_000;
-/// The time that a whole run may take.
+/// The time limit for a full run.
 const SECONDS_MAX: u64 = 30 * 60;
-/// The memory that a run may take.
+/// The limit for the peak memory of a run.
 const MEMORY_MIB_MAX: u64 = 12 << 10;
 
-/// Prints the one figure of a run that found a broken law.
+/// Prints the only figure of a run that found a violation.
 pub(crate) fn violated() {
     println!("FIGURE model.violations 1 count 0 missed");
 }
 
-/// Prints and writes the figures of a run that went to its end. Says whether all are as they must be.
+/// Prints and writes the figures of a completed run. Returns whether all are within their limits.
 pub(crate) fn write(reports: &[Report], time: Duration) -> Result<bool> {
     let mut figures = Figures::new("model");
     for model in models::NAMES {
@@ -31,7 +31,7 @@ pub(crate) fn write(reports: &[Report], time: Duration) -> Result<bool> {
             figures.at_least(&format!("{model}_states"), states, "states", 0);
         }
     }
-    // The small bounds, and a part of the models, promise nothing about the largest.
+    // The minimum applies only if all scenes ran with their full bounds.
     let whole = reports.len() == models::scenes(false).len();
     let largest = reports
         .iter()
@@ -58,7 +58,7 @@ pub(crate) fn write(reports: &[Report], time: Duration) -> Result<bool> {
     figures.write("model.txt")
 }
 
-/// The most memory that this process has had, where the system says it.
+/// Returns the peak resident memory of this process, on systems with `/proc`.
 fn peak_memory_mib() -> Option<u64> {
     let status = std::fs::read_to_string("/proc/self/status").ok()?;
     let line = status

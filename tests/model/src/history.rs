@@ -18,25 +18,25 @@ use crate::law::{Broken, Event, Events, Law, demand};
 use crate::node::{Node, Outcome};
 use crate::packet::{Body, Packet};
 
-/// What happened so far.
+/// The elections, votes, commits and reads that led to a state.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct History {
-    /// Who leads, or led, which term; in order.
+    /// The leader of each term, sorted by term.
     pub leaders: Vec<(Term, NodeId)>,
-    /// Who was heard to vote for whom: voter, term, candidate; in order.
+    /// The votes that were sent, as sorted tuples of voter, term and candidate.
     pub votes: Vec<(NodeId, Term, NodeId)>,
-    /// The log as far as any leader has called it committed.
+    /// The entries that any leader has committed.
     pub committed: Vec<Entry>,
-    /// The terms of the leaders that called them so first.
+    /// For each committed entry, the term in which it was first committed.
     pub committed_in: Vec<Term>,
-    /// The reads that wait, each with the node that was asked and what was committed then.
+    /// The pending reads, each with its node and the commit index when it started.
     pub reads: Vec<(ReadId, NodeId, LogIndex)>,
     /// The configuration before the first entry.
     pub initial: Arc<Configuration>,
 }
 
 impl Hash for History {
-    /// Leaves out what is the same in all states.
+    /// Omits `initial`, which is the same in all states.
     fn hash<H: Hasher>(&self, state: &mut H) {
         (
             &self.leaders,
@@ -50,7 +50,7 @@ impl Hash for History {
 }
 
 impl History {
-    /// Nothing has happened yet.
+    /// Creates an empty history.
     #[must_use]
     pub fn new(initial: Configuration) -> Self {
         Self {
@@ -63,7 +63,7 @@ impl History {
         }
     }
 
-    /// The last committed position.
+    /// Returns the highest committed index.
     #[must_use]
     pub fn last(&self) -> LogIndex {
         LogIndex(self.committed.len() as u64)
@@ -85,7 +85,7 @@ impl History {
         last.unwrap_or_else(|| Configuration::clone(&self.initial))
     }
 
-    /// Takes in what the node at `at` has just done, and holds it against every law.
+    /// Records the last step of the node at `at`, and checks all invariants.
     pub(crate) fn record(
         self: &mut Arc<Self>,
         before: &Node,
@@ -105,7 +105,7 @@ impl History {
             self.leads(node, &mut events)?;
             self.commits(nodes, node, node.view.term, &mut events)?;
         } else if before.view.role == Role::Leader && outcome.events.has(Event::SteppedDown) {
-            // Its last act may have been to commit the configuration that it is not in.
+            // The leader may have stepped down because it committed a configuration without itself.
             self.commits(nodes, node, before.view.term, &mut events)?;
         }
         let (id, commit) = (node.id(), node.view.commit);
@@ -137,7 +137,7 @@ impl History {
         Ok(events)
     }
 
-    /// A message has left its sender.
+    /// Records the vote or refusal in a message that was just sent.
     fn heard(self: &mut Arc<Self>, packet: &Packet, events: &mut Events) -> Result<(), Broken> {
         let Body::Message(Envelope {
             from,
@@ -208,7 +208,7 @@ impl History {
         self.complete(node)
     }
 
-    /// A leader's commit index has moved, perhaps.
+    /// Records and checks the entries that `leader` has newly committed, if any.
     fn commits(
         self: &mut Arc<Self>,
         nodes: &[Arc<Node>],
@@ -264,7 +264,7 @@ impl History {
         )
     }
 
-    /// A leader has everything that leaders of older terms have committed.
+    /// Checks that a leader has all entries that were committed in earlier terms.
     fn complete(&self, leader: &Node) -> Result<(), Broken> {
         let (id, term, log) = (leader.id(), leader.view.term, &leader.view.log);
         let older = self
@@ -280,7 +280,7 @@ impl History {
         })
     }
 
-    /// What is committed counts here, whether this leader knows it yet or not.
+    /// Checks that a leader has at most one configuration beyond the highest commit index of any leader.
     fn one_change(&self, leader: &Node) -> Result<(), Broken> {
         let behind = leader
             .view

@@ -87,16 +87,16 @@ impl fmt::Display for Broken {
     }
 }
 
-/// How a law was broken.
+/// A violation of an invariant.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Broken {
-    /// Which law.
+    /// The violated invariant.
     pub law: Law,
-    /// By what.
+    /// A description of the violation.
     pub by: String,
 }
 
-/// Ends the look at a step with a broken law, if `holds` does not.
+/// Returns a violation of `law` unless `holds` is true.
 pub(crate) fn demand(holds: bool, law: Law, by: impl FnOnce() -> String) -> Result<(), Broken> {
     if holds {
         Ok(())
@@ -105,40 +105,38 @@ pub(crate) fn demand(holds: bool, law: Law, by: impl FnOnce() -> String) -> Resu
     }
 }
 
-/// Events that the last action brought about.
+/// A set of events, stored as a bit mask.
 #[derive(Clone, Copy, Default, PartialEq, Eq)]
 pub struct Events(u64);
 
 impl Events {
-    /// Adds one.
     pub(crate) fn add(&mut self, event: Event) {
         self.0 |= 1 << event as u64;
     }
 
-    /// Adds one if `happened`.
     pub(crate) fn add_if(&mut self, happened: bool, event: Event) {
         if happened {
             self.add(event);
         }
     }
 
-    /// Whether it is among them.
+    /// Whether the set contains `event`.
     #[must_use]
     pub fn has(self, event: Event) -> bool {
         self.0 & 1 << event as u64 != 0
     }
 }
 
-/// Names each event, and makes those that a model promises properties of the checker.
+/// Defines the events with their names, and a property of the checker for each.
 macro_rules! events {
     ($($(#[$doc:meta])* $event:ident $name:literal)*) => {
-        /// Something that can happen, and that a model may promise to reach.
+        /// An event that a scene can require to occur in at least one state.
         #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
         #[repr(u8)]
         pub enum Event { $($(#[$doc])* $event,)* }
 
         impl Event {
-            /// What a model promises with it.
+            /// Returns the property that this event occurs in some state.
             pub(crate) fn property(self) -> Property<Cluster> {
                 match self { $(Self::$event => Property::sometimes($name, |_, state: &State| {
                     state.events().has(Event::$event)
@@ -159,11 +157,11 @@ macro_rules! events {
 events! {
     /// A node became the leader.
     Elected "a leader is elected"
-    /// It is the second term or a later one that has a leader.
+    /// A second term has a leader.
     ElectedAgain "two terms have leaders"
-    /// It is the third term or a later one that has a leader.
+    /// A third term has a leader.
     ElectedThrice "three terms have leaders"
-    /// A candidate has voted for itself in a term in which another one has too.
+    /// Two candidates voted for themselves in the same term.
     SplitVote "two candidates campaign in one term"
     /// A node refused its vote.
     VoteRefused "a vote is refused"
@@ -173,27 +171,27 @@ events! {
     LostVote "a crash loses a vote"
     /// A crash lost entries that were not durable.
     LostEntries "a crash loses entries"
-    /// A write was found after a crash though nobody had been told.
+    /// A write survived a crash although it had not been acknowledged.
     KeptWrite "a crash keeps an unacknowledged write"
-    /// A packet was delivered and stayed.
+    /// A packet was delivered, and a copy stayed in the network.
     Duplicated "a message arrives twice"
     /// Several writes were synced as one batch.
     Batched "two writes are synced together"
-    /// A node cut entries that contradicted its leader's.
+    /// A node truncated entries that conflicted with its leader's log.
     Overwritten "an entry is overwritten"
-    /// An entry that had been durable was cut.
+    /// A durable entry was truncated.
     DurableOverwritten "a durable entry is overwritten"
     /// A follower refused entries.
     AppendRefused "a follower refuses entries"
-    /// A leader committed an entry of an older term by one of its own.
+    /// A leader committed an entry of an older term by committing one of its own term.
     OlderTermCommitted "an entry of an older term is committed"
     /// A durable entry of an older term was on a majority, and was not committed (paper, figure 8).
     OlderTermWaits "an entry of an older term is on a majority, and not committed"
-    /// Something was committed.
+    /// A leader advanced the commit index.
     Committed "an entry is committed"
     /// Entries were read from the disk for a follower.
     ReadFromDisk "entries are read from the disk for a follower"
-    /// The entries that were asked for were gone.
+    /// A read of the log failed because the entries were compacted.
     ReadCompacted "the entries that a leader reads are compacted"
     /// A node took a snapshot and dropped the log before it.
     Compacted "a log is compacted"
@@ -203,15 +201,15 @@ events! {
     SnapshotLost "a snapshot is lost"
     /// A node's state was replaced by a snapshot.
     SnapshotInstalled "a snapshot is installed"
-    /// An installed snapshot cut the log that was there.
+    /// An installed snapshot replaced a conflicting log.
     SnapshotReplaced "a snapshot replaces a log that contradicts it"
-    /// A snapshot was not wanted.
+    /// A node ignored a snapshot that it received.
     SnapshotRefused "a snapshot is declined"
-    /// A crash came while a snapshot was being installed, and the node has the old state.
+    /// A node crashed while installing a snapshot, and restarted with the old state.
     InstallLost "a crash loses a snapshot that was being installed"
-    /// A crash came while a snapshot was being installed, and the node has the new state.
+    /// A node crashed while installing a snapshot, and restarted with the new state.
     InstallKept "a crash keeps a snapshot that was being installed"
-    /// Entries followed an installed snapshot.
+    /// A follower appended entries directly after its snapshot.
     FedAfterSnapshot "entries follow a snapshot"
     /// A joint configuration was committed.
     JointCommitted "a joint configuration is committed"
@@ -219,15 +217,15 @@ events! {
     JointElected "a leader is elected by two majorities"
     /// The configuration after a joint one was committed.
     JointLeft "a joint configuration is left"
-    /// A configuration was cut off the log.
+    /// An uncommitted configuration was truncated from the log.
     ChangeRolledBack "a change of the configuration is rolled back"
     /// A node became a voter in a committed configuration.
     VoterAdded "a node becomes a voter"
-    /// A learner became a voter by itself.
+    /// A leader promoted a learner that had caught up.
     LearnerPromoted "a learner is promoted"
     /// A learner that does not know of its promotion voted.
     UnawareVote "a node votes before it knows that it is a voter"
-    /// A leader left office because it is no voter any more.
+    /// A leader stepped down because it is no longer a voter.
     LeaderRemoved "a leader removes itself"
     /// A read was answered by the leader.
     ReadByLeader "a read is answered by the leader"
@@ -237,10 +235,10 @@ events! {
     ReadInLaterTerm "a read is answered in a later term"
     /// A read was refused, or failed later.
     ReadFailed "a read fails"
-    /// A read was asked of a leader that another one has replaced already.
+    /// A read was sent to a leader after a newer leader had been elected.
     ReadOfDeposed "a deposed leader receives a read"
     /// A leader told another node to take over.
     TimeoutNow "a leader transfers leadership"
-    /// A vote that the leader wanted was given by a node that hears that leader.
+    /// A node that still has a leader granted a vote for a leadership transfer.
     TransferVote "a node votes despite contact with the leader"
 }

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use crate::node::{Habits, Happening, Node, Outcome};
 use crate::packet::digest;
 
-/// What was worked out so far.
+/// The node states and steps computed so far, keyed by their digests.
 #[derive(Debug, Default)]
 pub(crate) struct Memo {
     nodes: HashMap<u64, Arc<Node>>,
@@ -17,7 +17,7 @@ pub(crate) struct Memo {
 }
 
 impl Memo {
-    /// What `happening` makes of `node`.
+    /// Returns the outcome of `happening` on `node`, and computes it only the first time.
     pub(crate) fn step(
         &mut self,
         node: &Node,
@@ -34,7 +34,7 @@ impl Memo {
         Arc::clone(outcome)
     }
 
-    /// How many different nodes and steps there were.
+    /// Returns the numbers of distinct node states and of distinct steps.
     pub(crate) fn len(&self) -> (usize, usize) {
         (self.nodes.len(), self.outcomes.len())
     }

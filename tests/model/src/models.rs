@@ -35,7 +35,7 @@ pub fn scenes(quick: bool) -> Vec<Scene> {
     scenes.map(|scene| Scene { quick, ..scene }).collect()
 }
 
-/// The scenes of the model that is named, and of these the one that is named.
+/// Returns the scenes that match the given names. `None` matches every name.
 #[must_use]
 pub fn select(quick: bool, model: Option<&str>, scene: Option<&str>) -> Vec<Scene> {
     let mut scenes = scenes(quick);
@@ -52,12 +52,12 @@ fn propose(id: u64) -> Action {
     Action::Propose(NodeId(id))
 }
 
-/// Node 1 leads, and everybody knows.
+/// A prologue in which node 1 is elected and all nodes learn of it.
 fn node_1_leads() -> Vec<(Action, Silence)> {
     vec![(campaign(1), silence::nothing)]
 }
 
-/// Who votes for whom, with disks that forget.
+/// Scenes for votes and pre-votes, with disks that lose unsynced writes.
 fn election(quick: bool) -> Vec<Scene> {
     let pick = |small: u8, large: u8| if quick { small } else { large };
     let votes = Scene {
@@ -106,7 +106,7 @@ fn election(quick: bool) -> Vec<Scene> {
     vec![votes, pre_votes]
 }
 
-/// Logs that differ, and become one.
+/// Scenes in which logs diverge and converge again.
 fn replication(quick: bool) -> Vec<Scene> {
     let pick = |small: u8, large: u8| if quick { small } else { large };
     let disks = Scene {
@@ -130,7 +130,7 @@ fn replication(quick: bool) -> Vec<Scene> {
         ],
         ..Scene::new("replication", "disks")
     };
-    // An entry is cut off and another one written in its place before the first is durable.
+    // An entry is truncated and replaced before it is durable.
     let rewritten = Scene {
         prologue: node_1_leads(),
         candidates: &[2],
@@ -168,7 +168,7 @@ fn replication(quick: bool) -> Vec<Scene> {
         ],
         ..Scene::new("replication", "conflicting suffixes")
     };
-    // Node 1 led term 1 and node 3 term 2, and each has its first entry for itself.
+    // Node 1 led term 1 and node 3 led term 2. Neither replicated its first entry.
     let crash = |id| (Action::Crash(NodeId(id), 0), silence::leaders as Silence);
     let mut two_led = vec![(campaign(1), silence::leaders as Silence), crash(1)];
     two_led.extend([(campaign(3), silence::leaders as Silence), crash(3)]);
@@ -220,7 +220,7 @@ fn replication(quick: bool) -> Vec<Scene> {
     vec![disks, rewritten, suffixes, figure8, in_turn]
 }
 
-/// Logs that are cut at the front.
+/// Scenes for log compaction and the installation of snapshots.
 fn snapshot(quick: bool) -> Vec<Scene> {
     let pick = |small: u8, large: u8| if quick { small } else { large };
     // Node 3 lacks what the others have compacted.
@@ -253,7 +253,7 @@ fn snapshot(quick: bool) -> Vec<Scene> {
         ],
         ..Scene::new("snapshot", "install on a disk")
     };
-    // Node 3 led first, and has entries that nobody else ever saw.
+    // Node 3 was the first leader, and has entries that it never replicated.
     let mut contradicts = vec![(campaign(3), silence::leaders as Silence)];
     contradicts.push((propose(3), silence::node_3));
     contradicts.push((propose(3), silence::node_3));
@@ -309,7 +309,7 @@ fn snapshot(quick: bool) -> Vec<Scene> {
     vec![install, conflict, under_way]
 }
 
-/// Members that come and go.
+/// Scenes in which members are added, promoted and removed.
 fn membership(quick: bool) -> Vec<Scene> {
     let pick = |small: u8, large: u8| if quick { small } else { large };
     let (add, remove) = (MemberChange::AddVoter, MemberChange::Remove);
@@ -385,7 +385,7 @@ fn membership(quick: bool) -> Vec<Scene> {
     vec![simple, joint, learner]
 }
 
-/// Reads that see all that was written before them, and leaders that hand over.
+/// Scenes for linearizable reads and leadership transfers.
 fn reads(quick: bool) -> Vec<Scene> {
     let pick = |small: u8, large: u8| if quick { small } else { large };
     let mut begun = node_1_leads();

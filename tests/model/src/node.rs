@@ -19,67 +19,67 @@ use crate::doing::Doing;
 use crate::law::{Broken, Events, Law};
 use crate::packet::{Packet, digest};
 
-/// How all nodes of a model behave, beside the core.
+/// Shortcuts and injected bugs that apply to all nodes of a scene.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Habits {
     /// Writes are durable at the end of the step that began them.
     pub syncs_at_once: bool,
-    /// Pre-votes are granted on the spot, by everybody, whatever they know: any node may campaign at any time.
+    /// Every pre-vote is granted at once, so any node can start an election at any time.
     pub pre_votes_granted: bool,
     /// See [`Disk::hasty`].
     pub hasty_disks: bool,
-    /// That a message claims what is not durable is overlooked, to see what comes of it. For tests.
+    /// Skips the check that messages report only durable state, so that tests can see the consequences of that bug.
     pub lies_overlooked: bool,
 }
 
-/// What happens to one node.
+/// An input to one node of the model.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum Happening {
     /// A packet arrives.
     Receive(Packet),
-    /// The caller of the core tells it something.
+    /// The core receives an input that is not a message.
     Step(Input),
-    /// The disk makes its first writes durable, so many.
+    /// This number of the oldest pending writes become durable.
     Sync(usize),
-    /// The node crashes, finds the first writes that were pending, so many, and starts again.
+    /// The node crashes and restarts. This number of its oldest pending writes survive.
     Crash(usize),
     /// The oldest read of the log is answered.
     AnswerRead,
-    /// A snapshot of what is applied is durable.
+    /// The node takes a snapshot of its applied state, which is durable at once.
     TakeSnapshot,
 }
 
-/// What the node looks like from outside, worked out once.
+/// The state of a node that the invariants need, computed once per step.
 #[derive(Clone, Debug)]
 pub struct View {
-    /// What it is.
+    /// The node's current role.
     pub role: Role,
-    /// Its term.
+    /// The node's current term, which may not be durable yet.
     pub term: Term,
-    /// Whom it follows.
+    /// The leader that the node knows.
     pub leader: Option<NodeId>,
-    /// How far it calls the log committed.
+    /// The node's commit index.
     pub commit: LogIndex,
     /// The configuration in effect.
     pub configuration: Configuration,
-    /// Where the leader has its peers, if it leads: what they have acknowledged.
+    /// On a leader, the match index of each peer.
     pub matched: Vec<(NodeId, LogIndex)>,
-    /// Its log, with what is not durable yet.
+    /// The node's log, including pending writes.
     pub log: Log,
 }
 
-/// One node.
+/// A node of the model. Two nodes are equal if their digests are.
 #[derive(Clone, Debug)]
 pub struct Node {
-    /// The core.
+    /// The production Raft state machine.
     pub raft: Raft,
-    /// Its disk.
+    /// The node's durable state and pending writes.
     pub disk: Disk,
-    /// How far its state machine is. The state itself is the committed log up to here.
+    /// The last applied index. It stands for the state machine, whose state follows from the committed log.
     pub applied: LogIndex,
-    /// Reads of the log that are not answered.
+    /// The pending reads of the log: request, first index, last index and byte limit.
     pub reads: Vec<(RequestId, LogIndex, LogIndex, usize)>,
-    /// What it looks like from outside.
+    /// A summary of `raft` and `disk` for the invariants.
     pub view: View,
     pub(crate) config: Config,
     digest: u64,
@@ -97,12 +97,12 @@ impl Hash for Node {
     }
 }
 
-/// What a step of one node means for the others, and for the history.
+/// The result of one step of one node.
 #[derive(Clone, Debug)]
 pub struct Outcome {
-    /// The node afterwards.
+    /// The node after the step.
     pub node: Arc<Node>,
-    /// What it sent.
+    /// The packets that the node sent.
     pub packets: Vec<Packet>,
     /// The entries that it applied, in order.
     pub applied: Vec<Entry>,
@@ -112,9 +112,9 @@ pub struct Outcome {
     pub answered: Vec<(ReadId, LogIndex)>,
     /// The reads that failed.
     pub failed: Vec<ReadId>,
-    /// What happened.
+    /// The events that the step caused.
     pub events: Events,
-    /// The law that was broken.
+    /// The violation, if the step violated an invariant.
     pub broken: Option<Broken>,
 }
 
@@ -122,7 +122,7 @@ impl Node {
     /// A node that starts from `disk`.
     ///
     /// # Errors
-    /// The core refuses the configuration, or what the disk holds.
+    /// The core rejects the configuration or the recovered state.
     pub fn start(config: Config, disk: Disk) -> Result<Self, Broken> {
         let raft = Raft::new(config.clone(), disk.recover());
         let raft = raft.map_err(|error| Law::Invariants.broken(error))?;
@@ -141,19 +141,19 @@ impl Node {
         Ok(node)
     }
 
-    /// Its id.
+    /// Returns the id from the node's configuration.
     #[must_use]
     pub fn id(&self) -> NodeId {
         self.config.id
     }
 
-    /// Stands for all that it is.
+    /// Returns a hash of the node's whole state.
     #[must_use]
     pub fn digest(&self) -> u64 {
         self.digest
     }
 
-    /// Works out what follows from `happening`.
+    /// Computes the outcome of `happening` without changing this node.
     #[must_use]
     pub fn step(&self, happening: &Happening, habits: &Habits) -> Outcome {
         let out = Outcome {
@@ -200,7 +200,7 @@ impl Node {
     }
 }
 
-/// What a panic said.
+/// Returns the message of a panic.
 fn words_of(panic: &(dyn Any + Send)) -> String {
     let owned = panic.downcast_ref::<String>().cloned();
     let fixed = || {

@@ -12,40 +12,40 @@ use raft_core::{DurableMessage, Envelope, InstallSnapshot, Message, NodeId, Open
 
 use crate::scene::Forgets;
 
-/// A number that stands for a value: equal values have equal digests, and others have not, but for an
-/// accident that is as unlikely as one of the checker's own fingerprints.
+/// Returns a 64-bit hash that stands in for a value. A collision is as unlikely as one of the checker's own
+/// fingerprints.
 pub(crate) fn digest(value: &impl Hash) -> u64 {
     let mut hasher = DefaultHasher::new();
     value.hash(&mut hasher);
     hasher.finish()
 }
 
-/// What a packet holds.
+/// The content of a packet.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum Body {
-    /// A message.
+    /// A Raft message with its sender and receiver.
     Message(Envelope),
-    /// A snapshot's file, and the message that goes with it.
+    /// A snapshot file with its `InstallSnapshot` message.
     Snapshot {
-        /// Its sender.
+        /// The leader that sends the snapshot.
         from: NodeId,
-        /// Its receiver.
+        /// The follower that receives the snapshot.
         to: NodeId,
-        /// What goes with the file.
+        /// The term and the snapshot's metadata.
         message: InstallSnapshot,
     },
-    /// What the sender of a snapshot is told of the transfer by its own transport.
+    /// The transport reports the result of a snapshot transfer to the sender.
     Sent {
         /// The sender of the snapshot.
         to: NodeId,
         /// The receiver of the snapshot.
         peer: NodeId,
-        /// Whether it arrived.
+        /// Whether the snapshot arrived.
         arrived: bool,
     },
 }
 
-/// One packet, shared by all states that it is in.
+/// A packet in flight. All states that contain it share its body.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Packet {
     digest: u64,
@@ -59,7 +59,7 @@ impl Hash for Packet {
 }
 
 impl Packet {
-    /// Packs `body`.
+    /// Creates a packet and computes its digest.
     #[must_use]
     pub fn new(body: Body) -> Self {
         Self {
@@ -68,20 +68,20 @@ impl Packet {
         }
     }
 
-    /// A message on its way.
+    /// Creates a packet that contains a Raft message.
     #[must_use]
     pub fn message(from: NodeId, to: NodeId, message: impl Into<Message>) -> Self {
         let message = message.into();
         Self::new(Body::Message(Envelope { from, to, message }))
     }
 
-    /// What it holds.
+    /// Returns the content of the packet.
     #[must_use]
     pub fn body(&self) -> &Body {
         &self.body
     }
 
-    /// The node that it is for.
+    /// Returns the node that receives the packet.
     #[must_use]
     pub fn to(&self) -> NodeId {
         match &*self.body {
@@ -90,7 +90,7 @@ impl Packet {
         }
     }
 
-    /// The node that it is from.
+    /// Returns the sender, or the peer whose snapshot transfer the packet reports.
     #[must_use]
     pub fn from(&self) -> NodeId {
         match &*self.body {
@@ -100,8 +100,7 @@ impl Packet {
         }
     }
 
-    /// Whether a scene that forgets so much takes it off the network, when its receiver will never again be in
-    /// a term below `durable`.
+    /// Whether `forgets` drops this packet, given that its receiver's durable term is `durable`.
     #[must_use]
     pub fn is_spent(&self, durable: Term, forgets: Forgets) -> bool {
         let Body::Message(Envelope { message, .. }) = &*self.body else {
@@ -150,12 +149,12 @@ impl fmt::Debug for Packet {
     }
 }
 
-/// All packets on their way, in an order of no meaning that is the same for equal sets.
+/// The packets in flight, sorted by digest so that equal sets compare equal.
 #[derive(Clone, Default, PartialEq, Eq, Hash)]
 pub struct Network(Vec<Packet>);
 
 impl Network {
-    /// Puts a packet on its way. Says whether it was not there already.
+    /// Adds a packet to the network. Returns `false` if an equal one is already in flight.
     pub(crate) fn send(&mut self, packet: Packet) -> bool {
         match self.0.binary_search_by_key(&packet.digest, |p| p.digest) {
             Ok(_) => false,
@@ -166,17 +165,17 @@ impl Network {
         }
     }
 
-    /// Takes a packet off its way.
+    /// Removes a packet from the network.
     pub(crate) fn take(&mut self, packet: &Packet) {
         self.0.retain(|p| p.digest != packet.digest);
     }
 
-    /// Forgets the packets that `spent` says nobody will heed.
+    /// Removes all packets for which `spent` returns `true`.
     pub(crate) fn forget(&mut self, spent: impl Fn(&Packet) -> bool) {
         self.0.retain(|p| !spent(p));
     }
 
-    /// The packets.
+    /// Iterates over the packets in the order of their digests.
     pub fn iter(&self) -> impl Iterator<Item = &Packet> {
         self.0.iter()
     }

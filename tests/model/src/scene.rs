@@ -15,68 +15,66 @@ use crate::node::{Habits, Node};
 use crate::packet::Body;
 use crate::silence::{self, Silence};
 
-/// What a scene takes off the network, once its receiver is durably in a later term than the message.
+/// Which messages a scene drops from the network once their receiver has durably entered a later term.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Forgets {
-    /// Nothing: that the core heeds none of it is looked at as well.
+    /// None, so the scene also checks that the core ignores stale messages.
     Nothing,
-    /// Answers, which count in their own term only.
+    /// Responses, which have an effect only in their own term.
     StaleAnswers,
-    /// Questions too, which would be answered with the new term: who is behind learns of it only from those
-    /// who are in it.
+    /// Requests too. Their senders then do not learn the new term from a rejection.
     AllStale,
 }
 
 /// See the [module](self).
 #[derive(Clone, Debug)]
 pub struct Scene {
-    /// The model that it belongs to.
+    /// The name of the model that the scene belongs to.
     pub model: &'static str,
-    /// What it is about, in a few words.
+    /// The name of the scene in reports and for `--scene`.
     pub name: &'static str,
-    /// Whether its bounds are the small ones.
+    /// Whether the scene has the small bounds of `--quick`.
     pub quick: bool,
-    /// How many nodes there are.
+    /// The number of nodes. Their ids start at 1.
     pub nodes: u64,
-    /// Those that vote at first; the others wait until a leader tells them who belongs to the cluster.
+    /// The initial voters. The other nodes start without a configuration and wait for a leader.
     pub voters: &'static [u64],
-    /// Those whose election timers may run out.
+    /// The nodes whose election timers may expire.
     pub candidates: &'static [u64],
-    /// Those that may crash.
+    /// The nodes that may crash.
     pub mortals: &'static [u64],
-    /// Those that take snapshots.
+    /// The nodes that may take snapshots.
     pub savers: &'static [u64],
-    /// Those that are asked for reads.
+    /// The nodes on which clients may read.
     pub readers: &'static [u64],
-    /// No election begins from this term on.
+    /// A node in this term or a later one starts no election.
     pub term_max: u64,
-    /// How often what may happen.
+    /// How often each kind of action may happen.
     pub budget: Budget,
-    /// How nodes behave.
+    /// Shortcuts and injected bugs that apply to all nodes.
     pub habits: Habits,
     /// Whether the first of several pending writes may become durable alone.
     pub syncs_first_alone: bool,
     /// Whether a crash may keep writes that were pending.
     pub crash_keeps: bool,
-    /// Which messages from terms that their receivers have left for good are looked at no more.
+    /// Which messages of older terms are dropped.
     pub forgets: Forgets,
-    /// What nobody hears.
+    /// Selects the packets that are always lost.
     pub silence: Silence,
     /// Bytes of entries that a leader keeps in memory for its followers.
     pub tail_bytes_max: usize,
-    /// Entries in one AppendEntries.
+    /// The maximum number of entries in one AppendEntries.
     pub append_entries_max: usize,
-    /// The changes that may be asked for.
+    /// The membership changes that a leader may be asked to make.
     pub changes: Vec<Change>,
-    /// What has happened before the scene begins: each action with all that follows from it, but for what is
-    /// not heard.
+    /// The actions that produce the initial state. Each runs to completion, without the packets that its filter drops.
     pub prologue: Vec<(Action, Silence)>,
-    /// What must happen somewhere.
+    /// The events that must each occur in at least one state.
     pub promises: Vec<Event>,
 }
 
 impl Scene {
-    /// Three nodes that vote, and nothing that could happen.
+    /// Creates a scene with three voters and an empty budget.
     #[must_use]
     pub fn new(model: &'static str, name: &'static str) -> Self {
         Self {
@@ -113,7 +111,7 @@ impl Scene {
         Configuration::of(self.voters.iter().copied().map(NodeId))
     }
 
-    /// The nodes as they start, with empty disks.
+    /// Creates the nodes, with empty disks.
     pub(crate) fn nodes(&self) -> impl Iterator<Item = Result<Node, Broken>> {
         (1..=self.nodes).map(|id| {
             let mut config = Config::new(NodeId(id), []);
@@ -121,7 +119,7 @@ impl Scene {
                 config.initial = self.initial();
             }
             config.heartbeat_ticks = 1;
-            // No timer runs out by itself: a draw from so many is never so low.
+            // With this range, a random election timeout practically never expires by itself.
             config.election_timeout_ticks_min = 10;
             config.election_timeout_ticks_max = u32::MAX;
             config.compaction_margin_entries = 0;
@@ -136,7 +134,7 @@ impl Scene {
         })
     }
 
-    /// What the prologue does next on its way to rest: disks first, then messages.
+    /// Returns the next action that completes a step of the prologue: syncs first, then log reads, then messages.
     pub(crate) fn settles(&self, state: &State) -> Option<Action> {
         let sync = state
             .nodes
@@ -149,7 +147,7 @@ impl Scene {
         sync.or(read).or_else(deliver)
     }
 
-    /// Everything that can happen in `state`.
+    /// Appends all actions that are possible in `state`.
     pub(crate) fn actions(&self, state: &State, actions: &mut Vec<Action>) {
         for packet in state.network.iter() {
             actions.push(Action::Deliver(packet.clone()));

@@ -4,16 +4,16 @@ use raft_core::{DurableMessage, Message, NodeId, OpenMessage};
 
 use crate::packet::{Body, Packet};
 
-/// Says of a packet whether it is lost as it is sent.
+/// Returns `true` for a packet that is lost as soon as it is sent.
 pub type Silence = fn(&Packet) -> bool;
 
-/// Everybody hears everything.
+/// Drops no packet.
 #[must_use]
 pub fn nothing(_: &Packet) -> bool {
     false
 }
 
-/// Nobody is told of a commit but by entries and heartbeats.
+/// Drops `CommitAdvanced`, so followers learn the commit index only from AppendEntries and heartbeats.
 #[must_use]
 pub fn commits(packet: &Packet) -> bool {
     let Body::Message(envelope) = packet.body() else {
@@ -25,13 +25,13 @@ pub fn commits(packet: &Packet) -> bool {
     )
 }
 
-/// Nobody hears a leader: it has the votes and nothing else.
+/// Drops everything except votes and pre-votes, so a leader is elected but replicates nothing.
 #[must_use]
 pub fn leaders(packet: &Packet) -> bool {
     !is_of_election(packet)
 }
 
-/// Node 3 is cut off.
+/// Drops all packets from and to node 3.
 #[must_use]
 pub fn node_3(packet: &Packet) -> bool {
     packet.to() == NodeId(3) || packet.from() == NodeId(3)

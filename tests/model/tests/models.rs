@@ -31,7 +31,7 @@ fn small_bounds_of_all_models_hold() {
     let mut all = models::scenes(true);
     for scene in &mut all {
         let budget = &mut scene.budget;
-        // One fault of a kind and a single election: what then cannot be reached any more is not promised.
+        // These bounds are too small to reach every expected event, so none is required.
         budget.campaigns = budget.campaigns.min(1);
         budget.crashes = budget.crashes.min(1);
         budget.heartbeats = budget.heartbeats.min(1);
@@ -48,7 +48,7 @@ fn small_bounds_of_all_models_hold() {
     }
 }
 
-/// Two runs walk the same states.
+/// Two runs visit the same states.
 #[test]
 fn counts_are_the_same_twice() {
     let counts = [(); 2].map(|()| {
@@ -58,8 +58,8 @@ fn counts_are_the_same_twice() {
     assert_eq!(counts[0], counts[1]);
 }
 
-/// The bug: a disk lets messages go when it begins to write. A vote is heard, and the crash that follows
-/// forgets it; after the start the node votes once more (Raft §5.2).
+/// The injected bug sends a vote before it is durable. A crash then loses the vote, and after the restart the node
+/// votes again in the same term (Raft §5.2).
 #[test]
 fn a_disk_that_answers_before_it_syncs_votes_twice() {
     let habits = Habits {
@@ -81,7 +81,7 @@ fn a_disk_that_answers_before_it_syncs_votes_twice() {
     );
 }
 
-/// The same bug is seen at once where claims are held against the disk.
+/// Comparing each message with its sender's disk finds the same bug without a crash.
 #[test]
 fn a_disk_that_answers_before_it_syncs_is_caught_in_the_act() {
     let habits = Habits {
@@ -92,7 +92,7 @@ fn a_disk_that_answers_before_it_syncs_is_caught_in_the_act() {
     assert_eq!(broken(&run(votes(habits))), "durable-before-said");
 }
 
-/// A model that does not reach what it promises fails.
+/// A scene fails if one of its expected events never occurs.
 #[test]
 fn what_is_promised_and_not_reached_is_a_failure() {
     let mut scene = scene("replication", "figure 8");

@@ -13,7 +13,7 @@ use crate::history::Command;
 use crate::machine::Machine;
 use crate::world::{TIMEOUT, World};
 
-/// How much later than its deadline an answer may come from a node that is not paused.
+/// How long after its deadline a node that is not paused may still answer.
 const SLACK: Duration = Duration::from_millis(500);
 
 /// A request that has no answer yet.
@@ -79,7 +79,7 @@ impl World {
         }
     }
 
-    /// A program proposes some commands, or reads.
+    /// Proposes some commands on a random node, or reads there.
     pub(crate) fn call(&mut self) {
         let at = self.any();
         if self.random.permille(350) {
@@ -106,7 +106,7 @@ impl World {
         }
     }
 
-    /// A new command, which takes this time on every node.
+    /// Creates a command that takes `takes` to apply on every node.
     pub(crate) fn command(&mut self, takes: Duration) -> (Command, Propose) {
         let command = self.history.get().propose(self.queue.now());
         let data = [command, takes.as_millis() as u64].map(u64::to_be_bytes);
@@ -155,7 +155,7 @@ impl World {
         );
     }
 
-    /// A caller was told that its command is committed.
+    /// Checks the index and response that a caller received for its committed command.
     pub(crate) fn committed(&mut self, command: Command, committed: &Committed) {
         let place = self.history.get().place_of(command);
         let response = committed.response.first_chunk().copied();
@@ -169,7 +169,7 @@ impl World {
         self.counts.add(Event::Committed);
     }
 
-    /// A program reads how many commands are applied.
+    /// Reads the number of applied commands on a node, and checks that the result is not stale.
     pub(crate) fn read(&mut self, at: usize) {
         let least = self.known;
         let request = |node: &mut Node, now| node.read(now, Read::new(Machine::count));

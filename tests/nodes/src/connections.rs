@@ -11,7 +11,7 @@ use crate::links::{Connection, Way};
 use crate::world::{Happening, World, host_at};
 
 impl World {
-    /// Whether nothing passes between two hosts.
+    /// Whether a network partition separates the two hosts.
     pub(crate) fn is_cut(&self, one: usize, other: usize) -> bool {
         self.isolated.is_some_and(|at| at == one || at == other)
     }
@@ -22,7 +22,7 @@ impl World {
         connection.filter(|connection| !connection.is_broken)
     }
 
-    /// The directions of the connections from and to a host.
+    /// Returns the links that have a connection from or to this host.
     pub(crate) fn ways_of(&self, at: usize) -> Vec<Way> {
         let links = self.links.iter();
         let all = links.filter_map(|(way, link)| Some((*way, link.connection.as_ref()?.to)));
@@ -190,7 +190,7 @@ impl World {
         }
     }
 
-    /// Breaks a connection. The processes at its ends notice a moment later.
+    /// Breaks a connection. The nodes at both ends notice it after a short delay.
     pub(crate) fn break_now(&mut self, way: Way, reset: bool) {
         let Some(connection) = self.open(way) else {
             return;

@@ -17,7 +17,7 @@ use raft_actor::{EntryContext, LogIndex};
 
 use crate::log_time::LogTime;
 
-/// The number of a command. Each is proposed once.
+/// The unique number of a command.
 pub(crate) type Command = u64;
 
 /// A command as a state machine has received it.
@@ -37,9 +37,9 @@ pub(crate) struct History {
     pub(crate) version: u32,
     /// When each command was first proposed.
     proposed: Vec<Duration>,
-    /// The commands in their order.
+    /// The applied commands in log order.
     log: Vec<Applied>,
-    /// The position of each in that order.
+    /// The position of each command in `log`, starting at 1.
     places: BTreeMap<Command, u64>,
     /// The digest of the commands up to each position.
     digests: Vec<u64>,
@@ -50,7 +50,7 @@ pub(crate) struct History {
     broken: Option<String>,
 }
 
-/// The history, which the nodes and the checks share.
+/// A handle to the history, shared by all state machines and the checks.
 #[derive(Clone, Default)]
 pub(crate) struct Shared(Arc<Mutex<History>>);
 
@@ -82,29 +82,29 @@ impl History {
         self.log.first().copied()
     }
 
-    /// The number of commands up to this entry.
+    /// Returns the number of commands up to and including `index`.
     pub(crate) fn count_through(&self, index: LogIndex) -> u64 {
         self.log
             .partition_point(|applied| applied.at.index <= index) as u64
     }
 
-    /// The first command after this entry.
+    /// Returns the first command after `index`.
     pub(crate) fn after(&self, index: LogIndex) -> Option<Applied> {
         self.log.get(self.count_through(index) as usize).copied()
     }
 
-    /// Returns a new command, which is proposed now.
+    /// Allocates a command number and records when it was proposed.
     pub(crate) fn propose(&mut self, now: Duration) -> Command {
         self.proposed.push(now);
         self.proposed.len() as Command
     }
 
-    /// A digest of all commands.
+    /// Returns a digest of all applied commands.
     pub(crate) fn digest(&self) -> u64 {
         self.digests.last().copied().unwrap_or(0)
     }
 
-    /// Where a command was applied: its position among all commands, from 1 on, and its index in the log.
+    /// Returns the position of an applied command among all commands (starting at 1), and its log index.
     pub(crate) fn place_of(&self, command: Command) -> Option<(u64, u64)> {
         let place = *self.places.get(&command)?;
         Some((place, self.log[place as usize - 1].at.index.0))
@@ -120,7 +120,7 @@ impl History {
         self.never.insert(command);
     }
 
-    /// A state machine that has applied `count` commands applies the next one.
+    /// Checks and records the next command of a state machine that has applied `count` commands.
     pub(crate) fn apply(&mut self, count: u64, applied: Applied) {
         let (command, index) = (applied.command, applied.at.index);
         if let Some(before) = self.log.get(count as usize) {
@@ -150,7 +150,7 @@ impl History {
         }
     }
 
-    /// A snapshot replaces the state of a state machine.
+    /// Checks that a snapshot of `count` commands has the digest of those commands.
     pub(crate) fn restore(&mut self, count: u64, digest: u64) {
         let expected = match count {
             0 => Some(0),

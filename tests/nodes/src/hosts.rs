@@ -16,21 +16,21 @@ use crate::world::{Happening, TIMEOUT, World, address_of, host_at, trace};
 
 const TICK: Duration = Duration::from_millis(10);
 
-/// An address with a disk, and the current process of its node, if that runs.
+/// A simulated machine: an address, a disk, and the node's process while it is running.
 #[derive(Default)]
 pub(crate) struct Host {
-    /// Whether it has a node, which may still be asking to join.
+    /// Whether a node is assigned to this host. That node may still be joining.
     pub(crate) is_used: bool,
     pub(crate) id: Option<NodeId>,
     pub(crate) disk: MemoryDisk,
-    /// The number of the disk.
+    /// Identifies the disk. A wiped disk gets a new number.
     number: u64,
     pub(crate) node: Option<Node>,
     pub(crate) waiting: Vec<Waiting>,
     pub(crate) subscribers: [Subscriber; 2],
     /// The number of processes so far, which identifies the current one.
     pub(crate) run: u64,
-    /// The kinds of work that are already planned.
+    /// For each kind of work, whether it is already in the event queue.
     planned: [bool; Work::ALL.len()],
 
     /// Whether the node is in the list of peers with which the cluster was created.
@@ -39,26 +39,26 @@ pub(crate) struct Host {
     pub(crate) replacing: Option<NodeId>,
     /// The version of the state machine that its next process supports.
     pub(crate) version: u32,
-    /// The highest version that a process has supported, if the node has run.
+    /// The highest state machine version that any process on this host has supported.
     pub(crate) highest_version: Option<u32>,
     pub(crate) has_formed: bool,
 
     pub(crate) pace: Arc<Pace>,
     pub(crate) paused_until: Duration,
-    /// The disk syncs nothing until then.
+    /// The disk syncs nothing until this time.
     pub(crate) stalled_until: Duration,
-    /// Its subscribers do nothing until then.
+    /// The subscribers on this host receive nothing until this time.
     pub(crate) stalled_subscribers: Duration,
-    /// No snapshot arrives until then.
+    /// No snapshot reaches this host until this time.
     pub(crate) throttled_until: Duration,
-    /// No process is started until then.
+    /// The node is not restarted before this time.
     pub(crate) down_until: Duration,
-    /// Its timeouts cannot end until then, because it is paused, or waits for a new cluster to form.
+    /// Answers are not considered late before this time, because the node is paused or its cluster has not formed.
     pub(crate) excused_until: Duration,
-    /// A write is going to fail, so the node may fail, too.
+    /// A disk failure was injected, so a storage failure of the node is expected.
     pub(crate) may_fail: bool,
     pub(crate) has_lost_entries: bool,
-    /// The node was asked to shut down, or departs.
+    /// The node is shutting down or leaving the cluster.
     pub(crate) is_ending: bool,
 }
 
@@ -67,7 +67,7 @@ impl Host {
         Incarnation(self.number.into())
     }
 
-    /// Forgets the node, and takes an empty disk with this number.
+    /// Resets the host, and gives it an empty disk with this number.
     pub(crate) fn wipe(&mut self, number: u64) {
         *self = Self {
             disk: MemoryDisk::with_incarnation(Incarnation(number.into())),
@@ -195,7 +195,7 @@ impl World {
         Some(result)
     }
 
-    /// Calls the process with this number as soon as it is not paused, unless it has ended.
+    /// Calls process number `run` of a host, after any pause. Does nothing if that process has ended.
     pub(crate) fn tell(
         &mut self,
         at: usize,
@@ -248,7 +248,7 @@ impl World {
         self.with(at, |node, now| node.run(work, now));
     }
 
-    /// Looks at a node after it was called.
+    /// After a call to a node: records its state, carries out its outputs and schedules its work.
     fn settle(&mut self, at: usize) {
         let (host, now) = (&mut self.hosts[at], self.queue.now());
         let Some(node) = host.node.as_mut() else {
@@ -378,7 +378,7 @@ impl World {
         }
     }
 
-    /// Checks the versions when this node is the first to apply a command, or a switch.
+    /// Checks `first-version` once the first command is applied, and `switch-safe` after a version switch.
     fn check_versions(&mut self, at: usize) {
         let (first, version) = {
             let history = self.history.get();

@@ -10,13 +10,13 @@ use raft_net::Frame;
 use raft_net::simulation::End;
 use sim::Random;
 
-/// The host that dials, and the peer that it wants to reach.
+/// Identifies a link by the host that dials and the peer that it dials.
 pub(crate) type Way = (usize, NodeId);
 
 /// The attempts of one process to stay connected to a peer.
 #[derive(Default)]
 pub(crate) struct Link {
-    /// Identifies the attempts, or is 0 if the process does not want a connection any more.
+    /// Identifies the current series of dial attempts, or is 0 if the process no longer wants a connection.
     pub(crate) dialling: u64,
     pub(crate) attempts: usize,
     pub(crate) connection: Option<Connection>,
@@ -24,28 +24,28 @@ pub(crate) struct Link {
 
 /// A connection after its handshake.
 pub(crate) struct Connection {
-    /// Identifies the connection.
+    /// Distinguishes this connection from earlier ones on the same link.
     pub(crate) number: u64,
     pub(crate) from: NodeId,
-    /// The host that has accepted it.
+    /// The host that accepted the connection.
     pub(crate) to: usize,
-    /// The numbers of the two processes.
+    /// The process numbers (`Host::run`) on the dialling and the accepting host.
     pub(crate) runs: (u64, u64),
     pub(crate) dialled: End,
     pub(crate) accepted: End,
-    /// It broke, and the nodes have not noticed it yet.
+    /// The connection is broken, but the nodes have not noticed yet.
     pub(crate) is_broken: bool,
-    /// When the last frame of each lane arrives.
+    /// The arrival time of the last frame that was sent, for ordinary and for urgent frames.
     pub(crate) last: [Duration; 2],
 }
 
-/// Short frames that must not wait behind long ones.
+/// Whether the frame may overtake others. That holds for all Raft messages except AppendEntries.
 fn is_urgent(frame: &Frame) -> bool {
     matches!(frame, Frame::Raft(message) if !matches!(message, Message::Open(OpenMessage::AppendEntries(_))))
 }
 
 impl Connection {
-    /// When a frame arrives that is sent now.
+    /// Returns the arrival time of a frame that is sent now.
     pub(crate) fn due(&mut self, frame: &Frame, now: Duration, random: &mut Random) -> Duration {
         let micros = match random.permille(20) {
             true => random.between(1_000, 30_000),
@@ -56,7 +56,7 @@ impl Connection {
         *last
     }
 
-    /// Whether one of the nodes has closed it, because it no longer accepts the other.
+    /// Whether one of the nodes has closed the connection because it no longer accepts the other.
     pub(crate) fn is_closed(&self) -> bool {
         self.dialled.is_closed() || self.accepted.is_closed()
     }

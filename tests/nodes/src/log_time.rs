@@ -13,12 +13,12 @@ const ROUNDING: i64 = 25;
 /// See the [module](self). All times are in milliseconds.
 #[derive(Default)]
 pub(crate) struct LogTime {
-    /// The most that the log time can be ahead, and the least.
+    /// The upper and lower bounds for how far the log time is ahead of the real time.
     most: Option<i64>,
     least: Option<i64>,
     /// The term of the last command.
     term: u64,
-    /// The elections since that command, or `None` if several nodes may have had faults.
+    /// The number of elections since the last command, or `None` if several nodes may have had faults.
     elections: Option<i64>,
     is_calm: bool,
 }
@@ -29,7 +29,7 @@ impl LogTime {
         self.is_calm = true;
     }
 
-    /// A cluster whose leader is paused has none, so this time need not count.
+    /// Allows the log time to fall behind by `ms`, because it need not advance while the leader is paused.
     pub(crate) fn leader_paused(&mut self, ms: u64) {
         self.least = self.least.map(|least| least - ms as i64);
     }

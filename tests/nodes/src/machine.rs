@@ -11,7 +11,7 @@ use raft_actor::{ApplyError, BytesStateMachine, EntryContext, SnapshotWriter};
 
 use crate::history::{Applied, Shared, chain};
 
-/// How long the state machine of one host takes, in milliseconds.
+/// The time in milliseconds that the state machine of one host takes to apply a command.
 #[derive(Default)]
 pub(crate) struct Pace {
     each: AtomicU64,
@@ -19,12 +19,12 @@ pub(crate) struct Pace {
 }
 
 impl Pace {
-    /// Each command takes this time.
+    /// Makes every command take `ms`.
     pub(crate) fn slow(&self, ms: u64) {
         self.each.store(ms, Relaxed);
     }
 
-    /// The next command blocks for this time.
+    /// Makes only the next command block for `ms`.
     pub(crate) fn block(&self, ms: u64) {
         self.next.store(ms, Relaxed);
     }
@@ -57,7 +57,7 @@ impl Machine {
         }
     }
 
-    /// How many commands it has applied.
+    /// Returns the number of applied commands.
     pub(crate) fn count(&self) -> u64 {
         self.count
     }

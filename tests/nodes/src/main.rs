@@ -6,7 +6,7 @@ use std::time::Instant;
 use clap::Parser;
 use nodes::{Counts, Options, run};
 
-/// Whole nodes in virtual time, each run from one seed.
+/// Simulates clusters of whole nodes in virtual time, each from one seed.
 #[derive(Debug, Parser)]
 struct Arguments {
     /// How many seeds to run.

@@ -67,7 +67,7 @@ impl World {
         self.start(at);
     }
 
-    /// Sends a request without a handshake. `then` receives the answer, unless it is a refusal or comes too late.
+    /// Sends a request that needs no handshake. `then` receives the answer, or `None` after a refusal or timeout.
     pub(crate) fn inquire(
         &mut self,
         at: usize,
@@ -97,7 +97,7 @@ impl World {
         });
     }
 
-    /// A leader checks whether a node that wants to join can be reached.
+    /// Simulates the leader's check that a joining node is reachable at its address.
     pub(crate) fn reach(&mut self, at: usize, reach: Reach) {
         let (run, to) = (self.hosts[at].run, host_at(reach.address()));
         let delay = self.random.between(1, 50);
@@ -107,7 +107,7 @@ impl World {
         });
     }
 
-    /// A node acts as if it were no longer a member.
+    /// Checks that the removal of a node is committed when the node stops acting as a member.
     pub(crate) fn departs(&mut self, at: usize) {
         if let Some(id) = self.hosts[at].id
             && !self.members.has_departed(id)
@@ -119,7 +119,7 @@ impl World {
         }
     }
 
-    /// Ends the node of a host for good, and gives the host an empty disk.
+    /// Stops the node of a host permanently, and gives the host an empty disk.
     pub(crate) fn wipe(&mut self, at: usize) {
         self.kill(at);
         self.numbers += 1;
@@ -139,7 +139,7 @@ impl World {
         }
     }
 
-    /// Whether the cluster survives the loss of this disk for certain.
+    /// Whether the cluster is certain to survive the loss of this disk.
     fn may_lose_disk(&self, at: usize) -> bool {
         let has_formed = self.used().all(|at| self.hosts[at].has_formed);
         let has_majority = self.members.voters.len() >= 3 && !self.members.is_joint();
@@ -181,7 +181,8 @@ impl World {
                     is_done,
                 );
             }
-            // With fewer voters, the loss of a disk could be the end of the cluster. So a run has only one of the two.
+            // With fewer voters, losing a disk could destroy the quorum. So a run either shrinks the cluster or loses a
+            // disk, never both.
             _ if !self.shrinks => {
                 if self.may_lose_disk(other) {
                     self.lose_disk(other);
@@ -197,7 +198,7 @@ impl World {
         }
     }
 
-    /// Changes the members. If that succeeds, it must be committed, and `is_done` must hold.
+    /// Requests a membership change. On success, checks that it is committed and that `is_done` holds.
     pub(crate) fn change(
         &mut self,
         at: usize,

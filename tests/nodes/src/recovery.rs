@@ -10,7 +10,7 @@ use crate::world::{TIMEOUT, World, trace};
 
 /// The time that the cluster has to recover.
 const RECOVERY: Duration = Duration::from_secs(20);
-/// After this time, the operator ends a removed node. It cannot notice its removal if all peers that it knows are gone.
+/// After this time, the operator stops a removed node, which cannot learn of its removal if all its peers are gone.
 const NOTICES_REMOVAL: Duration = Duration::from_secs(3);
 
 impl World {
@@ -35,7 +35,7 @@ impl World {
         });
     }
 
-    /// Does what an operator would do next. Returns what is still missing.
+    /// Takes the next step that an operator would take. Returns an error that says why recovery is not complete.
     fn repair(&mut self, waited: Duration) -> Result<(), String> {
         let new_version = self.old_version + 1;
         for at in self.used().collect::<Vec<_>>() {
@@ -117,7 +117,7 @@ impl World {
         Err(format!("n{at} {missing}"))
     }
 
-    /// Every node must answer a read. Then the run is over.
+    /// Checks that every node answers a read, and then ends the run.
     pub(crate) fn finish(&mut self) {
         let failed = self.counts.of(Event::ReadFailed);
         for at in self.used().collect::<Vec<_>>() {
@@ -132,7 +132,7 @@ impl World {
         });
     }
 
-    /// Every node must commit a proposal.
+    /// Checks that a proposal succeeds on every node, and then calls `then`.
     fn probe(&mut self, then: fn(&mut Self)) {
         trace!(self, "=== the cluster has recovered: {}", self.members);
         for at in self.used().collect::<Vec<_>>() {

@@ -13,19 +13,19 @@ use crate::world::{TIMEOUT, World};
 /// How long a session lasts without use.
 const EXPIRY: Duration = Duration::from_millis(1_500);
 
-/// A command of a client.
+/// A client's command, which is retried until its outcome is known.
 #[derive(Clone)]
 struct Attempt {
     id: ProposalId,
     command: Command,
     message: Propose,
-    /// The session was certainly used at this time or later.
+    /// A lower bound for the time when the session was last used.
     used: Duration,
     is_first: bool,
 }
 
 impl World {
-    /// A client opens a session, unless the callers have stopped.
+    /// Opens a session for a client, or stops the client after `calls_until`.
     pub(crate) fn open_session(&mut self) {
         let (at, used) = (self.any(), self.queue.now());
         if used >= self.calls_until {

@@ -18,7 +18,7 @@ const PATIENCE: Duration = Duration::from_secs(2);
 /// A subscriber on one host. It keeps its position when the node restarts.
 #[derive(Default)]
 pub(crate) struct Subscriber {
-    /// It has everything up to this entry.
+    /// The last index that the subscriber has received.
     pub(crate) through: LogIndex,
     pub(crate) events: Option<Receiver<Received>>,
     heard: Duration,
@@ -81,7 +81,7 @@ impl World {
             if history.after(subscriber.through).is_none() {
                 subscriber.heard = now;
             }
-            // Sometimes it goes back, so that commands are replayed.
+            // Sometimes rewind the subscriber, so that the node must replay commands.
             if !self.is_healed && self.random.permille(10) {
                 subscriber.through.0 = subscriber.through.0.saturating_sub(self.random.below(100));
                 subscriber.events = None;

@@ -17,7 +17,7 @@ use crate::world::{World, trace};
 
 /// The time within which a proposal must succeed.
 const BOUND: Duration = Duration::from_secs(5);
-/// The product's limit, and the time that the other nodes need to notice it.
+/// The lag after which a node must count as stale: the library's limit plus the time to notice it.
 const STALE: Duration = Duration::from_secs(3);
 /// How long the fault lasts, in milliseconds.
 const LASTS: u64 = 8_000;
@@ -91,7 +91,7 @@ impl World {
         }
     }
 
-    /// Proposes a command, and another one for as long as the cluster is busy.
+    /// Proposes a command that must succeed before `deadline`. Retries with a new command after `Busy`.
     fn must_succeed(&mut self, at: usize, deadline: Duration) {
         let (command, message) = self.command(Duration::ZERO);
         let left = deadline.saturating_sub(self.queue.now());
@@ -107,7 +107,7 @@ impl World {
         });
     }
 
-    /// Checks what the node with the fault and the leader say about it.
+    /// Checks until `until` that the faulty node is not ready, healthy or elected while it is stale.
     fn watch(&mut self, bad: usize, id: NodeId, until: Duration) {
         let (mut commits, mut term) = (VecDeque::new(), self.term);
         let mut was_stale = false;

@@ -23,10 +23,10 @@ const FAULTS: u64 = 8_000;
 pub(crate) const TIMEOUT: Duration = Duration::from_millis(1_500);
 const HOSTS: usize = 6;
 
-/// How a seed is run.
+/// The options for running one seed.
 #[derive(Clone, Debug, Default)]
 pub struct Options {
-    /// A bug that all nodes get.
+    /// A bug to inject into all nodes.
     pub bug: Option<Bug>,
     /// Whether to print what happens.
     pub trace: bool,
@@ -64,10 +64,10 @@ pub(crate) struct World {
     pub(crate) links: BTreeMap<Way, Link>,
     /// The host that is cut off from all others.
     pub(crate) isolated: Option<usize>,
-    /// The last number that identifies a connection or a disk.
+    /// The last number that was assigned to a connection, a series of dial attempts or a disk.
     pub(crate) numbers: u64,
 
-    // What the seed has chosen.
+    // Parameters drawn from the seed.
     /// The number of nodes in the list of peers, or 0 if one node has created the cluster.
     pub(crate) listed: usize,
     pub(crate) has_leases: bool,
@@ -79,13 +79,13 @@ pub(crate) struct World {
     pub(crate) bug: Option<Bug>,
     pub(crate) trace: bool,
 
-    // What has happened in the cluster.
+    // The observed state of the cluster.
     pub(crate) history: Shared,
     pub(crate) leader: Option<usize>,
     /// The highest term that had a leader, and the leaders so far.
     pub(crate) term: u64,
     pub(crate) have_led: Vec<NodeId>,
-    /// The highest commit index of any node, and the members as of it.
+    /// The highest commit index of any node. `members` is the configuration at that index.
     pub(crate) commit: LogIndex,
     pub(crate) members: Configuration,
     /// The member that has lost its disk.
@@ -95,7 +95,7 @@ pub(crate) struct World {
     pub(crate) is_upgrade_allowed: bool,
     pub(crate) is_first_checked: bool,
 
-    // The callers.
+    // The state of the callers.
     pub(crate) calls_until: Duration,
     /// The number of clients with a session that have not finished.
     pub(crate) clients: usize,
@@ -201,7 +201,7 @@ impl World {
         }
     }
 
-    /// Plans the run.
+    /// Schedules the start of the nodes, the callers, the faults and the recovery.
     fn begin(&mut self) {
         for at in 0..HOSTS {
             self.wipe(at);
@@ -270,7 +270,7 @@ impl World {
         self.at(self.queue.now() + Duration::from_millis(ms), happen);
     }
 
-    /// Repeats something until it returns `false`.
+    /// Calls `happen` every `ms` milliseconds until it returns `false`.
     pub(crate) fn every(&mut self, ms: u64, mut happen: impl FnMut(&mut Self) -> bool + 'static) {
         self.after(ms, move |world| {
             if happen(world) {
@@ -289,7 +289,7 @@ impl World {
         (0..HOSTS).filter(|at| self.hosts[*at].is_used)
     }
 
-    /// One of them.
+    /// Returns a random host that has a node.
     pub(crate) fn any(&mut self) -> usize {
         let number = self.random.below(self.used().count().max(1) as u64);
         self.used().nth(number as usize).unwrap_or_default()

@@ -1,13 +1,13 @@
-//! An invariant that does not hold.
+//! Violations of invariants, and the macros that report them.
 
 use std::fmt;
 
-/// Which invariant, and how it is broken.
+/// A violation of an invariant.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Broken {
-    /// Its name, as the README lists it.
+    /// The name of the invariant, as listed at the top of the module that checks it.
     pub invariant: &'static str,
-    /// What was seen.
+    /// A description of the violation.
     pub detail: String,
 }
 
@@ -17,7 +17,7 @@ impl fmt::Display for Broken {
     }
 }
 
-/// What every check answers.
+/// The result of checking invariants.
 pub(crate) type Check = Result<(), Broken>;
 
 /// Returns a violation of `$invariant` from the enclosing function.

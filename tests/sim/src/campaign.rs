@@ -14,21 +14,21 @@ use crate::broken::Broken;
 use crate::events::{Counts, Event};
 use crate::run::{Outcome, run};
 
-/// Seeds that are counted as one line of the state.
+/// The number of seeds in one chunk. Each finished chunk is one line of the state file.
 const CHUNK: u64 = 25;
 
-/// Which seeds are to be run, and how.
+/// A range of seeds to run, with the options for running them.
 #[derive(Clone, Debug)]
 pub struct Campaign {
     /// The first seed.
     pub from: u64,
-    /// How many.
+    /// The number of seeds.
     pub seeds: u64,
-    /// On how many threads.
+    /// The number of worker threads.
     pub threads: usize,
-    /// Where finished chunks are written down, and read again.
+    /// The folder that records finished chunks, so that an interrupted campaign can resume.
     pub state: Option<PathBuf>,
-    /// Whether the first violation ends it.
+    /// Whether to stop at the first violation.
     pub stop_at_first: bool,
     /// Whether each seed is run twice and must give the same digest.
     pub twice: bool,
@@ -36,30 +36,30 @@ pub struct Campaign {
     pub progress: bool,
 }
 
-/// What a campaign saw.
+/// The results of a campaign, or of one chunk of it.
 #[derive(Clone, Debug, Default)]
 pub struct Report {
-    /// Seeds that were run, now or before.
+    /// The number of seeds that were run, including those before a resumption.
     pub seeds: u64,
-    /// Steps of all of them.
+    /// The total number of steps of those seeds.
     pub steps: u64,
-    /// The fewest steps of a seed that ended well.
+    /// The lowest number of steps of any seed without a violation.
     pub steps_min: u64,
-    /// Seeds and steps of this time alone, and how long they took.
+    /// The number of steps since this process started.
     pub fresh_steps: u64,
-    /// How long this time took, in seconds.
+    /// The time that this process spent on the campaign, in seconds.
     pub seconds: f64,
-    /// All events.
+    /// How often each event happened, summed over all seeds.
     pub counts: Counts,
-    /// What broke, with its seed, in the order of the seeds.
+    /// The first violation of each failed seed.
     pub violations: BTreeMap<u64, Broken>,
 }
 
 impl Campaign {
-    /// Runs it.
+    /// Runs all seeds that the state file does not list as finished.
     ///
     /// # Errors
-    /// The state cannot be read or written, or is of another table of events.
+    /// The state file cannot be read or written, or was written with a different table of events.
     pub fn run(&self) -> Result<Report> {
         let begun = Instant::now();
         let mut report = Report {
@@ -102,7 +102,7 @@ impl Campaign {
         }
     }
 
-    /// None if it was stopped before its end, and has nothing to tell.
+    /// Runs the seeds `start..end`. Returns `None` if another thread stopped the campaign first.
     fn run_chunk(&self, start: u64, end: u64, stop: &AtomicBool) -> Option<Report> {
         let mut chunk = Report {
             steps_min: u64::MAX,
@@ -205,7 +205,7 @@ impl Report {
         self.violations.extend(chunk.violations);
     }
 
-    /// Steps in a second, of all threads together.
+    /// Returns the throughput of all threads together.
     #[must_use]
     pub fn steps_per_second(&self) -> u64 {
         (self.fresh_steps as f64 / self.seconds.max(0.001)) as u64
@@ -214,7 +214,7 @@ impl Report {
 
 fn read_lines(path: &Path) -> Result<Vec<String>> {
     match fs::read_to_string(path) {
-        // A line without an end is one that was not finished.
+        // Ignore an incomplete last line, which an interrupted write can leave.
         Ok(text) => Ok(text
             .split_inclusive('\n')
             .filter(|l| l.ends_with('\n'))
@@ -225,7 +225,7 @@ fn read_lines(path: &Path) -> Result<Vec<String>> {
     }
 }
 
-/// A finished chunk without violations: its first seed, its seeds, its steps, the fewest steps, its events.
+/// Formats a chunk for the state file: version, first seed, seeds, total steps, fewest steps and event counts.
 fn line(start: u64, chunk: &Report) -> String {
     let counts = chunk.counts.0.map(|count| count.to_string());
     let (seeds, steps, least) = (chunk.seeds, chunk.steps, chunk.steps_min);
@@ -254,7 +254,7 @@ fn parse(text: &str) -> Option<(u64, Report)> {
     Some((numbers[0], chunk))
 }
 
-/// Names the table of events, so that counts of another one are not taken for these.
+/// Returns a hash of the table of events, so that a state file with other events is rejected.
 fn version() -> String {
     let words = Event::ALL.iter().map(|event| event.words());
     let bytes = words.flat_map(str::bytes);

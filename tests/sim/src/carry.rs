@@ -87,7 +87,7 @@ impl World {
         Ok(())
     }
 
-    /// Sees a transfer begin, by whoever's wish.
+    /// Records the start and end of a leadership transfer, whether an operator or a priority caused it.
     fn watch_transfer(&mut self, n: usize, about: &About) {
         let Some(run) = &mut self.nodes[n].run else {
             return;
@@ -105,7 +105,7 @@ impl World {
         }
     }
 
-    /// A write goes to the disk, behind those that wait; or the disk is full, and the node ends.
+    /// Queues a write on the disk. If the disk is full, the node crashes instead.
     fn write(&mut self, n: usize, persist: Persist) -> Check {
         if self.nodes[n].is_full {
             self.count(Event::DiskFull);
@@ -116,7 +116,7 @@ impl World {
         Ok(())
     }
 
-    /// What is committed goes to the state machine: from memory, and from the disk where that ends.
+    /// Queues committed entries for the state machine. Those that `commit` does not contain are read from the disk.
     fn hand_out(&mut self, n: usize, before: LogIndex, commit: &Commit) -> Check {
         let node = &mut self.nodes[n];
         let run = node.run.as_mut().unwrap();
@@ -147,8 +147,8 @@ impl World {
         Ok(())
     }
 
-    /// A leader takes nothing while as much as its limit is not committed. What it found in its log when it
-    /// was elected counts only as far as it is in memory, which nobody can see from here.
+    /// Checks that a leader accepts no proposal while its uncommitted bytes are at the limit. Entries from before its
+    /// election are not counted, because the core counts only those in memory, which is not visible here.
     fn check_uncommitted(&self, n: usize, about: &About, first: LogIndex) -> Check {
         if !matches!(about.context, Context::Bulk | Context::Write { .. }) {
             return Ok(());
@@ -185,7 +185,7 @@ impl World {
         }
     }
 
-    /// Reads whose index the state has reached are answered a little later: then the lease must still hold.
+    /// Schedules the answers to reads whose index has been applied. The delay gives a lease the chance to expire.
     pub(crate) fn answer_ready_reads(&mut self, n: usize) {
         let node = &mut self.nodes[n];
         let Some(run) = &mut node.run else { return };
@@ -200,7 +200,7 @@ impl World {
         }
     }
 
-    /// An input that nobody in particular waits for.
+    /// Steps a node with an input that belongs to no client or operator request.
     pub(crate) fn say(&mut self, n: usize, input: Input) -> Check {
         self.step(n, input, Context::None)
     }

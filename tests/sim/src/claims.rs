@@ -10,7 +10,7 @@ use crate::broken::{Check, hold};
 use crate::disk::Disk;
 use crate::history::History;
 
-/// Node `node`, whose disk is `disk`, says `message` to `to` now.
+/// Checks a `message` that `node` is about to send to `to` against the node's `disk`.
 pub(crate) fn check_release(
     history: &mut History,
     node: NodeId,
@@ -26,7 +26,7 @@ pub(crate) fn check_release(
     );
     let vote = match message {
         DurableMessage::RequestVote(request) => {
-            // It need not be the last one any more: more may have been written since.
+            // The entry need not be the last one, because more may have been written since the request was created.
             hold!(
                 disk.holds(request.last),
                 "claimed-before-durable",

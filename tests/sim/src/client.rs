@@ -25,15 +25,15 @@ enum Operation {
     Read,
 }
 
-/// One client.
+/// A simulated client with its current operation.
 #[derive(Debug)]
 pub(crate) struct Client {
     session: u8,
     sequence: u32,
     operation: Option<Operation>,
-    /// Grows with all that it sends or waits for: what belongs to an earlier attempt is over.
+    /// Incremented for every request and retry timer, so that events of earlier attempts are ignored.
     attempt: u64,
-    /// How often the operation was sent, and whether its outcome became unknown.
+    /// How often the current operation has been sent.
     sent: u32,
     target: usize,
 }
@@ -56,7 +56,7 @@ impl Client {
 }
 
 impl World {
-    /// A client begins something, or has waited for too long.
+    /// Starts the client's next operation, or retries the current one after a timeout.
     pub(crate) fn client_wakes(&mut self, c: usize, attempt: u64) -> Check {
         if self.clients[c].attempt != attempt {
             return Ok(());
@@ -70,7 +70,7 @@ impl World {
         let up: Vec<usize> = (0..self.nodes.len())
             .filter(|n| self.nodes[*n].is_up())
             .collect();
-        // Whoever thinks that it leads is asked often: that may be somebody who does not any more.
+        // Prefer nodes that consider themselves leader, because one of them may be a deposed leader.
         let leaders = self.leaders();
         let target = match (up.is_empty(), leaders.is_empty()) {
             (true, _) => 0,
@@ -135,7 +135,7 @@ impl World {
         );
     }
 
-    /// A request is at a node's door. Who does not run does not answer.
+    /// Delivers a client's request to a node. A node that is down does not answer.
     pub(crate) fn request(&mut self, n: usize, c: usize, attempt: u64) -> Check {
         let client = &self.clients[c];
         if client.attempt != attempt {
@@ -174,7 +174,7 @@ impl World {
         }
     }
 
-    /// Commands that nobody waits for, several at once.
+    /// Proposes a batch of commands that have no session and no client.
     pub(crate) fn propose_bulk(&mut self, n: usize) -> Check {
         let count = self.random.between(1, 5);
         let mut commands = Vec::new();
@@ -193,7 +193,7 @@ impl World {
         self.step(n, Input::Propose(commands), Context::Bulk)
     }
 
-    /// A node has a client's write in its log.
+    /// Records the index at which a leader has appended a client's write.
     pub(crate) fn appended(&mut self, n: usize, about: &About, index: LogIndex, term: Term) {
         let Context::Write { client, attempt } = about.context else {
             return;
@@ -207,8 +207,7 @@ impl World {
         });
     }
 
-    /// An entry was applied: whoever waits for its index is answered, or is told that another one stands
-    /// there.
+    /// Answers the clients that wait for the index of an applied entry. A client retries if its entry was replaced.
     pub(crate) fn answer_writes(
         &mut self,
         n: usize,
@@ -263,7 +262,7 @@ impl World {
             .at(at, Happening::ClientWakes { client: c, attempt });
     }
 
-    /// An operation was refused, and did not happen: the client asks the leader, or anybody a little later.
+    /// Retries a rejected operation: at once if the rejection names a leader, otherwise later on any node.
     pub(crate) fn refused(&mut self, c: usize, attempt: u64, n: usize, rejection: Rejection) {
         let leader = match rejection {
             Rejection::NotLeader {
@@ -329,7 +328,7 @@ impl World {
         Ok(())
     }
 
-    /// A read is answered from the state as it is now; if it rests on a lease, the clock decides.
+    /// Answers a read from the current state, unless its lease has expired on the node's clock.
     pub(crate) fn answer_read(&mut self, n: usize, ready: Ready) -> Check {
         let node = &self.nodes[n];
         let (clock, run) = (node.clock(self.now), node.run.as_ref().unwrap());

@@ -16,12 +16,12 @@ use raft_core::{
 use crate::broken::{Broken, Check, hold};
 use crate::log::{Log, drop_outdated_messages};
 
-/// What one sync made true.
+/// The result of one sync.
 #[derive(Debug)]
 pub(crate) struct Synced {
     pub(crate) through: WriteId,
     pub(crate) released: Vec<(NodeId, DurableMessage)>,
-    /// Messages that the same batch made untrue.
+    /// The number of messages that were dropped because the same batch removed the entries they report.
     pub(crate) dropped: usize,
 }
 
@@ -31,12 +31,12 @@ pub(crate) struct Disk {
     pub(crate) snapshot: Option<SnapshotMeta>,
     pub(crate) log: Log,
     pending: VecDeque<Persist>,
-    /// A record of which a crash left a part: its checksum does not hold, so that it is no record.
+    /// The write that a crash left incomplete. Its checksum is invalid, so recovery discards it.
     torn: Option<WriteId>,
 }
 
 impl Disk {
-    /// Takes a write in, behind those that wait.
+    /// Queues a write after the pending ones.
     pub(crate) fn write(&mut self, persist: Persist) {
         self.pending.push_back(persist);
     }
@@ -66,8 +66,8 @@ impl Disk {
         }))
     }
 
-    /// The power fails: the first `keep` of the pending writes are found later, though nobody was told; if
-    /// `tear`, a part of the next one as well.
+    /// Simulates a power failure. The first `keep` pending writes survive without being acknowledged. With `tear`, the
+    /// next one is left incomplete.
     pub(crate) fn crash(&mut self, keep: usize, tear: bool) -> Check {
         for persist in self.take(keep) {
             self.apply(&persist)?;
@@ -77,12 +77,12 @@ impl Disk {
         Ok(())
     }
 
-    /// What a start reads first: whether there is a torn record at the end. It is cut off.
+    /// Discards a torn record at the end of the log, as a restart does. Returns whether there was one.
     pub(crate) fn drop_torn_record(&mut self) -> bool {
         self.torn.take().is_some()
     }
 
-    /// What a start finds, with the last `tail` entries in memory.
+    /// Returns the state from which the node restarts, with the last `tail` entries in memory.
     pub(crate) fn recover(&self, applied: LogIndex, tail: usize) -> Recovered {
         let snapshot = self.snapshot.clone();
         self.log.recover(self.hard_state, snapshot, applied, tail)
@@ -92,18 +92,17 @@ impl Disk {
         self.log.last()
     }
 
-    /// The durable entry's term; none if it is compacted, or not there.
+    /// Returns the term of the durable entry at `index`, or `None` if it is compacted or beyond the end.
     pub(crate) fn term_at(&self, index: LogIndex) -> Option<Term> {
         self.log.id_at(index).map(|id| id.term)
     }
 
-    /// Whether the entry is durable here, or covered by the snapshot: that this is right, the check of
-    /// snapshots shows.
+    /// Whether the entry is durable here. A compacted index counts too, because snapshots are checked separately.
     pub(crate) fn holds(&self, id: LogId) -> bool {
         id.index < self.log.start.index || self.term_at(id.index) == Some(id.term)
     }
 
-    /// The last position that is durable in some way.
+    /// Returns the last index that the durable snapshot covers, or zero without a snapshot.
     pub(crate) fn snapshot_index(&self) -> LogIndex {
         self.snapshot
             .as_ref()

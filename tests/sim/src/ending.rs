@@ -17,12 +17,13 @@ use crate::node::Life;
 use crate::sets::Set;
 use crate::world::World;
 
-/// Steps of the rough part, and of the whole run at least.
+/// The number of steps during which faults are injected.
 const ROUGH_STEPS: u64 = 24_000;
+/// The minimum number of steps in a run.
 const STEPS_MIN: u64 = 30_000;
 
 impl World {
-    /// The whole run.
+    /// Runs the fault phase and then the final phase.
     pub(crate) fn live(&mut self) -> Check {
         while self.steps < ROUGH_STEPS {
             self.go_on()?;
@@ -73,7 +74,7 @@ impl World {
         Ok(())
     }
 
-    /// Nodes without which the others decide in every configuration that may come.
+    /// Chooses random nodes whose loss leaves a quorum in every configuration that may take effect.
     fn choose_minority(&mut self) -> Set {
         let mut chosen = Set::default();
         for _ in 0..4 {
@@ -104,8 +105,8 @@ impl World {
         self.tell(format_args!("=== CUTS links of {minority:?} permanently"));
     }
 
-    /// What a sensible operator does in each tick: brings changes to their end, removes what is lost, and
-    /// sees whether something can be committed.
+    /// Acts as a careful operator in the final phase: leaves joint configurations, removes wiped nodes, and proposes
+    /// commands if a check needs them.
     pub(crate) fn tend(&mut self) -> Check {
         if !(self.now / TICK).is_multiple_of(3) {
             return Ok(());
@@ -130,7 +131,7 @@ impl World {
         Ok(())
     }
 
-    /// Units of so many election timeouts of the slowest clock.
+    /// Returns the virtual time that `count` election timeouts take on the slowest clock.
     fn timeouts(&self, count: u64) -> u64 {
         let slowest = self
             .nodes
@@ -141,9 +142,9 @@ impl World {
         count * u64::from(self.fate.timeout.0) * TICK * 1_000 / slowest
     }
 
-    /// Units of 20 election timeouts of the slowest clock, and of the time to bring the last follower up to
-    /// date: a message of entries, its answer and the disks between take two ticks, a snapshot up to 50; a
-    /// follower that is cut off in the middle of its snapshot needs another.
+    /// Returns the time allowed for convergence: 20 election timeouts of the slowest clock, plus the time for the
+    /// slowest follower to catch up. An AppendEntries round trip takes two ticks including syncs, and a snapshot up to
+    /// 50. An interrupted snapshot must be sent again.
     fn patience(&self) -> u64 {
         let last = |node: &crate::node::Node| {
             let own = node
@@ -180,7 +181,7 @@ impl World {
             self.go_on()?;
         }
         self.wants_proposals = false;
-        // Changes and handovers that are under way come to their end.
+        // Let pending membership changes and leadership transfers finish.
         let settled = self.now + 30 * u64::from(self.fate.timeout.0) * TICK;
         self.run_until(settled)
     }
@@ -192,7 +193,7 @@ impl World {
         Ok(())
     }
 
-    /// The members, as the last committed configuration has them, that run.
+    /// Returns the running members of the last committed configuration.
     fn members(&self) -> Vec<usize> {
         let configuration = self.history.configuration_at(LogIndex::MAX);
         let up = |n: &usize| self.nodes[*n].is_up() && configuration.contains(self.nodes[*n].id);
@@ -271,7 +272,7 @@ impl World {
         Ok(())
     }
 
-    /// How all nodes are.
+    /// Formats the status of all nodes for a violation report.
     fn picture(&self) -> String {
         let words = |node: &crate::node::Node| match &node.run {
             Some(run) => crate::text::status(&run.raft.status()),

@@ -5,17 +5,17 @@
 #[macro_export]
 macro_rules! events {
     ($($name:ident = $words:literal,)*) => {
-        /// Something that must happen often enough.
+        /// An event that a campaign must produce often enough.
         #[derive(Clone, Copy, Debug, PartialEq, Eq)]
         pub enum Event {
             $(#[doc = $words] $name,)*
         }
 
         impl Event {
-            /// All of them.
+            /// All events, in the order of their definition.
             pub const ALL: &[Self] = &[$(Self::$name,)*];
 
-            /// The event in words.
+            /// Returns the description of the event for traces and reports.
             #[must_use]
             pub fn words(self) -> &'static str {
                 match self {

@@ -9,44 +9,44 @@ use raft_core::{Config, NodeId};
 
 use crate::random::Random;
 
-/// Units of virtual time in one tick of a clock that is right.
+/// The units of virtual time in one tick of an accurate clock.
 pub(crate) const TICK: u64 = 1_000;
 
-/// Which side of life is rough.
+/// The kind of fault or activity that a seed makes frequent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Theme {
-    /// Little happens.
+    /// Few faults.
     Calm,
-    /// A little of everything.
+    /// All kinds of faults at moderate rates.
     Mixed,
-    /// Everything, often.
+    /// All kinds of faults at high rates.
     Rough,
-    /// The network.
+    /// Partitions, connection resets, and lost, duplicated or delayed messages.
     Network,
-    /// Disks and crashes.
+    /// Crashes, and disks that stall, fail or are wiped.
     Disks,
-    /// Members come and go.
+    /// Frequent membership changes.
     Members,
     /// Snapshots are taken and sent.
     Snapshots,
-    /// Reads, often by leases, and pauses.
+    /// Many reads, often with leases, and paused processes.
     Reads,
-    /// Leaderships are handed over.
+    /// Frequent leadership transfers.
     Transfers,
 }
 
-/// How the run ends.
+/// The faults that remain in the final phase of a run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Ending {
-    /// Everything heals.
+    /// All nodes restart and all links are restored.
     Whole,
-    /// All but a minority of nodes, which stay down.
+    /// A minority of the nodes stays down.
     Minority,
-    /// The links of a minority of nodes stay cut, each direction by itself.
+    /// Random links from and to a minority of the nodes stay cut.
     Cuts,
 }
 
-/// How often, in 100,000 ticks of the right time, where nothing else is said.
+/// The parameters of a run. Fault rates are per 100,000 ticks of virtual time, unless a field says otherwise.
 #[derive(Clone, Debug)]
 pub(crate) struct Fate {
     pub(crate) theme: Theme,
@@ -54,36 +54,36 @@ pub(crate) struct Fate {
     pub(crate) nodes: u64,
     pub(crate) drift: Option<u32>,
     pub(crate) rates: (u64, u64),
-    /// Clocks go at the one end or at the other, leaders lose all their followers at once, and clients do not
-    /// wait for them.
+    /// Whether the run is tuned to provoke stale lease reads: clocks run at the extreme rates, leaders are often
+    /// isolated, and clients retry quickly.
     pub(crate) hunts: bool,
     pub(crate) heartbeat: u32,
     pub(crate) timeout: (u32, u32),
     pub(crate) margin: u64,
-    /// Entries that a leader's log keeps at most for followers that are heard.
+    /// The maximum number of entries that a leader keeps from compaction for followers that still respond.
     pub(crate) hold: u64,
     pub(crate) sizes: Sizes,
 
-    /// Per 1,000 messages.
+    /// Lost messages per 1,000. `duplication` has the same unit.
     pub(crate) loss: u64,
     pub(crate) duplication: u64,
-    /// Per 1,000 messages: one that takes up to ten times as long.
+    /// Messages per 1,000 that take up to ten times as long.
     pub(crate) straggler: u64,
-    /// Units.
+    /// The range of message delays, in units of virtual time.
     pub(crate) delay: (u64, u64),
     /// Whether messages of one link keep their order.
     pub(crate) ordered: bool,
 
-    /// For each node.
+    /// The crash rate of each node.
     pub(crate) crash: u64,
-    /// Per 100,000 steps with several effects.
+    /// Crashes between two effects, per 100,000 steps with several effects.
     pub(crate) crash_between: u64,
     pub(crate) pause: u64,
     pub(crate) stall: u64,
     pub(crate) fsync_failure: u64,
     pub(crate) full: u64,
     pub(crate) wipe: u64,
-    /// For each node: its state machine's own disk is lost at its next crash, per 1,000 crashes.
+    /// Crashes per 1,000 that also lose the state machine's own disk.
     pub(crate) machine_loss: u64,
     pub(crate) reset: u64,
 
@@ -96,23 +96,23 @@ pub(crate) struct Fate {
     pub(crate) snapshot: u64,
     pub(crate) campaign: u64,
 
-    /// Units that a sync takes.
+    /// The range of sync durations, in units of virtual time.
     pub(crate) sync: (u64, u64),
-    /// Units that it takes to read the log.
+    /// The range of log read durations, in units of virtual time.
     pub(crate) read: (u64, u64),
-    /// Per 1,000 transfers.
+    /// Failed snapshot transfers per 1,000.
     pub(crate) transfer_failure: u64,
-    /// Per 1,000 nodes: the state machine has a disk of its own.
+    /// Nodes per 1,000 whose state machine has its own disk.
     pub(crate) own_disk: u64,
 
     pub(crate) clients: usize,
-    /// Per 1,000 operations.
+    /// Reads per 1,000 client operations.
     pub(crate) reads: u64,
-    /// Ticks between an answer and the next operation.
+    /// The maximum number of ticks between an answer and the client's next operation.
     pub(crate) think: u64,
-    /// Commands without a session.
+    /// The rate at which each node receives a batch of commands without a session.
     pub(crate) bulk: u64,
-    /// Per 1,000: a command has some hundred bytes.
+    /// Commands per 1,000 that are padded by 300 bytes.
     pub(crate) padded: u64,
 }
 
@@ -158,7 +158,7 @@ impl Fate {
             Theme::Transfers => {
                 fate.soften(2);
                 fate.transfer = 4_000;
-                // TimeoutNow may come when nobody expects it any more.
+                // Delayed messages let TimeoutNow arrive after its transfer has timed out.
                 fate.straggler = random.pick(&[5, 200]);
                 fate.partition = random.pick(&[100, 1_500]);
                 (fate.clients, fate.reads, fate.think) = (4, 500, 1);
@@ -186,7 +186,7 @@ impl Fate {
             drift,
             rates: Self::rates(random, drift, shortest),
             hunts: false,
-            // Of the slowest leader, and still often enough for the fastest follower.
+            // Short enough that the slowest leader still reaches the fastest follower before its timeout.
             heartbeat: random.between(1, u64::from(shortest) / 6) as u32,
             timeout: (shortest, shortest + spread),
             margin: random.pick(&[0, 3, 30, 10_000]),
@@ -225,7 +225,7 @@ impl Fate {
         }
     }
 
-    /// Ticks of the nodes' clocks in 1,000 of the right ones, the least and the most.
+    /// Returns the slowest and fastest clock rate, in ticks per 1,000 ticks of an accurate clock.
     ///
     /// With leases no two clocks drift apart by more than `drift` ticks while either of them counts the
     /// shortest election timeout: the slowest counts at least `shortest - drift` while the fastest counts
@@ -239,7 +239,7 @@ impl Fate {
         (slowest, fastest)
     }
 
-    /// Nothing goes wrong any more, and all is quick.
+    /// Turns off message faults and crashes between effects, and makes network and disks fast.
     pub(crate) fn heal(&mut self) {
         self.loss = 0;
         self.duplication = 0;
@@ -328,31 +328,32 @@ impl Fate {
         }
     }
 
-    /// All is quick, and leaders lose their followers again and again: the next one may be elected, and may
-    /// have committed something, at the earliest moment that the rules of leases allow.
+    /// Tunes the run to provoke stale lease reads. Network and disks are fast and leaders are often isolated, so a new
+    /// leader may be elected and commit at the earliest moment that the lease rules allow.
     fn hunt(&mut self, random: &mut Random) {
         self.hunts = true;
-        // Left alone, the fastest clock leads; the lease of the slowest is the longest.
+        // The node with the fastest clock tends to win elections, but the slowest has the longest lease. Transfers make
+        // that one lead too.
         self.transfer = 6_000;
         self.clients = 6;
         self.delay = (10, 120);
         self.sync = (10, 80);
-        // Not less: two candidates that need each other must not fall into step for ever.
+        // With a smaller spread, two candidates that need each other's votes could split the vote forever.
         self.timeout.1 = self.timeout.0 + 4;
         self.heartbeat = 1;
         (self.loss, self.straggler) = (0, 0);
         self.heal = 8_000;
         self.partition = 3_000;
         match random.below(3) {
-            // Whoever has promised to wait comes back without its memory.
+            // Followers restart and forget that they must not vote during the lease.
             0 => (self.cut, self.crash) = (6_000, 2_500),
-            // Another majority decides.
+            // Membership changes let a different majority elect the next leader.
             1 => self.change = 6_000,
             _ => {}
         }
     }
 
-    /// The settings of one node.
+    /// Returns the core's configuration for one node.
     pub(crate) fn config(&self, id: NodeId, initial: Configuration, seed: u64) -> Config {
         let mut config = Config::new(id, []);
         config.initial = initial;
@@ -364,7 +365,7 @@ impl Fate {
         config.alone_ticks = self.timeout.1;
         config.append_entries_max = self.sizes.append_entries;
         config.append_bytes_max = self.sizes.append_bytes;
-        // Less than the largest of those sizes, so that there are long messages and short ones.
+        // Less than the largest `append_bytes`, so that both limits take effect.
         config.append_bytes_idle_max = 300;
         config.inflight_max = self.sizes.inflight;
         config.inflight_bytes_max = self.sizes.inflight_bytes;

@@ -14,7 +14,7 @@ use crate::time::Happening;
 use crate::world::World;
 
 impl World {
-    /// One tick of the right time passes, and fate strikes whom it wants.
+    /// Injects the random faults and operator requests of one tick.
     pub(crate) fn strike(&mut self) -> Check {
         if !self.rough {
             return self.tend();
@@ -31,7 +31,8 @@ impl World {
     fn strike_node(&mut self, n: usize) -> Check {
         let timeout = u64::from(self.fate.timeout.0) * TICK;
         let run = self.nodes[n].run.as_ref().unwrap();
-        // Leaders are struck more often: they have more to lose.
+        // Faults are more likely where they do most harm: during snapshot installs and joint configurations, and on
+        // leaders.
         let joint = run.raft.configuration().is_joint();
         let weight = match run.raft.role() {
             _ if run.installing.is_some() => 50,
@@ -71,12 +72,12 @@ impl World {
         Ok(())
     }
 
-    /// Whether a crash between effects may come: not in the ending.
+    /// Whether the node may crash between two effects. In the final phase it may not.
     pub(crate) fn may_crash(&self, n: usize) -> bool {
         self.rough && self.nodes[n].is_up()
     }
 
-    /// A process ends, and with it all that its disk was not told or has not done.
+    /// Crashes a node and schedules its restart. Its memory and some of its pending writes are lost.
     pub(crate) fn crash(&mut self, n: usize) -> Check {
         self.end_process(n)?;
         let timeout = u64::from(self.fate.timeout.0) * TICK;
@@ -101,7 +102,7 @@ impl World {
         node.paused_until = None;
         let waiting = std::mem::take(&mut node.waiting);
         node.stalled_until = self.now;
-        // An operator has seen to the disk before the next start.
+        // Assume that an operator repairs the disk before the restart.
         (node.fsync_fails, node.is_full) = (false, false);
         node.disk.crash(keep, tear)?;
         let files = node.files.len();
@@ -111,7 +112,7 @@ impl World {
         if lost {
             node.own_disk = Some(Machine::default());
         }
-        // Whoever was sending this node a snapshot hears that it came to nothing.
+        // Snapshot transfers to this node fail, and their senders are notified.
         for what in waiting {
             if let Happening::SnapshotArrives(transfer) | Happening::SnapshotStored(transfer) =
                 &what
@@ -138,7 +139,7 @@ impl World {
         Ok(())
     }
 
-    /// Connections to a process that ended are reset, where the network lets it be known.
+    /// Notifies most running peers of a crashed node that their connection to it was reset.
     fn tell_peers(&mut self, n: usize) {
         let peer = self.nodes[n].id;
         for other in 0..self.nodes.len() {
@@ -152,7 +153,7 @@ impl World {
         }
     }
 
-    /// A node loses its disk for good, if the others can bear it. Its id does not come back.
+    /// Wipes a node's disk permanently, unless that would destroy a quorum. Its id is never used again.
     fn wipe(&mut self, n: usize) -> Check {
         let mut rest = self.electorate();
         rest.remove(self.nodes[n].id);
@@ -165,8 +166,8 @@ impl World {
         Ok(())
     }
 
-    /// A connection breaks: what is under way is lost, and both sides notice, or one. A firewall that breaks it may
-    /// refuse the redial too, as if the process were gone: one of the two is then told what is not true.
+    /// Resets a connection, which loses the messages in flight. Sometimes a firewall also refuses the redial, so that
+    /// one node wrongly concludes that its peer's process is gone.
     fn reset_link(&mut self, n: usize) {
         let other = self.random.below(self.nodes.len() as u64) as usize;
         if other == n {
@@ -242,7 +243,7 @@ impl World {
         Ok(())
     }
 
-    /// Two halves, which meet in nobody or in the bridge.
+    /// Splits the nodes into two random groups. Only `bridge`, if given, stays connected to both.
     fn split(&mut self, ids: &[NodeId], bridge: Option<NodeId>) {
         let side: Vec<bool> = ids.iter().map(|_| self.random.permille(500)).collect();
         for (one, left) in ids.iter().zip(&side) {
@@ -254,7 +255,7 @@ impl World {
         }
     }
 
-    /// Cuts off a leader, or whoever thinks that it leads: what it appends now will be overwritten.
+    /// Isolates a node that considers itself leader, and makes it append entries that will be overwritten.
     fn isolate(&mut self, ids: &[NodeId]) -> Check {
         let leads = |id: &&NodeId| self.nodes[id.0 as usize - 1].is_leader();
         let leaders: Vec<NodeId> = ids.iter().filter(leads).copied().collect();

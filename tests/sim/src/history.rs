@@ -27,31 +27,32 @@ use crate::shadow::Shadow;
 pub(crate) struct Committed {
     pub(crate) id: LogId,
     pub(crate) hash: u64,
-    /// The chain of digests up to here.
+    /// The digest of all entries up to and including this one.
     pub(crate) digest: u64,
-    /// The whole state here.
+    /// A hash of the state machine after this entry.
     pub(crate) fingerprint: u64,
     /// The term whose leader committed it.
     by: Term,
 }
 
+/// An entry that some node has appended, with the id of the entry before it.
 struct Known {
     before: LogId,
     hash: u64,
     entry: Entry,
 }
 
-/// One leader's log, as it grew.
+/// The log of the leader of one term.
 struct Reign {
     node: NodeId,
-    /// Up to here it is the committed sequence.
+    /// Up to this index, the log equals the committed sequence. `terms` describes the entries after it.
     base: u64,
     terms: Vec<Term>,
     /// Configurations that this leader appended.
     changes: Vec<LogIndex>,
 }
 
-/// How the candidates of a term fared.
+/// The candidates and the result of the election in one term.
 #[derive(Clone, Copy, Default)]
 struct Poll {
     candidates: Set,
@@ -59,7 +60,7 @@ struct Poll {
     split: bool,
 }
 
-/// What was seen of a run so far.
+/// The entries, votes, leaders and commits of a run so far.
 pub(crate) struct History {
     entries: Map<LogId, Known>,
     reigns: Map<Term, Reign>,
@@ -70,9 +71,9 @@ pub(crate) struct History {
     answers: Map<(u8, u32), u64>,
     /// The committed configurations with their positions, the initial one first.
     configurations: Vec<(LogIndex, Configuration)>,
-    /// All that were ever appended and may still be committed.
+    /// The configurations that some node has appended and that may still be committed.
     open_configurations: Vec<(LogId, Configuration)>,
-    /// The last position that any client has seen the effect of.
+    /// The highest index whose effect any client has observed.
     pub(crate) visible: LogIndex,
 }
 
@@ -92,7 +93,7 @@ impl History {
         }
     }
 
-    /// How many entries are committed.
+    /// Returns the highest committed index.
     pub(crate) fn committed(&self) -> LogIndex {
         LogIndex(self.chain.len() as u64)
     }
@@ -138,7 +139,7 @@ impl History {
         std::iter::once(&last.1).chain(open)
     }
 
-    /// `node` appends `entry` behind `before`.
+    /// Records that `node` appends `entry` after `before`, and checks log matching.
     pub(crate) fn appended(&mut self, node: NodeId, before: LogId, entry: &Entry) -> Check {
         let hash = entry_hash(entry);
         if let Some(known) = self.entries.get(&entry.id) {
@@ -167,7 +168,7 @@ impl History {
         Ok(())
     }
 
-    /// `node` gives its vote: the message is on its way. Says whether it was not known.
+    /// Records a vote, and checks that `node` has not voted for another candidate in `term`.
     pub(crate) fn voted(&mut self, node: NodeId, term: Term, candidate: NodeId) -> Check {
         let before = *self.votes.entry((node, term)).or_insert(candidate);
         hold!(
@@ -178,8 +179,7 @@ impl History {
         Ok(())
     }
 
-    /// `node` is a candidate in `term`. Says whether the term before ended without a leader though several
-    /// stood.
+    /// Records that `node` is a candidate in `term`. Returns `true`, once, if the previous term had a split vote.
     pub(crate) fn stood(&mut self, node: NodeId, term: Term) -> bool {
         self.polls.entry(term).or_default().candidates.insert(node);
         match self.polls.get_mut(&Term(term.0 - 1)) {
@@ -191,7 +191,7 @@ impl History {
         }
     }
 
-    /// `node` leads `term` from now on, and this is its log, without the entry of its own term.
+    /// Records and checks the election of `node`. `log` does not yet contain an entry of `term`.
     pub(crate) fn elected(&mut self, node: NodeId, term: Term, log: &Shadow) -> Check {
         if let Some(reign) = self.reigns.get(&term) {
             let other = reign.node;
@@ -230,7 +230,7 @@ impl History {
         Ok(())
     }
 
-    /// The leader of `term` appends an entry to its own log.
+    /// Records an entry that the leader of `term` appends to its own log.
     pub(crate) fn led(&mut self, term: Term, entry: &Entry) -> Check {
         let Some(reign) = self.reigns.get_mut(&term) else {
             return Ok(());
@@ -249,7 +249,7 @@ impl History {
         Ok(())
     }
 
-    /// Configurations of the reign that are not committed as far as its leader knows.
+    /// Checks that the leader of `term` has appended at most one configuration beyond its commit index.
     pub(crate) fn check_changes(&mut self, term: Term, commit: LogIndex) -> Check {
         let Some(reign) = self.reigns.get_mut(&term) else {
             return Ok(());
@@ -274,8 +274,9 @@ impl History {
         Some(LogId::new(*term, index))
     }
 
-    /// The leader of `term` says that its log is committed through `through`, by one of `configurations`;
-    /// `holders` says who has an entry durable.
+    /// Records and checks that the leader of `term` commits up to `through` with a quorum of one of `configurations`.
+    /// `holders` returns the nodes on which an entry is durable. Returns whether an entry of an earlier term was
+    /// committed.
     pub(crate) fn leader_committed(
         &mut self,
         term: Term,
@@ -365,7 +366,7 @@ impl History {
         Ok(())
     }
 
-    /// What the first run of a command answered, if it is committed.
+    /// Returns the result of the first execution of a command, if it is committed.
     pub(crate) fn answer(&self, session: u8, sequence: u32) -> Option<u64> {
         self.answers.get(&(session, sequence)).copied()
     }
@@ -379,7 +380,7 @@ impl History {
             return Ok(());
         };
         let old = &self.configurations[self.configurations.len() - 1].1;
-        // Who starts from nothing has no quorums to meet.
+        // A configuration without voters has no quorums that could intersect.
         let meet = old.voters.is_empty() || Quorums::of(old).meet(Quorums::of(&new));
         hold!(
             meet,
@@ -398,7 +399,7 @@ impl History {
         Ok(())
     }
 
-    /// A snapshot stands for committed entries, and for the configuration there.
+    /// Checks that a snapshot ends at a committed entry and contains the configuration at that index.
     pub(crate) fn check_snapshot(&self, node: NodeId, snapshot: &SnapshotMeta) -> Check {
         hold!(
             self.is_committed(snapshot.last),
@@ -418,7 +419,7 @@ impl History {
         Ok(())
     }
 
-    /// State machine safety (§5.4.3): a state is that of the committed sequence.
+    /// Checks state machine safety (§5.4.3): the state equals the result of applying the committed sequence.
     pub(crate) fn check_machine(&self, node: NodeId, machine: &Machine) -> Check {
         let expected = match machine.applied {
             LogIndex::ZERO => Some(Machine::default().fingerprint()),

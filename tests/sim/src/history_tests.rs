@@ -30,12 +30,12 @@ fn set(ids: &[u64]) -> Set {
     Set::of(&ids)
 }
 
-/// What broke, by name.
+/// Returns the name of the violated invariant, or "nothing".
 fn name<T>(result: Result<T, Broken>) -> &'static str {
     result.err().map_or("nothing", |broken| broken.invariant)
 }
 
-/// Three voters and their empty logs.
+/// A history and the logs of three voters.
 struct Stage {
     history: History,
     logs: Vec<Shadow>,

@@ -157,7 +157,7 @@ impl World {
         let silent = run.ticks - run.followed;
         let waits = silent < u64::from(self.fate.timeout.0);
         let forgets = leader.is_none();
-        // Whom its leader has told to stand hears it, and goes on asking until the timer takes over.
+        // A follower that was told to campaign is a pre-candidate while it still knows its leader.
         let stands = before.role == Role::PreCandidate;
         let told = stands || about.kind == Kind::Campaign || about.gone == Some(followed);
         hold!(

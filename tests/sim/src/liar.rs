@@ -20,13 +20,13 @@ mod tests;
 use choices::Choices;
 use node::Node;
 
-/// No input makes more happen than that.
+/// The maximum number of actions for one fuzzer input.
 const STEPS_MAX: usize = 1000;
 
-/// A node's life among liars, as `data` chooses it.
+/// Runs one node against faulty members. The bytes of `data` determine every choice.
 ///
 /// # Panics
-/// When something does not hold.
+/// If the node violates an invariant.
 pub fn liar(data: &[u8]) {
     let mut choices = Choices::new(data);
     let Some(mut node) = Node::start(&mut choices) else {

@@ -14,7 +14,7 @@ pub(crate) const SESSIONS: usize = 6;
 /// Adds `delta` to `key`, once for each (session, sequence).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Command {
-    /// Which client; one beyond the table asks for no such care.
+    /// The client's session. A value of `SESSIONS` or more means no session, and so no deduplication.
     pub(crate) session: u8,
     pub(crate) sequence: u32,
     pub(crate) key: u8,
@@ -22,7 +22,7 @@ pub(crate) struct Command {
 }
 
 impl Command {
-    /// The bytes of the command, and as many more as `padding` says.
+    /// Encodes the command, followed by `padding` zero bytes.
     pub(crate) fn encode(self, padding: usize) -> Bytes {
         let mut bytes = BytesMut::with_capacity(10 + padding);
         bytes.put_u8(self.session);
@@ -43,12 +43,12 @@ impl Command {
     }
 }
 
-/// What a command was answered.
+/// The result of applying a command.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Response {
-    /// The counter after the command ran, the first time that it did.
+    /// The value of the counter after the command's first execution.
     pub(crate) value: u64,
-    /// Whether it had run before.
+    /// Whether the command was a duplicate, and so was not executed again.
     pub(crate) again: bool,
 }
 
@@ -68,7 +68,7 @@ pub(crate) struct Machine {
 }
 
 impl Machine {
-    /// Applies the next entry; a command has an answer.
+    /// Applies the next entry. Returns a response if it is a command.
     pub(crate) fn apply(&mut self, entry: &Entry, hash: u64) -> Option<Response> {
         self.applied = entry.id.index;
         self.digest = chain(self.digest, hash);
@@ -96,7 +96,7 @@ impl Machine {
         })
     }
 
-    /// One number for the whole state, its history included.
+    /// Returns a hash of the counters, the sessions and all applied entries.
     pub(crate) fn fingerprint(&self) -> u64 {
         let counters = self.counters.iter().fold(self.digest, |d, c| chain(d, *c));
         self.sessions.iter().fold(counters, |d, session| {
@@ -105,14 +105,14 @@ impl Machine {
     }
 }
 
-/// The digest of a sequence that is one element longer.
+/// Extends the digest of a sequence by one element.
 pub(crate) fn chain(digest: u64, element: u64) -> u64 {
     let mut z = digest.rotate_left(23).wrapping_mul(0x9e37_79b9_7f4a_7c15) ^ element;
     z = (z ^ (z >> 32)).wrapping_mul(0xd6e8_feb8_6659_fd93);
     z ^ (z >> 29)
 }
 
-/// A number for an entry: name, kind and data.
+/// Returns a hash of an entry's id, kind and data.
 pub(crate) fn entry_hash(entry: &Entry) -> u64 {
     let head = chain(
         entry.id.term.0,

@@ -40,7 +40,7 @@ struct Arguments {
     silent: bool,
 }
 
-/// Seeds of the short form.
+/// The number of seeds with `--quick`.
 const QUICK: u64 = 120;
 
 fn main() -> Result<ExitCode> {
@@ -96,7 +96,7 @@ fn run_one(seed: u64) -> ExitCode {
     }
 }
 
-/// Prints the figure of seeds that were run twice, which has a file of its own.
+/// Reports how many seeds gave the same digest in both runs.
 fn print_twice(report: &Report) -> Result<bool> {
     let mut figures = Figures::new("sim");
     let same = report.seeds - report.violations.len() as u64;
@@ -104,7 +104,7 @@ fn print_twice(report: &Report) -> Result<bool> {
     figures.write("sim-twice.txt")
 }
 
-/// Prints the table of events and the figures. True when all is as it must be.
+/// Prints the event counts and the figures. Returns whether all figures are within their limits.
 fn print_report(campaign: &Campaign, report: &Report, least: u64) -> Result<bool> {
     let (rare, all) = (report.counts.print(least), Event::ALL.len() as u64);
     let mut figures = Figures::new("sim");

@@ -5,7 +5,7 @@ use std::hash::{BuildHasherDefault, Hasher};
 
 use crate::machine::chain;
 
-/// A quick hasher for keys that are numbers: nobody attacks a simulation.
+/// A fast, deterministic hasher for numeric keys. It does not resist deliberate collisions.
 #[derive(Default)]
 pub(crate) struct Mix(u64);
 

@@ -4,21 +4,21 @@ use raft_core::NodeId;
 
 use crate::sets::{IDS_MAX, Set};
 
-/// What one direction of a link remembers.
+/// The state of one direction of a link.
 #[derive(Clone, Copy, Default)]
 pub(crate) struct Link {
-    /// How often it was reset: what was under way at a reset never arrives.
+    /// The number of resets so far. A message that was sent before the last reset is lost.
     pub(crate) connection: u32,
     pub(crate) sent: u64,
-    /// The highest number that has arrived.
+    /// The highest message number that has arrived.
     pub(crate) arrived: u64,
-    /// On an ordered link nothing arrives before this.
+    /// On an ordered link, the next message arrives no earlier than this time.
     pub(crate) busy_until: u64,
 }
 
 pub(crate) struct Network {
     links: Vec<Link>,
-    /// For each sender, whom it does not reach.
+    /// For each sender, the nodes that it cannot reach.
     cuts: [Set; IDS_MAX],
 }
 

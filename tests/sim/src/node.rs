@@ -10,27 +10,27 @@ use crate::sets::Set;
 use crate::shadow::Shadow;
 use crate::time::Happening;
 
-/// Whether a node has a process, or will have one.
+/// Whether a node is still in use.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Life {
-    /// Its process runs, or is to be started again.
+    /// The node is running, or will be restarted.
     Alive,
     /// It was removed, and an operator has shut it down; its disk is kept.
     Retired,
-    /// Its disk is gone, and its id with it. What it had is kept for the checks only.
+    /// The node has lost its disk and never returns. The old contents are kept only for the checks.
     Wiped,
 }
 
-/// A snapshot's file.
+/// A snapshot file with the state that it contains.
 #[derive(Clone, Debug)]
 pub(crate) struct File {
     pub(crate) meta: SnapshotMeta,
     pub(crate) machine: Machine,
-    /// It has its final name, and was synced.
+    /// Whether the file is complete and synced, so that it survives a crash.
     pub(crate) durable: bool,
 }
 
-/// What a node is beside its process.
+/// A simulated node. Everything except `run` survives a crash.
 pub(crate) struct Node {
     pub(crate) id: NodeId,
     pub(crate) config: Config,
@@ -40,23 +40,23 @@ pub(crate) struct Node {
     /// What the state machine's own disk holds, if it has one.
     pub(crate) own_disk: Option<Machine>,
     pub(crate) run: Option<Run>,
-    /// Ticks of its clock in 1,000 ticks of the right time.
+    /// The clock's rate, in ticks per 1,000 ticks of an accurate clock.
     pub(crate) rate: u64,
-    /// Until then its disk does nothing.
+    /// The disk completes no sync until this time.
     pub(crate) stalled_until: u64,
-    /// Its next sync fails, or its next write: then the process ends, and nothing is tried again.
+    /// The next sync fails, which crashes the node. `is_full` does the same for the next write.
     pub(crate) fsync_fails: bool,
     pub(crate) is_full: bool,
-    /// Until then its process does nothing; what it is told waits.
+    /// The process is paused until this time. Its events queue up in `waiting`.
     pub(crate) paused_until: Option<u64>,
     pub(crate) waiting: VecDeque<Happening>,
-    /// The highest term that it ever spoke of as durable.
+    /// The highest term in any message that the node has sent after a sync.
     pub(crate) claimed_term: Term,
-    /// Whether it was a member once and was removed.
+    /// Whether the node was a member and has been removed.
     pub(crate) was_removed: bool,
 }
 
-/// What is to be applied, in order.
+/// A task in the queue of the state machine.
 #[derive(Clone, Debug)]
 pub(crate) enum Work {
     Apply(Entry),
@@ -72,18 +72,18 @@ pub(crate) struct Proposal {
     pub(crate) term: Term,
 }
 
-/// A client's read that waits, first for its index, then for the state.
+/// A client's read that waits for its read index.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Reading {
     pub(crate) read: ReadId,
     pub(crate) client: usize,
     pub(crate) attempt: u64,
-    /// What was visible when it was asked.
+    /// The highest index that any client had observed when the read started.
     pub(crate) floor: LogIndex,
     pub(crate) asked_tick: u64,
 }
 
-/// A read that may be answered once the state is there.
+/// A read that has its read index, and waits until that index is applied.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Ready {
     pub(crate) reading: Reading,
@@ -92,25 +92,25 @@ pub(crate) struct Ready {
     pub(crate) on_leader: bool,
 }
 
-/// One process of a node, from a start to its end.
+/// The volatile state of a node, from a start until the next crash.
 pub(crate) struct Run {
     pub(crate) raft: Raft,
     /// The virtual time of its start, from which its clock counts.
     pub(crate) began: u64,
-    /// Ticks of its clock that the core has been told of in any way.
+    /// The ticks that have been reported to the core, including those during pauses.
     pub(crate) clock: u64,
-    /// Those that were fed one by one.
+    /// The number of `Input::Tick`s, which excludes pauses.
     pub(crate) ticks: u64,
     pub(crate) shadow: Shadow,
     pub(crate) last_write: WriteId,
-    /// The writes that the core has not been told the end of, each since when, in `ticks`.
+    /// The writes that the core does not know to be durable, each with the value of `ticks` when it began.
     pub(crate) unfinished: VecDeque<(WriteId, u64)>,
-    /// When it was last told the end of one, in `ticks`.
+    /// The value of `ticks` when the core was last notified of a durable write.
     pub(crate) finished: u64,
     pub(crate) sync_due: bool,
-    /// Followers to which a snapshot is on its way.
+    /// The followers with a snapshot transfer in progress.
     pub(crate) sending: Set,
-    /// A received snapshot is not durable yet.
+    /// The pending write that installs a received snapshot.
     pub(crate) installing: Option<WriteId>,
 
     pub(crate) machine: Machine,
@@ -121,19 +121,20 @@ pub(crate) struct Run {
     pub(crate) ready: Vec<Ready>,
     pub(crate) next_read: u64,
 
-    /// When each node was heard, in `ticks`, for the check of leaders that hear nobody.
+    /// When each peer last responded, in `ticks`. Used to check that an isolated leader steps down.
     pub(crate) heard: Vec<u64>,
     /// When this node began to lead, or its configuration changed, in `ticks`.
     pub(crate) settled: u64,
+    /// The leadership transfer in progress: its target, its start in `ticks`, and whether an operator requested it.
     pub(crate) transfer: Option<(NodeId, u64, bool)>,
-    /// When it was told that its leader is gone, in `ticks`.
+    /// When the node was notified that its leader's process is gone, in `ticks`.
     pub(crate) gone_at: Option<u64>,
-    /// When it last heard the leader that it follows, in `ticks`.
+    /// When the node last received a message from its leader, in `ticks`.
     pub(crate) followed: u64,
     pub(crate) seen: Seen,
 }
 
-/// What the node said of itself after its last step: it may only grow.
+/// The state that the core reported after its last step. The term and the indexes must never decrease.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Seen {
     pub(crate) term: Term,
@@ -189,13 +190,13 @@ impl Run {
 }
 
 impl Node {
-    /// What its clock reads at `now`: it counts pauses, as the clock of leases must.
+    /// Returns the ticks on the node's clock at `now`. They include pauses, as leases require.
     pub(crate) fn clock(&self, now: u64) -> u64 {
         let began = self.run.as_ref().map_or(now, |run| run.began);
         (now - began) * self.rate / 1_000 / crate::fate::TICK
     }
 
-    /// When its clock will have read `ticks`.
+    /// Returns the virtual time at which the node's clock reaches `ticks`.
     pub(crate) fn time_of(&self, ticks: u64) -> u64 {
         let began = self.run.as_ref().map_or(0, |run| run.began);
         began + (ticks * 1_000 * crate::fate::TICK).div_ceil(self.rate)
@@ -215,8 +216,7 @@ impl Node {
         self.files.iter().find(|file| file.meta == *meta)
     }
 
-    /// Removes the files that nothing needs any more: those before the snapshot that is durable, unless the
-    /// state machine is to be restored from one.
+    /// Removes snapshot files that are older than the durable snapshot, unless a pending restore needs them.
     pub(crate) fn collect_files(&mut self) {
         let pointer = self.disk.snapshot_index();
         let work = self.run.as_ref().map(|run| &run.work);

@@ -148,8 +148,8 @@ impl World {
                 "leader-append-only",
                 "leader {id} truncates its log from {from}"
             );
-            // A leader of a term before the one that committed it does not have it, and may cut it off
-            // where it was not counted.
+            // A node whose term is older than the term that committed an entry may still truncate that entry, if its
+            // copy did not count towards the quorum.
             let lost = run
                 .shadow
                 .id(from)
@@ -189,7 +189,7 @@ impl World {
         Ok(())
     }
 
-    /// Counts what a leader's own changes of the configuration are.
+    /// Counts the events for the configurations that a leader appends.
     fn observe_changes(&mut self, n: usize, about: &About, persist: &Persist) {
         for entry in persist.append.iter() {
             if entry.kind != EntryKind::Configuration {
@@ -212,7 +212,7 @@ impl World {
         }
     }
 
-    /// A commit index that moved: a leader's by a quorum, anybody else's by what is committed already.
+    /// Checks an increased commit index: a leader needs a quorum, and other nodes must not be ahead of the history.
     fn observe_commit(&mut self, n: usize, about: &About) -> Check {
         let node = &self.nodes[n];
         let (id, run) = (node.id, node.run.as_ref().unwrap());
@@ -271,7 +271,7 @@ impl World {
                 self.history.at(LogIndex(index)).map(|c| c.id)
             );
         }
-        // With log matching, the last one speaks for all.
+        // By log matching, checking both ends of the range covers the entries between them.
         for index in [LogIndex(after.0 + 1), through] {
             let committed = self.history.at(index).map(|c| c.id);
             hold!(

@@ -13,7 +13,7 @@ use crate::step::Context;
 use crate::world::World;
 
 impl World {
-    /// What operators do in one tick.
+    /// Sends the random operator requests of one tick.
     pub(crate) fn operate(&mut self) -> Check {
         let leaders = self.leaders();
         let anybody = self.random.below(self.nodes.len() as u64) as usize;
@@ -36,7 +36,7 @@ impl World {
         Ok(())
     }
 
-    /// Nodes that think that they lead.
+    /// Returns the nodes that consider themselves leader.
     pub(crate) fn leaders(&self) -> Vec<usize> {
         let leads = |n: &usize| self.nodes[*n].is_leader();
         (0..self.nodes.len()).filter(leads).collect()
@@ -51,14 +51,14 @@ impl World {
         self.step(n, Input::TransferLeadership { to }, Context::Transfer)
     }
 
-    /// Asks a node for some change.
+    /// Requests a random membership change on a node.
     pub(crate) fn change_members(&mut self, n: usize) -> Check {
         let Some(run) = &self.nodes[n].run else {
             return Ok(());
         };
         let configuration = run.raft.configuration().clone();
         let change = self.draw_change(n, &configuration);
-        // What is refused is asked for, too; what would be fatal is not.
+        // Invalid changes are sent too, but not those that would lose the quorum permanently.
         if let Ok(next) = apply(&configuration, &change)
             && !self.is_wise(&next)
         {
@@ -85,7 +85,7 @@ impl World {
         Ok(())
     }
 
-    /// Whether those who have their disks decide in whatever `next` becomes.
+    /// Whether the nodes with intact disks form a quorum in `next` and in every configuration that may follow it.
     fn is_wise(&self, next: &Configuration) -> bool {
         let mut present = self.electorate();
         present.insert(NodeId(self.nodes.len() as u64 + 1));
@@ -138,7 +138,7 @@ impl World {
         }
     }
 
-    /// Somebody who is no member: a node that was removed, or one with an empty disk.
+    /// Returns a step that adds a non-member: a removed node, or a new one with an empty disk.
     fn draw_newcomer(&mut self, configuration: &Configuration) -> MemberChange {
         let outside = |node: &&crate::node::Node| {
             node.life != Life::Wiped && !configuration.contains(node.id)
@@ -156,7 +156,7 @@ impl World {
         }
     }
 
-    /// Starts the nodes that a change names and that do not run: new ones, and those that were shut down.
+    /// Starts the nodes that a change adds, if they are new or were shut down.
     fn prepare(&mut self, change: &Change) -> Check {
         for step in steps(change) {
             let (MemberChange::AddVoter(id)
@@ -185,7 +185,7 @@ impl World {
         Ok(())
     }
 
-    /// Shuts down a node that no configuration names any more.
+    /// Sometimes shuts down a node that is in neither the committed configuration nor a pending one.
     fn retire_removed(&mut self) -> Check {
         for n in 0..self.nodes.len() {
             let id = self.nodes[n].id;

@@ -57,8 +57,8 @@ impl World {
         Ok(())
     }
 
-    /// The state machine as its own disk has it, or else as the snapshot has it. Says whether it comes back
-    /// behind a log that is known to hold more.
+    /// Restores the state machine from its own disk or from the snapshot, whichever is newer. Also returns whether a
+    /// state machine with its own disk is behind the log.
     fn restore_machine(&mut self, n: usize) -> Result<(Machine, bool), Broken> {
         let (id, node) = (self.nodes[n].id, &self.nodes[n]);
         let of_snapshot = match &node.disk.snapshot {
@@ -92,7 +92,7 @@ impl World {
         }
     }
 
-    /// Plans the next tick of a node's clock.
+    /// Schedules the next tick of a node's clock.
     fn plan_tick(&mut self, n: usize) {
         let node = &self.nodes[n];
         let clock = node.run.as_ref().map_or(0, |run| run.clock) + 1;
@@ -101,7 +101,7 @@ impl World {
         self.plan.at(at, Happening::Tick { node, start, clock });
     }
 
-    /// A node's clock ticks; a tick that a pause has swallowed is told no more.
+    /// Passes a tick to the core, unless it was already reported as part of a pause.
     pub(crate) fn tick(&mut self, n: usize, clock: u64) -> Check {
         let run = self.nodes[n].run.as_mut().unwrap();
         if clock != run.clock + 1 {
@@ -113,7 +113,7 @@ impl World {
         self.say(n, Input::Tick)
     }
 
-    /// A node's process stops for a while, and its clock does not.
+    /// Pauses a node's process. Its clock keeps running.
     pub(crate) fn pause(&mut self, n: usize, until: u64) {
         let node = &mut self.nodes[n];
         if !node.is_up() || node.paused_until.is_some() {
@@ -125,7 +125,7 @@ impl World {
         self.tell(format_args!("n{} PAUSES", self.nodes[n].id));
     }
 
-    /// What waited comes first, then the time that passed.
+    /// Ends a pause. The node first handles the queued events, and only then learns how long it was paused.
     pub(crate) fn resume(&mut self, n: usize) -> Check {
         if self.nodes[n].paused_until != Some(self.now) {
             return Ok(());
@@ -161,7 +161,7 @@ impl World {
         if run.heard.len() <= from {
             run.heard.resize(from + 1, 0);
         }
-        // What shows that somebody follows this leader: an answer in its own term, and nothing else.
+        // Only a response in the leader's own term shows that a peer still follows it.
         let answers = matches!(
             envelope.message,
             Message::Open(OpenMessage::HeartbeatResponse(_))
@@ -173,8 +173,8 @@ impl World {
         self.say(n, Input::Received(envelope))
     }
 
-    /// A connection is found broken. If the peer's process is down, nobody answers the redial; what the network
-    /// refuses in its place looks the same.
+    /// Notifies a node of a broken connection. The peer counts as gone if the redial is refused, either because its
+    /// process is down or by a firewall (`refused`).
     pub(crate) fn disconnected(&mut self, n: usize, peer: NodeId, refused: bool) -> Check {
         let (id, other) = (self.nodes[n].id, peer.0 as usize - 1);
         let reachable = !self.network.is_cut(id, peer) && !self.network.is_cut(peer, id);
@@ -190,7 +190,7 @@ impl World {
         self.say(n, input)
     }
 
-    /// Plans the next sync, if something waits.
+    /// Schedules the next sync, if writes are pending.
     pub(crate) fn plan_sync(&mut self, n: usize) {
         let (least, most) = self.fate.sync;
         let delay = self.random.between(least, most);
@@ -204,7 +204,7 @@ impl World {
         self.schedule(at, n, move |world| world.sync(n));
     }
 
-    /// Some of what waits becomes durable, and what waited for that is said; or the disk fails.
+    /// Makes some pending writes durable and sends the messages that waited for them, unless the disk fails.
     pub(crate) fn sync(&mut self, n: usize) -> Check {
         let node = &mut self.nodes[n];
         node.run.as_mut().unwrap().sync_due = false;
@@ -296,7 +296,7 @@ impl World {
         self.schedule(self.now + delay, n, move |world| world.apply(n));
     }
 
-    /// The state machine takes some of its work; what waited for that is answered.
+    /// Applies a random part of the state machine's queue, and answers the clients that waited for it.
     pub(crate) fn apply(&mut self, n: usize) -> Check {
         let waiting = self.nodes[n].run.as_ref().unwrap().work.len();
         let count = 1 + self.random.below(waiting as u64);
@@ -366,7 +366,7 @@ impl World {
             meta.last
         );
         run.machine = file.machine;
-        // What was proposed here before may be in it, or not: nobody can say any more.
+        // The outcome of proposals that the snapshot covers is unknown, so their clients time out and retry.
         run.proposals
             .retain(|proposal| proposal.index > meta.last.index);
         Ok(())

@@ -8,18 +8,18 @@ use crate::broken::{Broken, Check, fail};
 use crate::events::Counts;
 use crate::world::World;
 
-/// What came of a seed.
+/// The result of running one seed.
 #[derive(Clone, Debug, Default)]
 pub struct Outcome {
-    /// Which seed.
+    /// The seed that repeats this run.
     pub seed: u64,
-    /// Steps of all cores together.
+    /// The total number of steps of all nodes.
     pub steps: u64,
-    /// One number for all that happened: the same in each run of the seed.
+    /// A hash of all inputs and effects. Every run of the same seed has the same digest.
     pub digest: u64,
     /// How often each event happened.
     pub counts: Counts,
-    /// The first invariant that did not hold.
+    /// The violation that ended the run, if there was one.
     pub broken: Option<Broken>,
 }
 
@@ -27,7 +27,7 @@ thread_local! {
     static PANIC: RefCell<Option<String>> = const { RefCell::new(None) };
 }
 
-/// Keeps what a panic says for the report, in place of printing it.
+/// Installs a panic hook that stores the message for the report instead of printing it.
 fn keep_panics_quiet() {
     static ONCE: Once = Once::new();
     ONCE.call_once(|| {

@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use raft_core::NodeId;
 use raft_core::membership::Configuration;
 
-/// Ids that one run may use: each is a bit of a [`Set`].
+/// The maximum number of node ids in one run. Each id is one bit of a [`Set`].
 pub(crate) const IDS_MAX: usize = 60;
 
 /// A set of nodes.
@@ -53,7 +53,7 @@ impl Set {
     }
 }
 
-/// Who decides in a configuration: two halves, each by its majority. Learners are in neither.
+/// The incoming and outgoing voters of a configuration. A quorum needs a majority of each.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Quorums {
     pub(crate) incoming: Set,
@@ -68,7 +68,7 @@ impl Quorums {
         }
     }
 
-    /// Whether those in `set` decide. Nobody decides for a configuration without voters.
+    /// Whether `set` is a quorum. A configuration without voters has none.
     pub(crate) fn decide(self, set: Set) -> bool {
         let most = |half: Set| 2 * Set(half.0 & set.0).len() > half.len();
         most(self.incoming) && (self.outgoing == Set::default() || most(self.outgoing))
@@ -78,7 +78,7 @@ impl Quorums {
         Set(self.incoming.0 | self.outgoing.0)
     }
 
-    /// Whether each quorum of this meets each of `other`: by trying every set of voters.
+    /// Whether every quorum of `self` intersects every quorum of `other`. Tries all subsets of the voters.
     pub(crate) fn meet(self, other: Self) -> bool {
         let all = self.voters().0 | other.voters().0;
         let mut subset = all;
@@ -94,8 +94,8 @@ impl Quorums {
     }
 }
 
-/// What a configuration may turn into by its leader alone: as it is, left, with any of those who join, and with one of them in
-/// the place of a voter.
+/// Returns the quorums that may follow `configuration` without an operator request: unchanged, after leaving the joint
+/// configuration, with joining learners promoted, or with one of them replacing a voter.
 pub(crate) fn futures(configuration: &Configuration) -> Vec<Quorums> {
     let now = Quorums::of(configuration);
     let with = |joining: &BTreeSet<NodeId>| Quorums {

@@ -15,7 +15,7 @@ pub(crate) struct Shadow {
     start: LogId,
     terms: VecDeque<Term>,
     sizes: VecDeque<usize>,
-    /// Where the configuration stands that cannot be cut off any more, and which it is.
+    /// The configuration of the snapshot (or the initial one) with its index. Truncation cannot remove it.
     base: (LogIndex, Configuration),
     configurations: Vec<(LogIndex, Configuration)>,
 }
@@ -51,7 +51,7 @@ impl Shadow {
         self.id(index).unwrap_or(self.start)
     }
 
-    /// The entry at `index`; none if it is compacted, or not there.
+    /// Returns the id of the entry at `index`, or `None` if it is compacted or beyond the end.
     pub(crate) fn id(&self, index: LogIndex) -> Option<LogId> {
         if index == self.start.index {
             return Some(self.start);
@@ -62,7 +62,7 @@ impl Shadow {
             .map(|term| LogId::new(*term, index))
     }
 
-    /// What the entries of `term` behind `after` and before `end` count for.
+    /// Returns the total size of the entries of `term` between `after` and `end`, both exclusive.
     pub(crate) fn bytes_of(&self, term: Term, after: LogIndex, end: LogIndex) -> usize {
         let at =
             |index: u64| (index.saturating_sub(self.start.index.0) as usize).min(self.sizes.len());
@@ -83,7 +83,7 @@ impl Shadow {
         }
     }
 
-    /// Cuts `from` and all behind it. Says whether another configuration is in effect now.
+    /// Removes the entries from `from` on. Returns whether that removed a configuration.
     pub(crate) fn truncate(&mut self, from: LogIndex) -> bool {
         let kept = from.0.saturating_sub(self.start.index.0 + 1) as usize;
         self.terms.truncate(kept);

@@ -14,7 +14,7 @@ use crate::time::{Happening, Transfer};
 use crate::world::World;
 
 impl World {
-    /// An operator, or the node itself, wants a snapshot of what is applied now.
+    /// Starts writing a snapshot of a node's applied state.
     pub(crate) fn take_snapshot(&mut self, n: usize) -> Check {
         let node = &mut self.nodes[n];
         let Some(run) = &node.run else { return Ok(()) };
@@ -48,7 +48,7 @@ impl World {
         Ok(())
     }
 
-    /// If the core did not take a snapshot, its file may go.
+    /// Deletes a snapshot file if the core has declined the snapshot.
     fn drop_unwanted(&mut self, n: usize, meta: &SnapshotMeta) {
         let node = &mut self.nodes[n];
         let Some(run) = &node.run else { return };

@@ -15,7 +15,7 @@ use crate::node::Seen;
 use crate::sets::Quorums;
 use crate::world::World;
 
-/// On whose behalf an input is, for those effects that answer it at once.
+/// The request that caused an input, so that `Appended` and `Rejected` can be attributed to it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Context {
     None,
@@ -24,14 +24,14 @@ pub(crate) enum Context {
         client: usize,
         attempt: u64,
     },
-    /// A command that nobody waits for.
+    /// A batch of commands without a client.
     Bulk,
-    /// A change of members; whether it takes the leader away.
+    /// An operator's membership change.
     Change,
     Transfer,
 }
 
-/// What the checks must know of an input.
+/// The kinds of input that the checks distinguish.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Kind {
     Tick,
@@ -53,26 +53,26 @@ pub(crate) enum Kind {
     Other,
 }
 
-/// An input, and the node before it.
+/// A summary of an input, and of the node's state before it.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct About {
     pub(crate) kind: Kind,
     pub(crate) before: Seen,
     /// The leader that the node knew.
     pub(crate) leader: Option<NodeId>,
-    /// Whose process is said to be gone.
+    /// The peer whose process the input reports as gone.
     pub(crate) gone: Option<NodeId>,
-    /// The term of the message, if it is one.
+    /// The term of the message, if the input is a message.
     pub(crate) message_term: Option<Term>,
-    /// Whether it was said to wait for its disk.
+    /// Whether the core reported that it was waiting for its disk.
     pub(crate) awaits_disk: bool,
-    /// Who decided before, if this node led.
+    /// The voters before the step, if this node was the leader.
     pub(crate) quorums: Option<Quorums>,
     pub(crate) context: Context,
 }
 
 impl About {
-    /// Whether it is what only a leader sends.
+    /// Whether the input is a message that only a leader sends.
     pub(crate) fn is_from_leader(&self) -> bool {
         matches!(
             self.kind,
@@ -115,7 +115,7 @@ fn kind(input: &Input) -> Kind {
 }
 
 impl World {
-    /// Hands `input` to the core of a node, if that runs, and carries out what it answers.
+    /// Passes `input` to a running node's core, checks the invariants and carries out the effects.
     pub(crate) fn step(&mut self, n: usize, input: Input, context: Context) -> Check {
         let node = &mut self.nodes[n];
         let (id, Some(run)) = (node.id, node.run.as_mut()) else {
@@ -183,7 +183,7 @@ impl World {
         Ok(())
     }
 
-    /// Counts what the table of events asks for.
+    /// Counts the events that this step caused.
     fn witness(&mut self, n: usize, about: &About, effects: &[Effect]) {
         let run = self.nodes[n].run.as_ref().unwrap();
         let (role, ticks, gone_at) = (run.raft.role(), run.ticks, run.gone_at);

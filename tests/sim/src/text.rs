@@ -24,7 +24,7 @@ fn entry(entry: &Entry) -> String {
     }
 }
 
-/// Up to four of them, or `nothing`.
+/// Formats up to four entries in full, and a longer list as a range.
 fn entries(entries: &[Entry]) -> String {
     match entries {
         [] => "nothing".into(),
@@ -86,7 +86,7 @@ fn open(message: &OpenMessage) -> String {
     }
 }
 
-/// A message that waits for a disk.
+/// Formats a message that is sent only after a sync.
 pub(crate) fn durable(message: &DurableMessage) -> String {
     let term = message.term();
     match message {
@@ -106,7 +106,7 @@ pub(crate) fn durable(message: &DurableMessage) -> String {
     }
 }
 
-/// An input in one line.
+/// Formats an input in one line.
 pub(crate) fn input(input: &Input) -> String {
     match input {
         Input::Received(e) => format!("from n{}: {}", e.from, format_message(&e.message)),
@@ -154,7 +154,7 @@ fn write(persist: &Persist) -> String {
     format!("writes #{}: {}", persist.write, parts.join("; "))
 }
 
-/// An effect in one or more lines.
+/// Formats an effect in one or more lines.
 pub(crate) fn effect(effect: &Effect) -> Vec<String> {
     vec![match effect {
         Effect::Persist(persist) => {
@@ -204,7 +204,7 @@ pub(crate) fn effect(effect: &Effect) -> Vec<String> {
     }]
 }
 
-/// A node's status: a line of its own, and one for each peer that it feeds.
+/// Formats a node's status in one line, followed on a leader by one line for each peer.
 pub(crate) fn status(status: &Status) -> String {
     let name = |id: Option<NodeId>| id.map_or("nobody".into(), |id: NodeId| format!("n{id}"));
     let mut words = format!(

@@ -8,22 +8,22 @@ use crate::broken::Check;
 use crate::machine::Machine;
 use crate::world::World;
 
-/// A message on its way.
+/// A message in flight.
 #[derive(Clone, Debug)]
 pub(crate) struct Frame {
     pub(crate) envelope: Envelope,
-    /// Which run of the sender sent it, and which one of the receiver it was for.
+    /// The start counts of sender and receiver when the message was sent, to detect restarts in between.
     pub(crate) sender_start: u64,
     pub(crate) receiver_start: u64,
     /// How often the link was reset before it was sent.
     pub(crate) connection: u32,
-    /// Grows with each message of its link.
+    /// The sequence number of the message on its link.
     pub(crate) number: u64,
 }
 
-/// Something that is going to happen. What is bound to a run of a node comes to nothing if that has ended.
+/// A scheduled event. One with a `start` count is dropped if the node has crashed since it was scheduled.
 pub(crate) enum Happening {
-    /// A node's clock reads `clock`.
+    /// A node's clock reaches tick number `clock`.
     Tick { node: usize, start: u64, clock: u64 },
     /// A message arrives.
     Arrive(Box<Frame>),
@@ -33,9 +33,9 @@ pub(crate) enum Happening {
         start: u64,
         call: Box<dyn FnOnce(&mut World) -> Check>,
     },
-    /// A snapshot's file is through the network, or not.
+    /// A snapshot transfer reaches its receiver, or fails.
     SnapshotArrives(Box<Transfer>),
-    /// It is durable at the receiver.
+    /// A received snapshot file becomes durable.
     SnapshotStored(Box<Transfer>),
     /// A pause ends.
     Resume { node: usize, start: u64 },
@@ -47,13 +47,13 @@ pub(crate) enum Happening {
         client: usize,
         attempt: u64,
     },
-    /// A client begins something, or loses its patience.
+    /// A client starts its next operation, or its request times out.
     ClientWakes { client: usize, attempt: u64 },
-    /// Fate strikes, once in each tick of the right time.
+    /// Random faults are injected. This happens once per tick of virtual time.
     Strike,
 }
 
-/// A snapshot on its way.
+/// A snapshot transfer in progress.
 #[derive(Clone, Debug)]
 pub(crate) struct Transfer {
     pub(crate) from: usize,
@@ -65,7 +65,7 @@ pub(crate) struct Transfer {
 }
 
 impl Happening {
-    /// The run of a node that it is bound to.
+    /// Returns the node and start count, if a crash of that node cancels the event.
     pub(crate) fn bound_to(&self) -> Option<(usize, u64)> {
         match self {
             Self::Tick { node, start, .. }
@@ -75,7 +75,7 @@ impl Happening {
         }
     }
 
-    /// The node whose process is needed, which may be paused.
+    /// Returns the node whose pause delays the event.
     pub(crate) fn process(&self) -> Option<usize> {
         match self {
             Self::Tick { node, .. } | Self::Call { node, .. } | Self::Request { node, .. } => {
@@ -90,7 +90,7 @@ impl Happening {
     }
 }
 
-/// What is going to happen.
+/// The scheduled events, ordered by their time and then by when they were scheduled.
 #[derive(Default)]
 pub(crate) struct Plan {
     events: BTreeMap<(u64, u64), Happening>,

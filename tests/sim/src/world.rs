@@ -17,7 +17,7 @@ use crate::random::Random;
 use crate::sets::{IDS_MAX, Set, futures};
 use crate::time::{Frame, Happening, Plan};
 
-/// Nodes that may exist at the same time.
+/// The maximum number of nodes that are in use at the same time.
 pub(crate) const NODES_MAX: usize = 7;
 
 pub(crate) struct World {
@@ -25,22 +25,22 @@ pub(crate) struct World {
     pub(crate) fate: Fate,
     pub(crate) now: u64,
     pub(crate) plan: Plan,
-    /// The node with id n stands at n - 1. Ids are never used again.
+    /// The node with id n is at index n - 1. Ids are never reused.
     pub(crate) nodes: Vec<Node>,
     pub(crate) network: Network,
     pub(crate) history: History,
     pub(crate) clients: Vec<Client>,
     pub(crate) counts: Counts,
-    /// Steps of all cores together.
+    /// The total number of steps of all nodes.
     pub(crate) steps: u64,
-    /// One number for all that happened.
+    /// A hash of all inputs and effects so far.
     pub(crate) digest: u64,
     pub(crate) trace: bool,
-    /// Fate strikes, and clients begin new operations.
+    /// Whether the run is in its first phase, in which faults are injected and clients start new operations.
     pub(crate) rough: bool,
-    /// Nodes that stay down in the ending.
+    /// The nodes that stay down in the final phase.
     pub(crate) down_for_good: Set,
-    /// In the ending: leaders are given something to commit.
+    /// Whether leaders receive proposals in the final phase.
     pub(crate) wants_proposals: bool,
 }
 
@@ -83,7 +83,7 @@ impl World {
         Ok(world)
     }
 
-    /// A node with an empty disk, which does not run yet.
+    /// Adds a node with an empty disk, without starting it. Returns its index.
     pub(crate) fn add_node(&mut self, initial: Configuration) -> usize {
         let id = NodeId(self.nodes.len() as u64 + 1);
         let seed = self.random.next();
@@ -143,7 +143,7 @@ impl World {
         self.plan.at(at, Happening::Call { node, start, call });
     }
 
-    /// Lets the next thing happen.
+    /// Advances the time to the next scheduled event and handles it.
     pub(crate) fn go_on(&mut self) -> Check {
         let Some((at, what)) = self.plan.next() else {
             return Ok(());
@@ -156,7 +156,7 @@ impl World {
         if let Some(node) = what.process()
             && self.nodes[node].paused_until.is_some()
         {
-            // A clock that nobody reads does not tick: `Paused` tells how long it was.
+            // Ticks are dropped during a pause. `Input::Paused` reports their number afterwards.
             if !matches!(what, Happening::Tick { .. }) {
                 self.nodes[node].waiting.push_back(what);
             }
@@ -188,7 +188,7 @@ impl World {
         }
     }
 
-    /// Whether the run that began as number `start` of the node still runs.
+    /// Whether the node is running and has not restarted since its start count was `start`.
     pub(crate) fn runs(&self, node: usize, start: u64) -> bool {
         self.nodes[node].is_up() && self.nodes[node].config.start == start
     }
@@ -237,7 +237,7 @@ impl World {
         link.busy_until
     }
 
-    /// A message is at its receiver's door.
+    /// Delivers a message, unless its connection was reset or its receiver is down.
     fn arrive(&mut self, frame: Frame) -> Check {
         let (from, to) = (frame.envelope.from, frame.envelope.to);
         let node = to.0 as usize - 1;
@@ -259,13 +259,13 @@ impl World {
         self.receive(node, frame.envelope)
     }
 
-    /// The nodes that are there to vote: neither wiped nor down for good.
+    /// Returns the nodes that can still vote: those that are neither wiped nor permanently down.
     pub(crate) fn electorate(&self) -> Set {
         let alive = self.nodes.iter().filter(|node| node.life != Life::Wiped);
         Set::of(alive.map(|node| &node.id)).minus(self.down_for_good)
     }
 
-    /// Whether those in `present` decide in every configuration that may come into effect by itself.
+    /// Whether `present` is a quorum in every configuration that may take effect without an operator request.
     pub(crate) fn is_tolerable(&self, present: Set) -> bool {
         let mut all = self.history.relevant_configurations().flat_map(futures);
         all.all(|quorums| quorums.voters() == Set::default() || quorums.decide(present))

@@ -2,7 +2,7 @@
 
 use raft_core::{LogIndex, NodeId, Term};
 
-/// What is left of them. Each choice is none at their end.
+/// The unused input bytes. Every method returns `None` once they run out.
 #[derive(Debug)]
 pub(super) struct Choices<'a>(&'a [u8]);
 
@@ -25,7 +25,7 @@ impl<'a> Choices<'a> {
         self.byte().map(|byte| byte & 1 != 0)
     }
 
-    /// Any number.
+    /// Returns an arbitrary 64-bit number.
     pub(super) fn number(&mut self) -> Option<u64> {
         let mut bytes = [0; 8];
         for byte in &mut bytes {
@@ -34,7 +34,7 @@ impl<'a> Choices<'a> {
         Some(u64::from_be_bytes(bytes))
     }
 
-    /// A number near `base` most of the time, and else one near where some bound is.
+    /// Returns a number that is usually near `base`, and otherwise an edge case such as 0, 2^63 or `u64::MAX`.
     fn near(&mut self, base: u64) -> Option<u64> {
         Some(match self.byte()? {
             byte @ 0..220 => {
@@ -54,7 +54,7 @@ impl<'a> Choices<'a> {
     }
 
     pub(super) fn term(&mut self, now: Term) -> Option<Term> {
-        // Most of what is said is said in this term, or nothing would ever happen.
+        // Most messages must have the current term, or the node would hardly ever make progress.
         match self.byte()? {
             0..180 => Some(now),
             180..220 => Some(Term(now.0.saturating_add(1))),
@@ -66,7 +66,7 @@ impl<'a> Choices<'a> {
         self.near(base.0).map(LogIndex)
     }
 
-    /// A member, most of the time.
+    /// Returns a node id, usually that of another member.
     pub(super) fn peer(&mut self) -> Option<NodeId> {
         Some(NodeId(match self.byte()? {
             0..120 => 2,

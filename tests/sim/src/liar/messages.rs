@@ -14,7 +14,7 @@ use raft_core::{
 use super::choices::Choices;
 use crate::log::Log;
 
-/// A message that may well be right.
+/// Generates a message with plausible, but not necessarily valid, fields.
 pub(super) fn message(raft: &Raft, log: &Log, choices: &mut Choices<'_>) -> Option<Message> {
     use DurableMessage as D;
     use OpenMessage as O;
@@ -88,7 +88,7 @@ pub(super) fn message(raft: &Raft, log: &Log, choices: &mut Choices<'_>) -> Opti
     })
 }
 
-/// A snapshot that comes in.
+/// Generates an `InstallSnapshot` message.
 pub(super) fn snapshot(
     raft: &Raft,
     log: &Log,
@@ -103,7 +103,7 @@ pub(super) fn snapshot(
     })
 }
 
-/// The name of an entry that the node has, or might have.
+/// Generates a log id, usually one that matches the node's log.
 fn id(raft: &Raft, log: &Log, choices: &mut Choices<'_>) -> Option<LogId> {
     let index = choices.index(raft.last().index)?;
     let wrong = choices.byte()?;
@@ -167,7 +167,7 @@ fn batch(choices: &mut Choices<'_>) -> Option<ReadBatch> {
     })
 }
 
-/// Any configuration, of few members.
+/// Generates a configuration with ids below 8, which may be invalid.
 pub(super) fn configuration(choices: &mut Choices<'_>) -> Option<Configuration> {
     let mut any = Configuration::of([1, 2, 3].map(NodeId));
     let shape = choices.byte()?;

@@ -16,7 +16,7 @@ use super::written::Written;
 
 const ID: NodeId = NodeId(1);
 
-/// A read of the log that is to be answered.
+/// A pending read of the log.
 struct Read {
     request: RequestId,
     from: LogIndex,
@@ -28,7 +28,7 @@ pub(super) struct Node {
     config: Config,
     raft: Raft,
     disk: Written,
-    /// What the disk will be when all writes are done.
+    /// The contents of the disk once all pending writes are durable.
     written: Written,
     writes: VecDeque<Persist>,
     reads: VecDeque<Read>,
@@ -36,13 +36,13 @@ pub(super) struct Node {
     asked: BTreeSet<ReadId>,
     next_read: u64,
     handed_out: LogIndex,
-    /// An answer of its own disk, which failed, may end it.
+    /// A read failure was injected, so the node may halt.
     disk_failed: bool,
     ended: bool,
 }
 
 impl Node {
-    /// A node that finds something on its disk.
+    /// Starts a node with a generated configuration and generated disk contents.
     pub(super) fn start(choices: &mut Choices<'_>) -> Option<Self> {
         let shape = choices.byte()?;
         let voters = 1 + u64::from(shape & 3) % 3;
@@ -88,7 +88,7 @@ impl Node {
         self.ended
     }
 
-    /// One thing that happens; none at the end of the choices.
+    /// Performs one generated action. Returns `None` when the input bytes run out.
     pub(super) fn live(&mut self, choices: &mut Choices<'_>) -> Option<()> {
         match choices.below(32)? {
             0..2 => {
@@ -169,7 +169,7 @@ impl Node {
         Some(())
     }
 
-    /// Others who vote for it.
+    /// Starts an election and grants the node all pre-votes and votes.
     fn win(&mut self) -> Option<()> {
         self.step(Input::Campaign);
         self.persist(usize::MAX);
@@ -194,7 +194,7 @@ impl Node {
         self.step(Input::Received(Envelope { from, to, message }));
     }
 
-    /// So many of the oldest writes are done.
+    /// Makes the oldest `count` pending writes durable.
     fn persist(&mut self, count: usize) {
         let count = count.min(self.writes.len());
         let mut through = None;
@@ -224,7 +224,7 @@ impl Node {
         self.step(Input::EntriesRead { request, result });
     }
 
-    /// The process ends, with so many writes done, and starts again.
+    /// Crashes and restarts the node. Up to three pending writes survive.
     fn restart(&mut self, choices: &mut Choices<'_>) -> Option<()> {
         let (writes, tail) = (choices.byte()?, choices.byte()?);
         let done = usize::from(writes % 4).min(self.writes.len());
@@ -238,7 +238,7 @@ impl Node {
         self.written = self.disk.clone();
         let covered = |s: &SnapshotMeta| s.last.index;
         let covered = self.disk.snapshot.as_ref().map_or(LogIndex::ZERO, covered);
-        // A state machine with a disk of its own comes back with what it had.
+        // A state machine with its own disk keeps its applied index.
         self.handed_out = match tail & 1 {
             0 => covered,
             _ => covered.max(self.handed_out),
@@ -359,7 +359,7 @@ impl Node {
     }
 }
 
-/// What a node may find on its disk: a log of a few terms, perhaps with a snapshot, term and vote.
+/// Generates the initial disk: a log of a few terms, a term, and sometimes a vote and a snapshot.
 fn found(choices: &mut Choices<'_>) -> Option<Written> {
     let mut disk = Written::default();
     let mut term = Term(0);

@@ -4,14 +4,13 @@ use crate::random::Random;
 #[path = "../../../fuzz/corpus.rs"]
 mod corpus;
 
-/// What a fuzzer found worth keeping.
+/// Replays the inputs that the fuzzer has collected.
 #[test]
 fn the_corpus_of_steps() {
     let inputs = include_bytes!("../../../fuzz/corpus/step.tar");
     corpus::replay(inputs, liar);
 }
 
-/// What nobody chose.
 #[test]
 fn ten_thousand_random_lives() {
     let mut random = Random::new(6);

@@ -16,7 +16,7 @@ pub(super) struct Written {
 }
 
 impl Written {
-    /// Writes it, and sees that no store would refuse it.
+    /// Applies a write, and asserts that a real storage would accept it.
     pub(super) fn write(&mut self, persist: &Persist) {
         if let Some(new) = persist.hard_state {
             let old = std::mem::replace(&mut self.hard_state, new);
@@ -63,7 +63,7 @@ impl Written {
         assert!(self.log.last().term <= self.hard_state.term);
     }
 
-    /// Whether the disk is what a message that leaves it says.
+    /// Asserts that the term, vote or entries that `message` reports are on the disk.
     pub(super) fn bears_out(&self, node: NodeId, to: NodeId, message: &DurableMessage) {
         assert_ne!(to, node);
         assert_eq!(message.term(), self.hard_state.term, "{message:?}");
@@ -84,7 +84,7 @@ impl Written {
         }
     }
 
-    /// What a store says of it at a start, with at most `tail` entries in memory.
+    /// Returns the state from which the node restarts, with at most `tail` entries in memory.
     pub(super) fn recovered(&self, applied: LogIndex, tail: usize) -> Recovered {
         let snapshot = self.snapshot.clone();
         self.log.recover(self.hard_state, snapshot, applied, tail)
