@@ -12,7 +12,7 @@ use stateright::{Checker, Expectation, HasDiscoveries, Model};
 use crate::action::Action;
 use crate::cluster::{Cluster, State};
 use crate::figures;
-use crate::law::Broken;
+use crate::invariant::InvariantViolation;
 use crate::scene::Scene;
 
 /// The result of checking one scene.
@@ -33,31 +33,31 @@ pub struct Report {
     /// The duration of the search.
     pub time: Duration,
     /// The result for each invariant and each expected event.
-    pub properties: Vec<Verdict>,
+    pub properties: Vec<PropertyResult>,
     /// The counterexample, if an invariant was violated.
-    pub violation: Option<Violation>,
+    pub violation: Option<Counterexample>,
     /// The numbers of distinct node states and of distinct node steps.
-    pub worked_out: (usize, usize),
+    pub cache_sizes: (usize, usize),
 }
 
 /// The result for one invariant or expected event.
 #[derive(Clone, Copy, Debug)]
-pub struct Verdict {
+pub struct PropertyResult {
     /// The name of the property in reports.
     pub name: &'static str,
     /// `true` for an invariant, `false` for an event that must occur at least once.
     pub always: bool,
     /// Whether the invariant held, or the event occurred.
-    pub good: bool,
+    pub passed: bool,
 }
 
 /// A violated invariant with the steps that lead to the violation.
 #[derive(Debug)]
-pub struct Violation {
+pub struct Counterexample {
     /// The name of the invariant.
     pub property: &'static str,
     /// A description of the violation.
-    pub by: String,
+    pub detail: String,
     /// Lines to print: the initial state, each action, and the final state.
     pub path: Vec<String>,
 }
@@ -65,8 +65,8 @@ pub struct Violation {
 impl Report {
     /// Whether all invariants held and all expected events occurred.
     #[must_use]
-    pub fn is_good(&self) -> bool {
-        self.violation.is_none() && self.properties.iter().all(|verdict| verdict.good)
+    pub fn has_passed(&self) -> bool {
+        self.violation.is_none() && self.properties.iter().all(|verdict| verdict.passed)
     }
 
     fn print(&self) {
@@ -77,14 +77,14 @@ impl Report {
             visits,
             depth,
             time,
-            worked_out,
+            cache_sizes,
             ..
         } = self;
         println!(
             "{model}, {scene}: {states} states, depth {depth}, {:.1} s",
             time.as_secs_f64()
         );
-        let (nodes, steps) = worked_out;
+        let (nodes, steps) = cache_sizes;
         println!(
             "  {visits} visits, with {nodes} distinct node states and {steps} distinct node steps"
         );
@@ -92,7 +92,7 @@ impl Report {
             println!("  {verdict}");
         }
         if let Some(violation) = &self.violation {
-            println!("{} is violated: {}", violation.property, violation.by);
+            println!("{} is violated: {}", violation.property, violation.detail);
             for line in &violation.path {
                 println!("{line}");
             }
@@ -100,9 +100,9 @@ impl Report {
     }
 }
 
-impl std::fmt::Display for Verdict {
+impl std::fmt::Display for PropertyResult {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        let (what, result) = match (self.always, self.good) {
+        let (what, result) = match (self.always, self.passed) {
             (true, true) => ("always   ", "holds"),
             (true, false) => ("always   ", "BROKEN"),
             (false, true) => ("sometimes", "reached"),
@@ -119,7 +119,7 @@ pub fn run(scene: Scene) -> Report {
     let (model, name, quick, begin) = (scene.model, scene.name, scene.quick, Instant::now());
     let cluster = match Cluster::new(scene) {
         Ok(cluster) => cluster,
-        Err(broken) => return broken_before(model, name, broken),
+        Err(violated_invariant) => return prologue_failed(model, name, violated_invariant),
     };
     let checker = cluster
         .checker()
@@ -130,24 +130,27 @@ pub fn run(scene: Scene) -> Report {
     let properties = checker.model().properties().into_iter().map(|property| {
         let always = matches!(property.expectation, Expectation::Always);
         let name = property.name;
-        Verdict {
+        PropertyResult {
             name,
             always,
-            good: found.contains_key(name) != always,
+            passed: found.contains_key(name) != always,
         }
     });
-    let properties: Vec<Verdict> = properties.collect();
-    let broken = properties
+    let properties: Vec<PropertyResult> = properties.collect();
+    let violated_invariant = properties
         .iter()
-        .find(|verdict| verdict.always && !verdict.good);
-    let violation = broken.map(|verdict| {
+        .find(|verdict| verdict.always && !verdict.passed);
+    let violation = violated_invariant.map(|verdict| {
         let path = found[verdict.name].clone();
-        let by = path.last_state().broken().map(|broken| broken.by.clone());
-        let (property, by) = (verdict.name, by.unwrap_or_default());
-        Violation {
+        let detail = path
+            .last_state()
+            .violated_invariant()
+            .map(|violated_invariant| violated_invariant.detail.clone());
+        let (property, detail) = (verdict.name, detail.unwrap_or_default());
+        Counterexample {
             property,
-            by,
-            path: tell(&path.into_vec()),
+            detail,
+            path: format_path(&path.into_vec()),
         }
     });
     Report {
@@ -160,15 +163,19 @@ pub fn run(scene: Scene) -> Report {
         time: begin.elapsed(),
         properties,
         violation,
-        worked_out: checker.model().worked_out(),
+        cache_sizes: checker.model().cache_sizes(),
     }
 }
 
 /// Returns the report for a scene whose prologue already violates an invariant.
-fn broken_before(model: &'static str, scene: &'static str, broken: Broken) -> Report {
-    let violation = Violation {
-        property: broken.law.name(),
-        by: broken.by,
+fn prologue_failed(
+    model: &'static str,
+    scene: &'static str,
+    violated_invariant: InvariantViolation,
+) -> Report {
+    let violation = Counterexample {
+        property: violated_invariant.invariant.name(),
+        detail: violated_invariant.detail,
         path: vec!["in the prologue, before the scene begins".to_owned()],
     };
     Report {
@@ -180,7 +187,7 @@ fn broken_before(model: &'static str, scene: &'static str, broken: Broken) -> Re
 }
 
 /// Formats a counterexample: the initial state, one line per action, and the final state.
-fn tell(path: &[(State, Option<Action>)]) -> Vec<String> {
+fn format_path(path: &[(State, Option<Action>)]) -> Vec<String> {
     let whole = |state: Option<&(State, Option<Action>)>| -> Vec<String> {
         let state = state
             .map(|(state, _)| format!("{state:?}"))
@@ -230,7 +237,7 @@ pub fn run_all(scenes: Vec<Scene>, threads: usize) -> Result<ExitCode> {
             report.print();
             if let Some(violation) = &report.violation {
                 let (model, property) = (report.model, violation.property);
-                figures::violated();
+                figures::print_violation();
                 println!("VIOLATION model={model} property={property}");
                 std::process::exit(1);
             }
@@ -241,7 +248,7 @@ pub fn run_all(scenes: Vec<Scene>, threads: usize) -> Result<ExitCode> {
     let missed = all
         .iter()
         .flat_map(|report| report.properties.iter().map(move |v| (report, v)));
-    let mut missed = missed.filter(|(_, verdict)| !verdict.good);
+    let mut missed = missed.filter(|(_, verdict)| !verdict.passed);
     let Some((report, verdict)) = missed.next() else {
         return Ok(if complete {
             ExitCode::SUCCESS

@@ -10,11 +10,11 @@ use stateright::{Model, Property};
 
 use crate::action::Action;
 use crate::bounds::Budget;
+use crate::cache::StepCache;
 use crate::history::History;
-use crate::law::{Broken, Event, Events, Law};
-use crate::memo::Memo;
-use crate::node::{Happening, Node};
-use crate::packet::{Body, Network, Packet};
+use crate::invariant::{Event, Events, Invariant, InvariantViolation};
+use crate::node::{Node, NodeInput};
+use crate::packet::{Network, Packet, PacketBody};
 use crate::scene::Scene;
 
 /// The model that the checker explores: a scene and a cache of node steps.
@@ -22,8 +22,8 @@ use crate::scene::Scene;
 pub struct Cluster {
     /// The bounds and the prologue of the model.
     pub scene: Scene,
-    memo: Mutex<Memo>,
-    begin: State,
+    cache: Mutex<StepCache>,
+    initial_state: State,
 }
 
 /// The state of the whole cluster.
@@ -39,7 +39,7 @@ pub struct State {
     pub budget: Budget,
     /// The events that the last action caused. Not compared or hashed.
     events: Events,
-    broken: Option<Arc<Broken>>,
+    violated_invariant: Option<Arc<InvariantViolation>>,
 }
 
 impl PartialEq for State {
@@ -48,7 +48,7 @@ impl PartialEq for State {
             && self.network == other.network
             && self.history == other.history
             && self.budget == other.budget
-            && self.broken == other.broken
+            && self.violated_invariant == other.violated_invariant
     }
 }
 
@@ -58,15 +58,15 @@ impl Hash for State {
         self.network.hash(state);
         self.history.hash(state);
         self.budget.hash(state);
-        self.broken.hash(state);
+        self.violated_invariant.hash(state);
     }
 }
 
 impl State {
     /// Returns the violation, if this state violates an invariant.
     #[must_use]
-    pub fn broken(&self) -> Option<&Broken> {
-        self.broken.as_deref()
+    pub fn violated_invariant(&self) -> Option<&InvariantViolation> {
+        self.violated_invariant.as_deref()
     }
 
     /// Returns the events that the last action caused.
@@ -81,83 +81,83 @@ impl Cluster {
     ///
     /// # Errors
     /// The prologue violates an invariant.
-    pub fn new(scene: Scene) -> Result<Self, Broken> {
+    pub fn new(scene: Scene) -> Result<Self, InvariantViolation> {
         let nodes: Result<Vec<_>, _> = scene.nodes().map(|node| node.map(Arc::new)).collect();
-        let begin = State {
+        let initial_state = State {
             nodes: nodes?,
             network: Network::default(),
             history: Arc::new(History::new(scene.initial())),
             budget: scene.budget,
             events: Events::default(),
-            broken: None,
+            violated_invariant: None,
         };
         let mut cluster = Self {
             scene,
-            memo: Mutex::default(),
-            begin,
+            cache: Mutex::default(),
+            initial_state,
         };
-        cluster.play_prologue()?;
+        cluster.run_prologue()?;
         Ok(cluster)
     }
 
     /// Returns the numbers of distinct node states and of distinct node steps so far.
     #[must_use]
-    pub fn worked_out(&self) -> (usize, usize) {
-        self.memo().len()
+    pub fn cache_sizes(&self) -> (usize, usize) {
+        self.cache().len()
     }
 
-    fn memo(&self) -> MutexGuard<'_, Memo> {
-        self.memo.lock().unwrap_or_else(PoisonError::into_inner)
+    fn cache(&self) -> MutexGuard<'_, StepCache> {
+        self.cache.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Runs the actions of the prologue in order. After each, all syncs, reads and deliveries complete.
-    fn play_prologue(&mut self) -> Result<(), Broken> {
-        let silence = self.scene.silence;
+    fn run_prologue(&mut self) -> Result<(), InvariantViolation> {
+        let drop_filter = self.scene.drop_filter;
         for (action, unheard) in self.scene.prologue.clone() {
-            self.scene.silence = unheard;
-            self.settle(Some(action))?;
+            self.scene.drop_filter = unheard;
+            self.run_to_completion(Some(action))?;
         }
-        self.scene.silence = silence;
-        self.begin.budget = self.scene.budget;
-        self.begin.events = Events::default();
+        self.scene.drop_filter = drop_filter;
+        self.initial_state.budget = self.scene.budget;
+        self.initial_state.events = Events::default();
         Ok(())
     }
 
-    fn settle(&mut self, first: Option<Action>) -> Result<(), Broken> {
+    fn run_to_completion(&mut self, first: Option<Action>) -> Result<(), InvariantViolation> {
         let mut next = first;
         while let Some(action) = next {
-            self.begin.budget = Budget::UNLIMITED;
-            if let Some(state) = self.next_state(&self.begin, action.clone()) {
-                self.begin = state;
+            self.initial_state.budget = Budget::UNLIMITED;
+            if let Some(state) = self.next_state(&self.initial_state, action.clone()) {
+                self.initial_state = state;
             } else if let Action::Deliver(packet) = &action {
-                self.begin.network.take(packet);
+                self.initial_state.network.take(packet);
             }
-            if let Some(broken) = self.begin.broken() {
-                return Err(broken.clone());
+            if let Some(violated_invariant) = self.initial_state.violated_invariant() {
+                return Err(violated_invariant.clone());
             }
-            next = self.scene.settles(&self.begin);
+            next = self.scene.next_pending_action(&self.initial_state);
         }
         Ok(())
     }
 
-    fn happening(&self, state: &State, action: &Action) -> (NodeId, Happening) {
+    fn node_input(&self, state: &State, action: &Action) -> (NodeId, NodeInput) {
         let (node, input) = match action {
             Action::Deliver(packet) | Action::Duplicate(packet) => {
-                return (packet.to(), Happening::Receive(packet.clone()));
+                return (packet.to(), NodeInput::Receive(packet.clone()));
             }
             Action::LoseSnapshot(packet) => {
                 let (to, peer) = (packet.from(), packet.to());
-                let sent = Body::Sent {
+                let sent = PacketBody::SnapshotResult {
                     to,
                     peer,
                     arrived: false,
                 };
-                return (to, Happening::Receive(Packet::new(sent)));
+                return (to, NodeInput::Receive(Packet::new(sent)));
             }
-            Action::Sync(node, count) => return (*node, Happening::Sync(*count)),
-            Action::Crash(node, keep) => return (*node, Happening::Crash(*keep)),
-            Action::AnswerRead(node) => return (*node, Happening::AnswerRead),
-            Action::TakeSnapshot(node) => return (*node, Happening::TakeSnapshot),
+            Action::Sync(node, count) => return (*node, NodeInput::Sync(*count)),
+            Action::Crash(node, keep) => return (*node, NodeInput::Crash(*keep)),
+            Action::AnswerRead(node) => return (*node, NodeInput::AnswerRead),
+            Action::TakeSnapshot(node) => return (*node, NodeInput::TakeSnapshot),
             Action::Campaign(node) => (*node, Input::Campaign),
             Action::Tick(node) => (*node, Input::Tick),
             Action::Propose(node) => {
@@ -171,17 +171,17 @@ impl Cluster {
             Action::Transfer(node, to) => (*node, Input::TransferLeadership { to: Some(*to) }),
             Action::Read(node) => (*node, Input::ReadIndex(read_id(state))),
         };
-        (node, Happening::Step(input))
+        (node, NodeInput::Step(input))
     }
 
     /// Applies `action` to the network, the budget and the history. Returns `false` if its budget is used up.
-    fn account(&self, next: &mut State, action: &Action) -> bool {
+    fn charge_action(&self, next: &mut State, action: &Action) -> bool {
         let budget = &mut next.budget;
         match action {
             Action::Deliver(packet) => {
                 next.network.take(packet);
-                if let Body::Snapshot { from, to, .. } = packet.body() {
-                    let sent = Body::Sent {
+                if let PacketBody::Snapshot { from, to, .. } = packet.body() {
+                    let sent = PacketBody::SnapshotResult {
                         to: *from,
                         peer: *to,
                         arrived: true,
@@ -219,14 +219,14 @@ impl Cluster {
         }
     }
 
-    fn follow(&self, state: &State, action: &Action) -> Option<State> {
-        let (node, happening) = self.happening(state, action);
+    fn apply_action(&self, state: &State, action: &Action) -> Option<State> {
+        let (node, node_input) = self.node_input(state, action);
         let at = node.0 as usize - 1;
         let outcome = self
-            .memo()
-            .step(&state.nodes[at], &happening, &self.scene.habits);
+            .cache()
+            .step(&state.nodes[at], &node_input, &self.scene.options);
         let mut next = state.clone();
-        if !self.account(&mut next, action) {
+        if !self.charge_action(&mut next, action) {
             return None;
         }
         next.nodes[at] = Arc::clone(&outcome.node);
@@ -234,42 +234,45 @@ impl Cluster {
         for packet in outcome
             .packets
             .iter()
-            .filter(|packet| !(self.scene.silence)(packet))
+            .filter(|packet| !(self.scene.drop_filter)(packet))
         {
             news |= next.network.send(packet.clone());
         }
         let told = !outcome.answered.is_empty() || !outcome.failed.is_empty();
-        let idle = !news && !told && outcome.broken.is_none() && outcome.node == state.nodes[at];
+        let idle = !news
+            && !told
+            && outcome.violated_invariant.is_none()
+            && outcome.node == state.nodes[at];
         let file =
-            matches!(action, Action::Deliver(p) if matches!(p.body(), Body::Snapshot { .. }));
+            matches!(action, Action::Deliver(p) if matches!(p.body(), PacketBody::Snapshot { .. }));
         if idle && !file {
             return None;
         }
         next.events = outcome.events;
-        let result = match &outcome.broken {
-            Some(broken) => Err(broken.clone()),
+        let result = match &outcome.violated_invariant {
+            Some(violated_invariant) => Err(violated_invariant.clone()),
             None => {
-                let (before, lies) = (&state.nodes[at], self.scene.habits.lies_overlooked);
+                let (before, lies) = (&state.nodes[at], self.scene.options.skips_durability_check);
                 next.history.record(before, &next.nodes, at, &outcome, lies)
             }
         };
         match result {
             Ok(events) => next.events = events,
-            Err(broken) => next.broken = Some(Arc::new(broken)),
+            Err(violated_invariant) => next.violated_invariant = Some(Arc::new(violated_invariant)),
         }
-        self.name_events(state, &mut next, action);
-        self.forget_spent(&mut next);
+        self.record_cluster_events(state, &mut next, action);
+        self.drop_stale_packets(&mut next);
         Some(next)
     }
 
-    fn name_events(&self, before: &State, next: &mut State, action: &Action) {
+    fn record_cluster_events(&self, before: &State, next: &mut State, action: &Action) {
         let events = &mut next.events;
         match action {
             Action::Duplicate(_) => events.add(Event::Duplicated),
             Action::LoseSnapshot(_) => events.add(Event::SnapshotLost),
             Action::Deliver(packet) => {
                 let node = &before.nodes[packet.to().0 as usize - 1];
-                let file = matches!(packet.body(), Body::Snapshot { .. });
+                let file = matches!(packet.body(), PacketBody::Snapshot { .. });
                 let unwanted = node.digest() == next.nodes[packet.to().0 as usize - 1].digest();
                 events.add_if(file && unwanted, Event::SnapshotRefused);
             }
@@ -281,18 +284,18 @@ impl Cluster {
                     .leaders
                     .iter()
                     .any(|(other, _)| *other > term);
-                events.add_if(leads && deposed, Event::ReadOfDeposed);
+                events.add_if(leads && deposed, Event::ReadOnDeposedLeader);
             }
             _ => {}
         }
     }
 
-    fn forget_spent(&self, next: &mut State) {
+    fn drop_stale_packets(&self, next: &mut State) {
         let State { nodes, network, .. } = next;
-        let forgets = self.scene.forgets;
-        network.forget(|packet| {
+        let drop_stale = self.scene.drop_stale;
+        network.remove_if(|packet| {
             let receiver = &nodes[packet.to().0 as usize - 1];
-            packet.is_spent(receiver.disk.hard_state.term, forgets)
+            packet.is_stale(receiver.disk.hard_state.term, drop_stale)
         });
     }
 }
@@ -307,22 +310,29 @@ impl Model for Cluster {
     type Action = Action;
 
     fn init_states(&self) -> Vec<State> {
-        vec![self.begin.clone()]
+        vec![self.initial_state.clone()]
     }
 
     fn actions(&self, state: &State, actions: &mut Vec<Action>) {
-        if state.broken.is_none() {
+        if state.violated_invariant.is_none() {
             self.scene.actions(state, actions);
         }
     }
 
     fn next_state(&self, state: &State, action: Action) -> Option<State> {
-        self.follow(state, &action)
+        self.apply_action(state, &action)
     }
 
     fn properties(&self) -> Vec<Property<Self>> {
-        let promised = self.scene.promises.iter().map(|event| event.property());
-        Law::properties().into_iter().chain(promised).collect()
+        let expected = self
+            .scene
+            .expected_events
+            .iter()
+            .map(|event| event.property());
+        Invariant::properties()
+            .into_iter()
+            .chain(expected)
+            .collect()
     }
 }
 
@@ -374,8 +384,12 @@ impl fmt::Debug for State {
         writeln!(f, "leaders: {:?}", self.history.leaders)?;
         writeln!(f, "left: {:?}", self.budget)?;
         writeln!(f, "happened: {:?}", self.events)?;
-        match &self.broken {
-            Some(broken) => writeln!(f, "BROKEN: {}: {}", broken.law, broken.by),
+        match &self.violated_invariant {
+            Some(violated_invariant) => writeln!(
+                f,
+                "BROKEN: {}: {}",
+                violated_invariant.invariant, violated_invariant.detail
+            ),
             None => Ok(()),
         }
     }

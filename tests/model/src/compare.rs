@@ -6,17 +6,17 @@ use std::sync::Arc;
 use raft_core::{AppendOutcome, DurableMessage, Envelope, LogIndex, Message, NodeId, Role};
 use sim::Log;
 
-use crate::law::{Broken, Law, demand};
+use crate::invariant::{Invariant, InvariantViolation, ensure};
 use crate::node::Node;
-use crate::packet::{Body, Packet};
+use crate::packet::{Packet, PacketBody};
 
 /// Checks that the term, vote or entries that a message reports are on its sender's disk when it is sent.
-pub(crate) fn claims_are_true(
+pub(crate) fn check_message_is_durable(
     nodes: &[Arc<Node>],
     node: &Node,
     packet: &Packet,
-) -> Result<(), Broken> {
-    let Body::Message(Envelope {
+) -> Result<(), InvariantViolation> {
+    let PacketBody::Message(Envelope {
         from,
         to,
         message: Message::Durable(message),
@@ -27,7 +27,7 @@ pub(crate) fn claims_are_true(
     let (disk, term) = (&node.disk, message.term());
     let hard_state = disk.hard_state;
     let claims = |holds, what: &str| {
-        demand(holds, Law::DurableBeforeSent, || {
+        ensure(holds, Invariant::DurableBeforeSent, || {
             let last = disk.log.last();
             format!(
                 "{packet:?} claims {what}, but its sender's disk has {hard_state:?} and a log up to {last}"
@@ -73,7 +73,7 @@ fn equal_through(a: &Log, b: &Log, index: LogIndex) -> bool {
 }
 
 /// Checks log matching between the node at `at` and every other node.
-pub(crate) fn logs_match(nodes: &[Arc<Node>], at: usize) -> Result<(), Broken> {
+pub(crate) fn check_log_matching(nodes: &[Arc<Node>], at: usize) -> Result<(), InvariantViolation> {
     let own = &nodes[at].view.log;
     for (_, other) in nodes.iter().enumerate().filter(|(i, _)| *i != at) {
         let (log, mut common) = (&other.view.log, false);
@@ -82,7 +82,7 @@ pub(crate) fn logs_match(nodes: &[Arc<Node>], at: usize) -> Result<(), Broken> {
                 continue;
             };
             common |= theirs.id == entry.id;
-            demand(!common || theirs == entry, Law::LogMatching, || {
+            ensure(!common || theirs == entry, Invariant::LogMatching, || {
                 let (a, b) = (nodes[at].id(), other.id());
                 format!(
                     "nodes {a} and {b} share an entry after the differing entries {entry:?} and {theirs:?}"
@@ -94,7 +94,7 @@ pub(crate) fn logs_match(nodes: &[Arc<Node>], at: usize) -> Result<(), Broken> {
 }
 
 /// Checks that the match index of each leader for each peer agrees with that peer's disk.
-pub(crate) fn acknowledged_is_durable(nodes: &[Arc<Node>]) -> Result<(), Broken> {
+pub(crate) fn check_match_indexes(nodes: &[Arc<Node>]) -> Result<(), InvariantViolation> {
     for leader in nodes.iter().filter(|node| node.view.role == Role::Leader) {
         for (id, matched) in &leader.view.matched {
             let Some(peer) = nodes.iter().find(|node| node.id() == *id) else {
@@ -102,7 +102,7 @@ pub(crate) fn acknowledged_is_durable(nodes: &[Arc<Node>]) -> Result<(), Broken>
             };
             let newer = peer.disk.hard_state.term > leader.view.term;
             let holds = newer || equal_through(&leader.view.log, &peer.disk.log, *matched);
-            demand(holds, Law::AcknowledgedIsDurable, || {
+            ensure(holds, Invariant::AcknowledgedIsDurable, || {
                 let disk = &peer.disk.log;
                 format!(
                     "leader {} believes that {id} has {matched}, but its disk has {disk:?}",
@@ -115,7 +115,7 @@ pub(crate) fn acknowledged_is_durable(nodes: &[Arc<Node>]) -> Result<(), Broken>
 }
 
 /// Whether a leader knows that a majority has an entry of an older term, but cannot commit it yet (figure 8).
-pub(crate) fn older_term_waits(nodes: &[Arc<Node>], leader: &Node) -> bool {
+pub(crate) fn has_uncommitted_older_entry(nodes: &[Arc<Node>], leader: &Node) -> bool {
     let view = &leader.view;
     let own = leader.disk.log.last().index;
     let Some(entry) = view.log.get(view.commit.next()) else {

@@ -4,7 +4,7 @@
 //! Invariants:
 //! - Everything but `pending` is durable: it survives a crash.
 //! - `log` follows `log_start` without a gap; the snapshot covers at least `log_start`.
-//! - A message that waits for a write is released only by [`Disk::sync`] (but see [`Disk::hasty`]).
+//! - A message that waits for a write is released only by [`Disk::sync`] (but see [`Disk::sends_before_sync`]).
 
 use std::collections::VecDeque;
 
@@ -14,7 +14,7 @@ use raft_core::{
 use sim::{Log, drop_outdated_messages};
 
 /// The result of a sync: the id of its last write, and the messages that may now be sent.
-pub(crate) type Synced = (WriteId, Vec<(NodeId, DurableMessage)>);
+pub(crate) type SyncResult = (WriteId, Vec<(NodeId, DurableMessage)>);
 
 /// One node's disk.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
@@ -29,7 +29,7 @@ pub struct Disk {
     pub pending: VecDeque<Persist>,
     /// Injects a bug: messages are sent when a write begins instead of when it is durable. Tests use it to show that
     /// the checker finds the bug.
-    pub hasty: bool,
+    pub sends_before_sync: bool,
 }
 
 /// Applies the changes of `persist` to `log`.
@@ -52,9 +52,9 @@ fn apply_to_log(log: &mut Log, persist: &Persist) {
 }
 
 impl Disk {
-    /// Queues a write. Returns no messages, unless the bug [`Disk::hasty`] is injected.
+    /// Queues a write. Returns no messages, unless the bug [`Disk::sends_before_sync`] is injected.
     pub(crate) fn write(&mut self, persist: Persist) -> Vec<(NodeId, DurableMessage)> {
-        let early = if self.hasty {
+        let early = if self.sends_before_sync {
             persist.then.peek().to_vec()
         } else {
             Vec::new()
@@ -64,7 +64,7 @@ impl Disk {
     }
 
     /// Makes the first `count` pending writes durable in one batch. Returns `None` if no write is pending.
-    pub(crate) fn sync(&mut self, count: usize) -> Option<Synced> {
+    pub(crate) fn sync(&mut self, count: usize) -> Option<SyncResult> {
         let mut batch = self.take(count);
         drop_outdated_messages(&mut batch);
         let through = batch.last()?.write;
@@ -72,7 +72,7 @@ impl Disk {
             self.apply(persist);
         }
         let released = batch.into_iter().flat_map(|persist| persist.then.release());
-        let released = released.filter(|_| !self.hasty).collect();
+        let released = released.filter(|_| !self.sends_before_sync).collect();
         Some((through, released))
     }
 

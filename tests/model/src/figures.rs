@@ -10,14 +10,14 @@ use crate::check::Report;
 use crate::models;
 
 /// The minimum number of states in the largest scene of a full run.
-const STATES_MIN: u64 = 1_000_000;
+const MIN_STATES: u64 = 1_000_000;
 /// The time limit for a full run.
-const SECONDS_MAX: u64 = 30 * 60;
+const MAX_SECONDS: u64 = 30 * 60;
 /// The limit for the peak memory of a run.
-const MEMORY_MIB_MAX: u64 = 12 << 10;
+const MAX_MEMORY_MIB: u64 = 12 << 10;
 
 /// Prints the only figure of a run that found a violation.
-pub(crate) fn violated() {
+pub(crate) fn print_violation() {
     println!("FIGURE model.violations 1 count 0 missed");
 }
 
@@ -39,7 +39,7 @@ pub(crate) fn write(reports: &[Report], time: Duration) -> Result<bool> {
         .max()
         .unwrap_or_default();
     let floor = if whole && !reports.iter().any(|report| report.quick) {
-        STATES_MIN
+        MIN_STATES
     } else {
         0
     };
@@ -47,13 +47,13 @@ pub(crate) fn write(reports: &[Report], time: Duration) -> Result<bool> {
     let missed = reports
         .iter()
         .flat_map(|r| &r.properties)
-        .filter(|v| !v.good)
+        .filter(|v| !v.passed)
         .count() as u64;
     figures.at_most("unreached", missed, "count", 0);
     figures.at_most("violations", 0, "count", 0);
-    figures.at_most("seconds", time.as_secs(), "s", SECONDS_MAX);
+    figures.at_most("seconds", time.as_secs(), "s", MAX_SECONDS);
     if let Some(peak) = peak_memory_mib() {
-        figures.at_most("memory", peak, "MiB", MEMORY_MIB_MAX);
+        figures.at_most("memory", peak, "MiB", MAX_MEMORY_MIB);
     }
     figures.write("model.txt")
 }

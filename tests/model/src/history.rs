@@ -12,11 +12,12 @@ use raft_core::{
 };
 
 use crate::compare::{
-    acknowledged_is_durable, claims_are_true, logs_match, majority, older_term_waits,
+    check_log_matching, check_match_indexes, check_message_is_durable, has_uncommitted_older_entry,
+    majority,
 };
-use crate::law::{Broken, Event, Events, Law, demand};
+use crate::invariant::{Event, Events, Invariant, InvariantViolation, ensure};
 use crate::node::{Node, Outcome};
-use crate::packet::{Body, Packet};
+use crate::packet::{Packet, PacketBody};
 
 /// The elections, votes, commits and reads that led to a state.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -92,33 +93,39 @@ impl History {
         nodes: &[Arc<Node>],
         at: usize,
         outcome: &Outcome,
-        lies_overlooked: bool,
-    ) -> Result<Events, Broken> {
+        skips_durability_check: bool,
+    ) -> Result<Events, InvariantViolation> {
         let mut events = outcome.events;
         let node = &nodes[at];
         for packet in &outcome.packets {
-            let honest = claims_are_true(nodes, node, packet);
-            honest.or_else(|broken| if lies_overlooked { Ok(()) } else { Err(broken) })?;
-            self.heard(packet, &mut events)?;
+            let honest = check_message_is_durable(nodes, node, packet);
+            honest.or_else(|violated_invariant| {
+                if skips_durability_check {
+                    Ok(())
+                } else {
+                    Err(violated_invariant)
+                }
+            })?;
+            self.record_message(packet, &mut events)?;
         }
         if node.view.role == Role::Leader {
-            self.leads(node, &mut events)?;
-            self.commits(nodes, node, node.view.term, &mut events)?;
+            self.record_leader(node, &mut events)?;
+            self.record_commits(nodes, node, node.view.term, &mut events)?;
         } else if before.view.role == Role::Leader && outcome.events.has(Event::SteppedDown) {
             // The leader may have stepped down because it committed a configuration without itself.
-            self.commits(nodes, node, before.view.term, &mut events)?;
+            self.record_commits(nodes, node, before.view.term, &mut events)?;
         }
         let (id, commit) = (node.id(), node.view.commit);
-        demand(commit <= self.last(), Law::CommittedIsDurable, || {
+        ensure(commit <= self.last(), Invariant::CommittedIsDurable, || {
             format!(
                 "node {id} considers {commit} committed, but no leader has committed beyond {}",
                 self.last()
             )
         })?;
         for entry in &outcome.applied {
-            demand(
+            ensure(
                 self.get(entry.id.index) == Some(entry),
-                Law::StateMachineSafety,
+                Invariant::StateMachineSafety,
                 || {
                     format!(
                         "node {id} applies {entry:?}, but the committed entry is {:?}",
@@ -128,18 +135,25 @@ impl History {
             )?;
         }
         for snapshot in &outcome.snapshots {
-            self.snapshot(id, snapshot)?;
+            self.check_snapshot(id, snapshot)?;
         }
-        self.answered(node, outcome, &mut events)?;
-        logs_match(nodes, at)?;
-        acknowledged_is_durable(nodes)?;
-        events.add_if(older_term_waits(nodes, node), Event::OlderTermWaits);
+        self.record_reads(node, outcome, &mut events)?;
+        check_log_matching(nodes, at)?;
+        check_match_indexes(nodes)?;
+        events.add_if(
+            has_uncommitted_older_entry(nodes, node),
+            Event::OlderTermUncommitted,
+        );
         Ok(events)
     }
 
     /// Records the vote or refusal in a message that was just sent.
-    fn heard(self: &mut Arc<Self>, packet: &Packet, events: &mut Events) -> Result<(), Broken> {
-        let Body::Message(Envelope {
+    fn record_message(
+        self: &mut Arc<Self>,
+        packet: &Packet,
+        events: &mut Events,
+    ) -> Result<(), InvariantViolation> {
+        let PacketBody::Message(Envelope {
             from,
             to,
             message: Message::Durable(message),
@@ -153,9 +167,9 @@ impl History {
                     voter == candidate && voter != from && *term == m.term
                 });
                 events.add_if(rivals, Event::SplitVote);
-                self.votes(*from, m.term, *from)
+                self.record_vote(*from, m.term, *from)
             }
-            DurableMessage::VoteResponse(m) if m.granted => self.votes(*from, m.term, *to),
+            DurableMessage::VoteResponse(m) if m.granted => self.record_vote(*from, m.term, *to),
             DurableMessage::VoteResponse(_) => {
                 events.add(Event::VoteRefused);
                 Ok(())
@@ -168,17 +182,17 @@ impl History {
         }
     }
 
-    fn votes(
+    fn record_vote(
         self: &mut Arc<Self>,
         voter: NodeId,
         term: Term,
         candidate: NodeId,
-    ) -> Result<(), Broken> {
+    ) -> Result<(), InvariantViolation> {
         match self
             .votes
             .binary_search_by_key(&(voter, term), |(v, t, _)| (*v, *t))
         {
-            Ok(at) => demand(self.votes[at].2 == candidate, Law::OneVote, || {
+            Ok(at) => ensure(self.votes[at].2 == candidate, Invariant::OneVote, || {
                 let first = self.votes[at].2;
                 format!("node {voter} votes in term {term} for {first}, and then for {candidate}")
             }),
@@ -191,12 +205,16 @@ impl History {
         }
     }
 
-    fn leads(self: &mut Arc<Self>, node: &Node, events: &mut Events) -> Result<(), Broken> {
+    fn record_leader(
+        self: &mut Arc<Self>,
+        node: &Node,
+        events: &mut Events,
+    ) -> Result<(), InvariantViolation> {
         let (id, term) = (node.id(), node.view.term);
         match self.leaders.binary_search_by_key(&term, |(term, _)| *term) {
             Ok(at) => {
                 let other = self.leaders[at].1;
-                return demand(other == id, Law::ElectionSafety, || {
+                return ensure(other == id, Invariant::ElectionSafety, || {
                     format!("nodes {other} and {id} both lead term {term}")
                 });
             }
@@ -205,26 +223,26 @@ impl History {
         events.add_if(self.leaders.len() == 2, Event::ElectedAgain);
         events.add_if(self.leaders.len() == 3, Event::ElectedThrice);
         events.add_if(node.view.configuration.is_joint(), Event::JointElected);
-        self.complete(node)
+        self.check_leader_completeness(node)
     }
 
     /// Records and checks the entries that `leader` has newly committed, if any.
-    fn commits(
+    fn record_commits(
         self: &mut Arc<Self>,
         nodes: &[Arc<Node>],
         leader: &Node,
         term: Term,
         events: &mut Events,
-    ) -> Result<(), Broken> {
+    ) -> Result<(), InvariantViolation> {
         let view = &leader.view;
         while self.last() < view.commit {
             let next = self.last().next();
             let Some(entry) = view.log.get(next) else {
-                let by = format!(
+                let detail = format!(
                     "node {} considers {next} committed, but does not have it",
                     leader.id()
                 );
-                return Err(Law::CommittedIsDurable.broken(by));
+                return Err(Invariant::CommittedIsDurable.violated(detail));
             };
             let has = |id: &NodeId| {
                 let node = nodes.iter().find(|node| node.id() == *id);
@@ -232,7 +250,7 @@ impl History {
             };
             let (c, id) = (&view.configuration, leader.id());
             let halves = majority(&c.voters, has) && majority(&c.voters_outgoing, has);
-            demand(halves, Law::CommittedIsDurable, || {
+            ensure(halves, Invariant::CommittedIsDurable, || {
                 format!(
                     "node {id} considers {} committed, but no majority of {c} has it",
                     entry.id
@@ -240,19 +258,19 @@ impl History {
             })?;
             events.add(Event::Committed);
             events.add_if(entry.id.term < term, Event::OlderTermCommitted);
-            self.commits_configuration(entry, events);
+            self.record_configuration_events(entry, events);
             let history = Arc::make_mut(self);
             history.committed.push(entry.clone());
             history.committed_in.push(term);
             for other in nodes.iter().filter(|node| node.view.role == Role::Leader) {
-                self.complete(other)?;
+                self.check_leader_completeness(other)?;
             }
         }
-        self.one_change(leader)?;
+        self.check_one_pending_change(leader)?;
         let same = |entry: &Entry| entry.id.index > view.commit || view.log.covers(entry);
-        demand(
+        ensure(
             self.committed.iter().all(same),
-            Law::StateMachineSafety,
+            Invariant::StateMachineSafety,
             || {
                 format!(
                     "node {} considers {:?} committed, but the committed entry is {:?}",
@@ -265,23 +283,23 @@ impl History {
     }
 
     /// Checks that a leader has all entries that were committed in earlier terms.
-    fn complete(&self, leader: &Node) -> Result<(), Broken> {
+    fn check_leader_completeness(&self, leader: &Node) -> Result<(), InvariantViolation> {
         let (id, term, log) = (leader.id(), leader.view.term, &leader.view.log);
         let older = self
             .committed
             .iter()
             .zip(&self.committed_in)
-            .filter(|(_, by)| **by < term);
+            .filter(|(_, detail)| **detail < term);
         let missing = older
             .map(|(entry, _)| entry)
             .find(|entry| !log.covers(entry));
-        demand(missing.is_none(), Law::LeaderCompleteness, || {
+        ensure(missing.is_none(), Invariant::LeaderCompleteness, || {
             format!("node {id} leads term {term} without {missing:?}, which is committed")
         })
     }
 
     /// Checks that a leader has at most one configuration beyond the highest commit index of any leader.
-    fn one_change(&self, leader: &Node) -> Result<(), Broken> {
+    fn check_one_pending_change(&self, leader: &Node) -> Result<(), InvariantViolation> {
         let behind = leader
             .view
             .log
@@ -291,13 +309,13 @@ impl History {
         let open = behind
             .filter(|entry| entry.kind == EntryKind::Configuration)
             .count();
-        demand(open <= 1, Law::OneChange, || {
+        ensure(open <= 1, Invariant::OneChange, || {
             let id = leader.id();
             format!("the log of leader {id} has {open} configurations that are not committed")
         })
     }
 
-    fn commits_configuration(&self, entry: &Entry, events: &mut Events) {
+    fn record_configuration_events(&self, entry: &Entry, events: &mut Events) {
         if entry.kind != EntryKind::Configuration {
             return;
         }
@@ -313,39 +331,44 @@ impl History {
         events.add_if(promoted.next().is_some(), Event::LearnerPromoted);
     }
 
-    fn snapshot(&self, id: NodeId, snapshot: &SnapshotMeta) -> Result<(), Broken> {
+    fn check_snapshot(
+        &self,
+        id: NodeId,
+        snapshot: &SnapshotMeta,
+    ) -> Result<(), InvariantViolation> {
         let last = snapshot.last;
         let entry = self.get(last.index).map(|entry| entry.id);
-        demand(entry == Some(last), Law::SnapshotIsCommitted, || {
+        ensure(entry == Some(last), Invariant::SnapshotIsCommitted, || {
             format!(
                 "the snapshot of node {id} ends at {last}, but the committed entry is {entry:?}"
             )
         })?;
         let configuration = self.configuration_at(last.index);
-        demand(
+        ensure(
             Configuration::clone(&snapshot.configuration) == configuration,
-            Law::SnapshotIsCommitted,
+            Invariant::SnapshotIsCommitted,
             || {
                 let has = &snapshot.configuration;
                 format!(
-                    "the snapshot of node {id} through {last} has {has}, but the configuration at that index is {configuration}"
+                    "the snapshot of node {id} through {last} has {has}, \
+                     but the configuration at that index is {configuration}"
                 )
             },
         )
     }
 
-    fn answered(
+    fn record_reads(
         self: &mut Arc<Self>,
         node: &Node,
         out: &Outcome,
         events: &mut Events,
-    ) -> Result<(), Broken> {
+    ) -> Result<(), InvariantViolation> {
         for (read, index) in &out.answered {
             let Some(at) = self.reads.iter().position(|(id, ..)| id == read) else {
                 continue;
             };
             let (_, asked, floor) = Arc::make_mut(self).reads.remove(at);
-            demand(*index >= floor, Law::ReadsLinearizable, || {
+            ensure(*index >= floor, Invariant::ReadsLinearizable, || {
                 format!(
                     "node {asked} answers a read at {index}, but {floor} was committed when the read arrived"
                 )

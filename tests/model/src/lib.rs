@@ -2,8 +2,9 @@
 //! `README.md` says what each model covers and what it leaves out.
 //!
 //! Read the modules in this order: [`disk`] and [`packet`] model lossy disks and a lossy network; [`node`] runs the
-//! core on them; [`history`] and [`law`] define the invariants; [`cluster`] is the model that the checker explores;
-//! [`bounds`], [`silence`] and [`scene`] limit it; [`models`] defines the five models; [`check`] runs them and reports.
+//! core on them; [`history`] and [`invariant`] define the invariants; [`cluster`] is the model that the checker
+//! explores; [`bounds`], [`drop_filter`] and [`scene`] limit it; [`models`] defines the five models; [`check`] runs
+//! them and reports.
 #![cfg_attr(test, allow(clippy::unwrap_used))]
 
 pub mod disk;
@@ -12,11 +13,11 @@ pub mod packet;
 
 pub mod node;
 
-mod doing;
+mod step;
 
-mod memo;
+mod cache;
 
-pub mod law;
+pub mod invariant;
 
 mod compare;
 
@@ -28,7 +29,7 @@ pub mod cluster;
 
 pub mod bounds;
 
-pub mod silence;
+pub mod drop_filter;
 
 pub mod scene;
 

@@ -5,20 +5,20 @@ use raft_core::membership::{Change, MemberChange};
 
 use crate::action::Action;
 use crate::bounds::Budget;
-use crate::law::Event::*;
-use crate::node::Habits;
-use crate::scene::{Forgets, Scene};
-use crate::silence::{self, Silence};
+use crate::drop_filter::{self, DropFilter};
+use crate::invariant::Event::*;
+use crate::node::NodeOptions;
+use crate::scene::{DropStale, Scene};
 
 /// The names of the models.
 pub const NAMES: [&str; 5] = ["election", "replication", "snapshot", "membership", "reads"];
 
 /// Writes are durable at once, and pre-votes are granted.
-const SYNCED: Habits = Habits {
-    syncs_at_once: true,
+const SYNC_IMMEDIATELY: NodeOptions = NodeOptions {
+    syncs_immediately: true,
     pre_votes_granted: true,
-    hasty_disks: false,
-    lies_overlooked: false,
+    disks_send_before_sync: false,
+    skips_durability_check: false,
 };
 
 /// All scenes, with small bounds if `quick`.
@@ -53,27 +53,27 @@ fn propose(id: u64) -> Action {
 }
 
 /// A prologue in which node 1 is elected and all nodes learn of it.
-fn node_1_leads() -> Vec<(Action, Silence)> {
-    vec![(campaign(1), silence::nothing)]
+fn node_1_leads() -> Vec<(Action, DropFilter)> {
+    vec![(campaign(1), drop_filter::nothing)]
 }
 
 /// Scenes for votes and pre-votes, with disks that lose unsynced writes.
 fn election(quick: bool) -> Vec<Scene> {
     let pick = |small: u8, large: u8| if quick { small } else { large };
     let votes = Scene {
-        term_max: 3,
+        max_term: 3,
         candidates: &[1, 2],
-        silence: silence::leaders,
-        forgets: Forgets::Nothing,
+        drop_filter: drop_filter::leaders,
+        drop_stale: DropStale::Nothing,
         budget: Budget {
             campaigns: pick(2, 3),
             crashes: 1,
             duplicates: 1,
             ..Budget::default()
         },
-        syncs_first_alone: true,
-        crash_keeps: true,
-        promises: vec![
+        allows_partial_sync: true,
+        crash_keeps_writes: true,
+        expected_events: vec![
             Elected,
             ElectedAgain,
             SplitVote,
@@ -86,21 +86,21 @@ fn election(quick: bool) -> Vec<Scene> {
         ..Scene::new("election", "votes and disks")
     };
     let pre_votes = Scene {
-        habits: Habits {
+        options: NodeOptions {
             pre_votes_granted: false,
-            ..SYNCED
+            ..SYNC_IMMEDIATELY
         },
-        forgets: if quick {
-            Forgets::AllStale
+        drop_stale: if quick {
+            DropStale::All
         } else {
-            Forgets::StaleAnswers
+            DropStale::Responses
         },
-        silence: silence::commits,
+        drop_filter: drop_filter::commits,
         budget: Budget {
             campaigns: 2,
             ..Budget::default()
         },
-        promises: vec![Elected, ElectedAgain, VoteRefused],
+        expected_events: vec![Elected, ElectedAgain, VoteRefused],
         ..Scene::new("election", "pre-votes")
     };
     vec![votes, pre_votes]
@@ -118,9 +118,9 @@ fn replication(quick: bool) -> Vec<Scene> {
             crashes: 1,
             ..Budget::default()
         },
-        syncs_first_alone: true,
-        crash_keeps: true,
-        promises: vec![
+        allows_partial_sync: true,
+        crash_keeps_writes: true,
+        expected_events: vec![
             Elected,
             Committed,
             LostEntries,
@@ -134,32 +134,32 @@ fn replication(quick: bool) -> Vec<Scene> {
     let rewritten = Scene {
         prologue: node_1_leads(),
         candidates: &[2],
-        silence: silence::commits,
-        forgets: Forgets::AllStale,
+        drop_filter: drop_filter::commits,
+        drop_stale: DropStale::All,
         budget: Budget {
             campaigns: 1,
             proposals: pick(1, 2),
             ..Budget::default()
         },
-        syncs_first_alone: true,
-        promises: vec![Elected, Committed, Batched, Overwritten, DurableOverwritten],
+        allows_partial_sync: true,
+        expected_events: vec![Elected, Committed, Batched, Overwritten, DurableOverwritten],
         ..Scene::new("replication", "writes behind each other")
     };
     let suffixes = Scene {
         prologue: node_1_leads(),
-        habits: SYNCED,
-        forgets: Forgets::Nothing,
+        options: SYNC_IMMEDIATELY,
+        drop_stale: DropStale::Nothing,
         candidates: &[2],
         tail_bytes_max: 0,
         append_entries_max: 1,
-        silence: silence::commits,
+        drop_filter: drop_filter::commits,
         budget: Budget {
             campaigns: 1,
             proposals: pick(1, 2),
             duplicates: 0,
             ..Budget::default()
         },
-        promises: vec![
+        expected_events: vec![
             Elected,
             DurableOverwritten,
             AppendRefused,
@@ -169,51 +169,56 @@ fn replication(quick: bool) -> Vec<Scene> {
         ..Scene::new("replication", "conflicting suffixes")
     };
     // Node 1 led term 1 and node 3 led term 2. Neither replicated its first entry.
-    let crash = |id| (Action::Crash(NodeId(id), 0), silence::leaders as Silence);
-    let mut two_led = vec![(campaign(1), silence::leaders as Silence), crash(1)];
-    two_led.extend([(campaign(3), silence::leaders as Silence), crash(3)]);
+    let crash = |id| {
+        (
+            Action::Crash(NodeId(id), 0),
+            drop_filter::leaders as DropFilter,
+        )
+    };
+    let mut two_led = vec![(campaign(1), drop_filter::leaders as DropFilter), crash(1)];
+    two_led.extend([(campaign(3), drop_filter::leaders as DropFilter), crash(3)]);
     let figure8 = Scene {
         prologue: two_led,
-        habits: SYNCED,
+        options: SYNC_IMMEDIATELY,
         candidates: &[1, 3],
         append_entries_max: 1,
-        silence: silence::commits,
-        forgets: if quick {
-            Forgets::StaleAnswers
+        drop_filter: drop_filter::commits,
+        drop_stale: if quick {
+            DropStale::Responses
         } else {
-            Forgets::Nothing
+            DropStale::Nothing
         },
         budget: Budget {
             campaigns: 2,
             ..Budget::default()
         },
-        promises: vec![
+        expected_events: vec![
             Elected,
             ElectedThrice,
             Overwritten,
             DurableOverwritten,
             OlderTermCommitted,
-            OlderTermWaits,
+            OlderTermUncommitted,
         ],
         ..Scene::new("replication", "figure 8")
     };
     let in_turn = Scene {
-        habits: SYNCED,
+        options: SYNC_IMMEDIATELY,
         candidates: &[1, 3],
         append_entries_max: 1,
-        forgets: Forgets::AllStale,
-        silence: silence::commits,
+        drop_stale: DropStale::All,
+        drop_filter: drop_filter::commits,
         budget: Budget {
             campaigns: pick(3, 4),
             ..Budget::default()
         },
-        promises: vec![
+        expected_events: vec![
             Elected,
             ElectedAgain,
             ElectedThrice,
             Overwritten,
             OlderTermCommitted,
-            OlderTermWaits,
+            OlderTermUncommitted,
         ],
         ..Scene::new("replication", "leaders in turn")
     };
@@ -225,16 +230,16 @@ fn snapshot(quick: bool) -> Vec<Scene> {
     let pick = |small: u8, large: u8| if quick { small } else { large };
     // Node 3 lacks what the others have compacted.
     let mut behind = node_1_leads();
-    behind.push((propose(1), silence::node_3));
-    behind.push((Action::TakeSnapshot(NodeId(1)), silence::node_3));
-    behind.push((propose(1), silence::node_3));
+    behind.push((propose(1), drop_filter::node_3));
+    behind.push((Action::TakeSnapshot(NodeId(1)), drop_filter::node_3));
+    behind.push((propose(1), drop_filter::node_3));
     let install = Scene {
         prologue: behind.clone(),
         candidates: &[2],
-        mortals: if quick { &[3] } else { &[1, 3] },
-        savers: &[2, 3],
-        forgets: Forgets::AllStale,
-        silence: silence::commits,
+        crashing_nodes: if quick { &[3] } else { &[1, 3] },
+        snapshot_nodes: &[2, 3],
+        drop_stale: DropStale::All,
+        drop_filter: drop_filter::commits,
         budget: Budget {
             proposals: pick(0, 1),
             crashes: 1,
@@ -242,34 +247,34 @@ fn snapshot(quick: bool) -> Vec<Scene> {
             heartbeats: 2,
             ..Budget::default()
         },
-        crash_keeps: true,
-        promises: vec![
+        crash_keeps_writes: true,
+        expected_events: vec![
             SnapshotSent,
             SnapshotLost,
             SnapshotInstalled,
             InstallLost,
             InstallKept,
-            FedAfterSnapshot,
+            AppendedAfterSnapshot,
         ],
         ..Scene::new("snapshot", "install on a disk")
     };
     // Node 3 was the first leader, and has entries that it never replicated.
-    let mut contradicts = vec![(campaign(3), silence::leaders as Silence)];
-    contradicts.push((propose(3), silence::node_3));
-    contradicts.push((propose(3), silence::node_3));
-    contradicts.push((campaign(1), silence::node_3));
-    contradicts.push((propose(1), silence::node_3));
+    let mut contradicts = vec![(campaign(3), drop_filter::leaders as DropFilter)];
+    contradicts.push((propose(3), drop_filter::node_3));
+    contradicts.push((propose(3), drop_filter::node_3));
+    contradicts.push((campaign(1), drop_filter::node_3));
+    contradicts.push((propose(1), drop_filter::node_3));
     let conflict = Scene {
         prologue: contradicts,
-        habits: SYNCED,
+        options: SYNC_IMMEDIATELY,
         candidates: &[2, 3],
-        savers: &[1, 2],
-        forgets: if quick {
-            Forgets::AllStale
+        snapshot_nodes: &[1, 2],
+        drop_stale: if quick {
+            DropStale::All
         } else {
-            Forgets::Nothing
+            DropStale::Nothing
         },
-        silence: silence::commits,
+        drop_filter: drop_filter::commits,
         budget: Budget {
             campaigns: 1,
             proposals: pick(0, 1),
@@ -277,27 +282,27 @@ fn snapshot(quick: bool) -> Vec<Scene> {
             heartbeats: 1,
             ..Budget::default()
         },
-        promises: vec![Compacted, SnapshotSent, SnapshotInstalled, SnapshotReplaced],
+        expected_events: vec![Compacted, SnapshotSent, SnapshotInstalled, SnapshotReplaced],
         ..Scene::new("snapshot", "against a conflicting log")
     };
     // Node 3 lacks an entry that the leader no longer has in memory, but on its disk.
     let mut on_disk = node_1_leads();
-    on_disk.push((propose(1), silence::node_3));
+    on_disk.push((propose(1), drop_filter::node_3));
     let under_way = Scene {
         prologue: on_disk,
-        savers: if quick { &[1] } else { &[1, 2] },
-        habits: SYNCED,
+        snapshot_nodes: if quick { &[1] } else { &[1, 2] },
+        options: SYNC_IMMEDIATELY,
         candidates: &[2],
         tail_bytes_max: 0,
         append_entries_max: 1,
-        forgets: Forgets::AllStale,
+        drop_stale: DropStale::All,
         budget: Budget {
             proposals: pick(0, 1),
             snapshots: 1,
             heartbeats: 2,
             ..Budget::default()
         },
-        promises: vec![
+        expected_events: vec![
             Compacted,
             ReadFromDisk,
             ReadCompacted,
@@ -317,10 +322,10 @@ fn membership(quick: bool) -> Vec<Scene> {
         nodes: 4,
         prologue: node_1_leads(),
         candidates: &[2],
-        mortals: &[1],
-        silence: silence::commits,
-        habits: SYNCED,
-        forgets: Forgets::AllStale,
+        crashing_nodes: &[1],
+        drop_filter: drop_filter::commits,
+        options: SYNC_IMMEDIATELY,
+        drop_stale: DropStale::All,
         budget: Budget {
             campaigns: 1,
             changes: pick(1, 2),
@@ -331,16 +336,16 @@ fn membership(quick: bool) -> Vec<Scene> {
             Change::Simple(vec![add(NodeId(4))]),
             Change::Simple(vec![remove(NodeId(1))]),
         ],
-        promises: vec![VoterAdded, ChangeRolledBack, LeaderRemoved, ElectedAgain],
+        expected_events: vec![VoterAdded, ChangeRolledBack, LeaderRemoved, ElectedAgain],
         ..Scene::new("membership", "one at a time")
     };
     let joint = Scene {
         nodes: 4,
         prologue: node_1_leads(),
         candidates: &[2],
-        habits: SYNCED,
-        forgets: Forgets::AllStale,
-        silence: silence::commits,
+        options: SYNC_IMMEDIATELY,
+        drop_stale: DropStale::All,
+        drop_filter: drop_filter::commits,
         budget: Budget {
             campaigns: 1,
             changes: pick(1, 2),
@@ -354,7 +359,7 @@ fn membership(quick: bool) -> Vec<Scene> {
             },
             Change::LeaveJoint,
         ],
-        promises: vec![
+        expected_events: vec![
             JointCommitted,
             JointElected,
             JointLeft,
@@ -367,9 +372,9 @@ fn membership(quick: bool) -> Vec<Scene> {
         voters: &[1, 2],
         prologue: node_1_leads(),
         candidates: if quick { &[2] } else { &[2, 3] },
-        mortals: &[1, 2],
-        habits: SYNCED,
-        forgets: Forgets::AllStale,
+        crashing_nodes: &[1, 2],
+        options: SYNC_IMMEDIATELY,
+        drop_stale: DropStale::All,
         budget: Budget {
             campaigns: 1,
             changes: 1,
@@ -379,7 +384,12 @@ fn membership(quick: bool) -> Vec<Scene> {
             ..Budget::default()
         },
         changes: vec![Change::Simple(vec![MemberChange::Join(NodeId(3))])],
-        promises: vec![LearnerPromoted, UnawareVote, VoterAdded, ElectedAgain],
+        expected_events: vec![
+            LearnerPromoted,
+            VoteBeforeKnownPromotion,
+            VoterAdded,
+            ElectedAgain,
+        ],
         ..Scene::new("membership", "learner")
     };
     vec![simple, joint, learner]
@@ -389,28 +399,33 @@ fn membership(quick: bool) -> Vec<Scene> {
 fn reads(quick: bool) -> Vec<Scene> {
     let pick = |small: u8, large: u8| if quick { small } else { large };
     let mut begun = node_1_leads();
-    begun.push((propose(1), silence::nothing));
+    begun.push((propose(1), drop_filter::nothing));
     let index = Scene {
         prologue: begun.clone(),
-        habits: SYNCED,
+        options: SYNC_IMMEDIATELY,
         candidates: &[2],
         readers: &[1, 3],
-        forgets: Forgets::AllStale,
-        silence: silence::commits,
+        drop_stale: DropStale::All,
+        drop_filter: drop_filter::commits,
         budget: Budget {
             campaigns: 1,
             proposals: 1,
             reads: pick(1, 2),
             ..Budget::default()
         },
-        promises: vec![ReadByLeader, ReadByFollower, ReadInLaterTerm, ReadOfDeposed],
+        expected_events: vec![
+            ReadByLeader,
+            ReadByFollower,
+            ReadInLaterTerm,
+            ReadOnDeposedLeader,
+        ],
         ..Scene::new("reads", "read index")
     };
     let crash = Scene {
         prologue: begun.clone(),
-        habits: SYNCED,
+        options: SYNC_IMMEDIATELY,
         readers: if quick { &[3] } else { &[2, 3] },
-        mortals: &[3],
+        crashing_nodes: &[3],
         budget: Budget {
             proposals: pick(1, 0),
             reads: 2,
@@ -418,20 +433,20 @@ fn reads(quick: bool) -> Vec<Scene> {
             duplicates: pick(0, 1),
             ..Budget::default()
         },
-        silence: silence::commits,
-        promises: vec![ReadByFollower],
+        drop_filter: drop_filter::commits,
+        expected_events: vec![ReadByFollower],
         ..Scene::new("reads", "a reader that crashes")
     };
     let transfer = Scene {
         prologue: begun,
-        habits: SYNCED,
+        options: SYNC_IMMEDIATELY,
         candidates: &[],
         readers: &[1, 2],
-        forgets: Forgets::AllStale,
-        silence: if quick {
-            silence::commits
+        drop_stale: DropStale::All,
+        drop_filter: if quick {
+            drop_filter::commits
         } else {
-            silence::nothing
+            drop_filter::nothing
         },
         budget: Budget {
             proposals: 1,
@@ -439,7 +454,7 @@ fn reads(quick: bool) -> Vec<Scene> {
             reads: 1,
             ..Budget::default()
         },
-        promises: vec![
+        expected_events: vec![
             TimeoutNow,
             TransferVote,
             ElectedAgain,

@@ -1,7 +1,7 @@
 //! One node: the production core, a disk, and the state that the core's caller would keep.
 //!
 //! A step depends only on the node and the input, so it is computed once and shared by all cluster states in which it
-//! occurs (see `memo`). Its [`Outcome`] is its effect on the rest of the cluster.
+//! occurs (see `cache`). Its [`Outcome`] is its effect on the rest of the cluster.
 
 use std::any::Any;
 use std::hash::{Hash, Hasher};
@@ -15,26 +15,26 @@ use raft_core::{
 use sim::Log;
 
 use crate::disk::Disk;
-use crate::doing::Doing;
-use crate::law::{Broken, Events, Law};
+use crate::invariant::{Events, Invariant, InvariantViolation};
 use crate::packet::{Packet, digest};
+use crate::step::StepRunner;
 
 /// Shortcuts and injected bugs that apply to all nodes of a scene.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Habits {
+pub struct NodeOptions {
     /// Writes are durable at the end of the step that began them.
-    pub syncs_at_once: bool,
+    pub syncs_immediately: bool,
     /// Every pre-vote is granted at once, so any node can start an election at any time.
     pub pre_votes_granted: bool,
-    /// See [`Disk::hasty`].
-    pub hasty_disks: bool,
+    /// See [`Disk::sends_before_sync`].
+    pub disks_send_before_sync: bool,
     /// Skips the check that messages report only durable state, so that tests can see the consequences of that bug.
-    pub lies_overlooked: bool,
+    pub skips_durability_check: bool,
 }
 
 /// An input to one node of the model.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub enum Happening {
+pub enum NodeInput {
     /// A packet arrives.
     Receive(Packet),
     /// The core receives an input that is not a message.
@@ -51,7 +51,7 @@ pub enum Happening {
 
 /// The state of a node that the invariants need, computed once per step.
 #[derive(Clone, Debug)]
-pub struct View {
+pub struct NodeView {
     /// The node's current role.
     pub role: Role,
     /// The node's current term, which may not be durable yet.
@@ -80,7 +80,7 @@ pub struct Node {
     /// The pending reads of the log: request, first index, last index and byte limit.
     pub reads: Vec<(RequestId, LogIndex, LogIndex, usize)>,
     /// A summary of `raft` and `disk` for the invariants.
-    pub view: View,
+    pub view: NodeView,
     pub(crate) config: Config,
     digest: u64,
 }
@@ -115,7 +115,7 @@ pub struct Outcome {
     /// The events that the step caused.
     pub events: Events,
     /// The violation, if the step violated an invariant.
-    pub broken: Option<Broken>,
+    pub violated_invariant: Option<InvariantViolation>,
 }
 
 impl Node {
@@ -123,11 +123,11 @@ impl Node {
     ///
     /// # Errors
     /// The core rejects the configuration or the recovered state.
-    pub fn start(config: Config, disk: Disk) -> Result<Self, Broken> {
+    pub fn start(config: Config, disk: Disk) -> Result<Self, InvariantViolation> {
         let raft = Raft::new(config.clone(), disk.recover());
-        let raft = raft.map_err(|error| Law::Invariants.broken(error))?;
+        let raft = raft.map_err(|error| Invariant::Invariants.violated(error))?;
         let applied = disk.snapshot_last().index;
-        let view = View::of(&raft, &disk);
+        let view = NodeView::of(&raft, &disk);
         let mut node = Self {
             raft,
             disk,
@@ -137,7 +137,7 @@ impl Node {
             config,
             digest: 0,
         };
-        node.settle();
+        node.refresh_view();
         Ok(node)
     }
 
@@ -153,9 +153,9 @@ impl Node {
         self.digest
     }
 
-    /// Computes the outcome of `happening` without changing this node.
+    /// Computes the outcome of `node_input` without changing this node.
     #[must_use]
-    pub fn step(&self, happening: &Happening, habits: &Habits) -> Outcome {
+    pub fn step(&self, node_input: &NodeInput, options: &NodeOptions) -> Outcome {
         let out = Outcome {
             node: Arc::new(self.clone()),
             packets: Vec::new(),
@@ -164,32 +164,32 @@ impl Node {
             answered: Vec::new(),
             failed: Vec::new(),
             events: Events::default(),
-            broken: None,
+            violated_invariant: None,
         };
-        let mut doing = Doing {
+        let mut step = StepRunner {
             node: self.clone(),
-            habits,
+            options,
             pre_votes: Vec::new(),
             out,
         };
         let done = catch_unwind(AssertUnwindSafe(|| {
-            doing.happen(happening).and_then(|()| doing.finish())?;
-            doing.node.settle();
+            step.handle(node_input).and_then(|()| step.finish())?;
+            step.node.refresh_view();
             Ok(())
         }));
-        doing.out.broken = match done {
+        step.out.violated_invariant = match done {
             Ok(result) => result.err(),
-            Err(panic) => Some(Law::NoPanic.broken(words_of(&*panic))),
+            Err(panic) => Some(Invariant::NoPanic.violated(panic_message(&*panic))),
         };
-        if doing.out.broken.is_none() {
-            doing.look_back(self);
+        if step.out.violated_invariant.is_none() {
+            step.record_events(self);
         }
-        doing.out.node = Arc::new(doing.node);
-        doing.out
+        step.out.node = Arc::new(step.node);
+        step.out
     }
 
-    fn settle(&mut self) {
-        self.view = View::of(&self.raft, &self.disk);
+    fn refresh_view(&mut self) {
+        self.view = NodeView::of(&self.raft, &self.disk);
         self.digest = digest(&(
             &self.raft,
             &self.disk,
@@ -201,7 +201,7 @@ impl Node {
 }
 
 /// Returns the message of a panic.
-fn words_of(panic: &(dyn Any + Send)) -> String {
+fn panic_message(panic: &(dyn Any + Send)) -> String {
     let owned = panic.downcast_ref::<String>().cloned();
     let fixed = || {
         panic
@@ -211,7 +211,7 @@ fn words_of(panic: &(dyn Any + Send)) -> String {
     owned.or_else(fixed).unwrap_or_default()
 }
 
-impl View {
+impl NodeView {
     fn of(raft: &Raft, disk: &Disk) -> Self {
         let status = raft.status();
         Self {

@@ -10,7 +10,7 @@ use std::sync::Arc;
 
 use raft_core::{DurableMessage, Envelope, InstallSnapshot, Message, NodeId, OpenMessage, Term};
 
-use crate::scene::Forgets;
+use crate::scene::DropStale;
 
 /// Returns a 64-bit hash that stands in for a value. A collision is as unlikely as one of the checker's own
 /// fingerprints.
@@ -22,7 +22,7 @@ pub(crate) fn digest(value: &impl Hash) -> u64 {
 
 /// The content of a packet.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub enum Body {
+pub enum PacketBody {
     /// A Raft message with its sender and receiver.
     Message(Envelope),
     /// A snapshot file with its `InstallSnapshot` message.
@@ -35,7 +35,7 @@ pub enum Body {
         message: InstallSnapshot,
     },
     /// The transport reports the result of a snapshot transfer to the sender.
-    Sent {
+    SnapshotResult {
         /// The sender of the snapshot.
         to: NodeId,
         /// The receiver of the snapshot.
@@ -49,7 +49,7 @@ pub enum Body {
 #[derive(Clone, PartialEq, Eq)]
 pub struct Packet {
     digest: u64,
-    body: Arc<Body>,
+    body: Arc<PacketBody>,
 }
 
 impl Hash for Packet {
@@ -61,7 +61,7 @@ impl Hash for Packet {
 impl Packet {
     /// Creates a packet and computes its digest.
     #[must_use]
-    pub fn new(body: Body) -> Self {
+    pub fn new(body: PacketBody) -> Self {
         Self {
             digest: digest(&body),
             body: Arc::new(body),
@@ -72,12 +72,12 @@ impl Packet {
     #[must_use]
     pub fn message(from: NodeId, to: NodeId, message: impl Into<Message>) -> Self {
         let message = message.into();
-        Self::new(Body::Message(Envelope { from, to, message }))
+        Self::new(PacketBody::Message(Envelope { from, to, message }))
     }
 
     /// Returns the content of the packet.
     #[must_use]
-    pub fn body(&self) -> &Body {
+    pub fn body(&self) -> &PacketBody {
         &self.body
     }
 
@@ -85,8 +85,8 @@ impl Packet {
     #[must_use]
     pub fn to(&self) -> NodeId {
         match &*self.body {
-            Body::Message(envelope) => envelope.to,
-            Body::Snapshot { to, .. } | Body::Sent { to, .. } => *to,
+            PacketBody::Message(envelope) => envelope.to,
+            PacketBody::Snapshot { to, .. } | PacketBody::SnapshotResult { to, .. } => *to,
         }
     }
 
@@ -94,16 +94,16 @@ impl Packet {
     #[must_use]
     pub fn from(&self) -> NodeId {
         match &*self.body {
-            Body::Message(envelope) => envelope.from,
-            Body::Snapshot { from, .. } => *from,
-            Body::Sent { peer, .. } => *peer,
+            PacketBody::Message(envelope) => envelope.from,
+            PacketBody::Snapshot { from, .. } => *from,
+            PacketBody::SnapshotResult { peer, .. } => *peer,
         }
     }
 
-    /// Whether `forgets` drops this packet, given that its receiver's durable term is `durable`.
+    /// Whether `drop_stale` drops this packet, given that its receiver's durable term is `durable`.
     #[must_use]
-    pub fn is_spent(&self, durable: Term, forgets: Forgets) -> bool {
-        let Body::Message(Envelope { message, .. }) = &*self.body else {
+    pub fn is_stale(&self, durable: Term, drop_stale: DropStale) -> bool {
+        let PacketBody::Message(Envelope { message, .. }) = &*self.body else {
             return false;
         };
         let answer = match message {
@@ -117,10 +117,10 @@ impl Packet {
             ),
         };
         message.term() < durable
-            && match forgets {
-                Forgets::Nothing => false,
-                Forgets::StaleAnswers => answer,
-                Forgets::AllStale => true,
+            && match drop_stale {
+                DropStale::Nothing => false,
+                DropStale::Responses => answer,
+                DropStale::All => true,
             }
     }
 }
@@ -128,17 +128,17 @@ impl Packet {
 impl fmt::Debug for Packet {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match &*self.body {
-            Body::Message(Envelope { from, to, message }) => {
+            PacketBody::Message(Envelope { from, to, message }) => {
                 write!(f, "{from}->{to} {}", sim::format_message(message))
             }
-            Body::Snapshot { from, to, message } => {
+            PacketBody::Snapshot { from, to, message } => {
                 let (last, term) = (message.snapshot.last, message.term);
                 write!(
                     f,
                     "{from}->{to} InstallSnapshot t{term} through {last}, with its file"
                 )
             }
-            Body::Sent { to, peer, arrived } => {
+            PacketBody::SnapshotResult { to, peer, arrived } => {
                 let result = if *arrived { "reached" } else { "did not reach" };
                 write!(
                     f,
@@ -170,9 +170,9 @@ impl Network {
         self.0.retain(|p| p.digest != packet.digest);
     }
 
-    /// Removes all packets for which `spent` returns `true`.
-    pub(crate) fn forget(&mut self, spent: impl Fn(&Packet) -> bool) {
-        self.0.retain(|p| !spent(p));
+    /// Removes all packets for which `should_drop` returns `true`.
+    pub(crate) fn remove_if(&mut self, should_drop: impl Fn(&Packet) -> bool) {
+        self.0.retain(|p| !should_drop(p));
     }
 
     /// Iterates over the packets in the order of their digests.

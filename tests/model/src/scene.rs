@@ -10,20 +10,20 @@ use crate::action::Action;
 use crate::bounds::Budget;
 use crate::cluster::State;
 use crate::disk::Disk;
-use crate::law::{Broken, Event};
-use crate::node::{Habits, Node};
-use crate::packet::Body;
-use crate::silence::{self, Silence};
+use crate::drop_filter::{self, DropFilter};
+use crate::invariant::{Event, InvariantViolation};
+use crate::node::{Node, NodeOptions};
+use crate::packet::PacketBody;
 
 /// Which messages a scene drops from the network once their receiver has durably entered a later term.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Forgets {
+pub enum DropStale {
     /// None, so the scene also checks that the core ignores stale messages.
     Nothing,
     /// Responses, which have an effect only in their own term.
-    StaleAnswers,
+    Responses,
     /// Requests too. Their senders then do not learn the new term from a rejection.
-    AllStale,
+    All,
 }
 
 /// See the [module](self).
@@ -42,25 +42,25 @@ pub struct Scene {
     /// The nodes whose election timers may expire.
     pub candidates: &'static [u64],
     /// The nodes that may crash.
-    pub mortals: &'static [u64],
+    pub crashing_nodes: &'static [u64],
     /// The nodes that may take snapshots.
-    pub savers: &'static [u64],
+    pub snapshot_nodes: &'static [u64],
     /// The nodes on which clients may read.
     pub readers: &'static [u64],
     /// A node in this term or a later one starts no election.
-    pub term_max: u64,
+    pub max_term: u64,
     /// How often each kind of action may happen.
     pub budget: Budget,
     /// Shortcuts and injected bugs that apply to all nodes.
-    pub habits: Habits,
+    pub options: NodeOptions,
     /// Whether the first of several pending writes may become durable alone.
-    pub syncs_first_alone: bool,
+    pub allows_partial_sync: bool,
     /// Whether a crash may keep writes that were pending.
-    pub crash_keeps: bool,
+    pub crash_keeps_writes: bool,
     /// Which messages of older terms are dropped.
-    pub forgets: Forgets,
+    pub drop_stale: DropStale,
     /// Selects the packets that are always lost.
-    pub silence: Silence,
+    pub drop_filter: DropFilter,
     /// Bytes of entries that a leader keeps in memory for its followers.
     pub tail_bytes_max: usize,
     /// The maximum number of entries in one AppendEntries.
@@ -68,9 +68,9 @@ pub struct Scene {
     /// The membership changes that a leader may be asked to make.
     pub changes: Vec<Change>,
     /// The actions that produce the initial state. Each runs to completion, without the packets that its filter drops.
-    pub prologue: Vec<(Action, Silence)>,
+    pub prologue: Vec<(Action, DropFilter)>,
     /// The events that must each occur in at least one state.
-    pub promises: Vec<Event>,
+    pub expected_events: Vec<Event>,
 }
 
 impl Scene {
@@ -84,24 +84,24 @@ impl Scene {
             nodes: 3,
             voters: &[1, 2, 3],
             candidates: &[1, 2, 3],
-            mortals: &[1, 2, 3],
-            savers: &[1, 2, 3],
+            crashing_nodes: &[1, 2, 3],
+            snapshot_nodes: &[1, 2, 3],
             readers: &[1, 2, 3],
-            term_max: 9,
+            max_term: 9,
             budget: Budget::default(),
-            habits: Habits {
+            options: NodeOptions {
                 pre_votes_granted: true,
-                ..Habits::default()
+                ..NodeOptions::default()
             },
-            syncs_first_alone: false,
-            crash_keeps: false,
-            forgets: Forgets::StaleAnswers,
-            silence: silence::nothing,
+            allows_partial_sync: false,
+            crash_keeps_writes: false,
+            drop_stale: DropStale::Responses,
+            drop_filter: drop_filter::nothing,
             tail_bytes_max: 1 << 20,
             append_entries_max: 512,
             changes: Vec::new(),
             prologue: Vec::new(),
-            promises: Vec::new(),
+            expected_events: Vec::new(),
         }
     }
 
@@ -112,7 +112,7 @@ impl Scene {
     }
 
     /// Creates the nodes, with empty disks.
-    pub(crate) fn nodes(&self) -> impl Iterator<Item = Result<Node, Broken>> {
+    pub(crate) fn nodes(&self) -> impl Iterator<Item = Result<Node, InvariantViolation>> {
         (1..=self.nodes).map(|id| {
             let mut config = Config::new(NodeId(id), []);
             if self.voters.contains(&id) {
@@ -127,7 +127,7 @@ impl Scene {
             config.tail_bytes_max = self.tail_bytes_max;
             config.append_entries_max = self.append_entries_max;
             let disk = Disk {
-                hasty: self.habits.hasty_disks,
+                sends_before_sync: self.options.disks_send_before_sync,
                 ..Disk::default()
             };
             Node::start(config, disk)
@@ -135,7 +135,7 @@ impl Scene {
     }
 
     /// Returns the next action that completes a step of the prologue: syncs first, then log reads, then messages.
-    pub(crate) fn settles(&self, state: &State) -> Option<Action> {
+    pub(crate) fn next_pending_action(&self, state: &State) -> Option<Action> {
         let sync = state
             .nodes
             .iter()
@@ -151,8 +151,8 @@ impl Scene {
     pub(crate) fn actions(&self, state: &State, actions: &mut Vec<Action>) {
         for packet in state.network.iter() {
             actions.push(Action::Deliver(packet.clone()));
-            let file = matches!(packet.body(), Body::Snapshot { .. });
-            let message = matches!(packet.body(), Body::Message(_));
+            let file = matches!(packet.body(), PacketBody::Snapshot { .. });
+            let message = matches!(packet.body(), PacketBody::Message(_));
             if state.budget.duplicates > 0 && message {
                 actions.push(Action::Duplicate(packet.clone()));
             }
@@ -161,36 +161,36 @@ impl Scene {
             }
         }
         for node in &state.nodes {
-            self.storage(state, node, actions);
-            self.timers(state, node, actions);
-            self.operators(state, node, actions);
+            self.add_storage_actions(state, node, actions);
+            self.add_timer_actions(state, node, actions);
+            self.add_request_actions(state, node, actions);
         }
     }
 
-    fn storage(&self, state: &State, node: &Node, actions: &mut Vec<Action>) {
+    fn add_storage_actions(&self, state: &State, node: &Node, actions: &mut Vec<Action>) {
         let (id, pending, left) = (node.id(), node.disk.pending.len(), &state.budget);
         if pending > 0 {
             actions.push(Action::Sync(id, pending));
         }
-        if pending > 1 && self.syncs_first_alone {
+        if pending > 1 && self.allows_partial_sync {
             actions.push(Action::Sync(id, 1));
         }
-        if left.crashes > 0 && self.mortals.contains(&id.0) {
-            let kept = if self.crash_keeps { pending } else { 0 };
+        if left.crashes > 0 && self.crashing_nodes.contains(&id.0) {
+            let kept = if self.crash_keeps_writes { pending } else { 0 };
             actions.extend((0..=kept).map(|keep| Action::Crash(id, keep)));
         }
         if !node.reads.is_empty() {
             actions.push(Action::AnswerRead(id));
         }
         let newer = node.applied > node.disk.snapshot_last().index;
-        if left.snapshots > 0 && newer && self.savers.contains(&id.0) {
+        if left.snapshots > 0 && newer && self.snapshot_nodes.contains(&id.0) {
             actions.push(Action::TakeSnapshot(id));
         }
     }
 
-    fn timers(&self, state: &State, node: &Node, actions: &mut Vec<Action>) {
+    fn add_timer_actions(&self, state: &State, node: &Node, actions: &mut Vec<Action>) {
         let (id, left, leads) = (node.id(), &state.budget, node.view.role == Role::Leader);
-        let elects = node.view.term < Term(self.term_max) && self.candidates.contains(&id.0);
+        let elects = node.view.term < Term(self.max_term) && self.candidates.contains(&id.0);
         if left.campaigns > 0 && elects && !leads {
             actions.push(Action::Campaign(id));
         }
@@ -199,7 +199,7 @@ impl Scene {
         }
     }
 
-    fn operators(&self, state: &State, node: &Node, actions: &mut Vec<Action>) {
+    fn add_request_actions(&self, state: &State, node: &Node, actions: &mut Vec<Action>) {
         let (id, left, leads) = (node.id(), &state.budget, node.view.role == Role::Leader);
         if left.reads > 0 && self.readers.contains(&id.0) {
             actions.push(Action::Read(id));
@@ -213,7 +213,7 @@ impl Scene {
         if left.changes > 0 {
             actions.extend((0..self.changes.len()).map(|which| Action::Change(id, which)));
         }
-        if left.transfers > 0 && node.view.term < Term(self.term_max) {
+        if left.transfers > 0 && node.view.term < Term(self.max_term) {
             let others = node
                 .view
                 .configuration

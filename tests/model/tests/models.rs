@@ -1,9 +1,9 @@
 //! Runs the models with very small bounds, and checks that they can detect the violations they look for.
 
 use model::check::{Report, run};
-use model::law::Event;
+use model::invariant::Event;
 use model::models;
-use model::node::Habits;
+use model::node::NodeOptions;
 use model::scene::Scene;
 
 fn scene(model: &str, name: &str) -> Scene {
@@ -12,14 +12,14 @@ fn scene(model: &str, name: &str) -> Scene {
     found.remove(0)
 }
 
-fn votes(habits: Habits) -> Scene {
+fn election_scene(options: NodeOptions) -> Scene {
     Scene {
-        habits,
+        options,
         ..scene("election", "votes and disks")
     }
 }
 
-fn broken(report: &Report) -> &str {
+fn violated_invariant(report: &Report) -> &str {
     report
         .violation
         .as_ref()
@@ -27,7 +27,7 @@ fn broken(report: &Report) -> &str {
 }
 
 #[test]
-fn small_bounds_of_all_models_hold() {
+fn all_models_pass_with_small_bounds() {
     let mut all = models::scenes(true);
     for scene in &mut all {
         let budget = &mut scene.budget;
@@ -38,19 +38,19 @@ fn small_bounds_of_all_models_hold() {
         budget.proposals = budget.proposals.min(1);
         budget.changes = budget.changes.min(1);
         budget.duplicates = 0;
-        scene.promises.clear();
-        scene.forgets = model::scene::Forgets::AllStale;
+        scene.expected_events.clear();
+        scene.drop_stale = model::scene::DropStale::All;
     }
     for scene in all {
         let report = run(scene);
-        assert!(report.is_good(), "{report:?}");
+        assert!(report.has_passed(), "{report:?}");
         assert!(report.states > 10, "{report:?}");
     }
 }
 
 /// Two runs visit the same states.
 #[test]
-fn counts_are_the_same_twice() {
+fn state_counts_are_deterministic() {
     let counts = [(); 2].map(|()| {
         let report = run(scene("reads", "read index"));
         (report.states, report.visits, report.depth)
@@ -62,14 +62,14 @@ fn counts_are_the_same_twice() {
 /// votes again in the same term (Raft §5.2).
 #[test]
 fn a_disk_that_answers_before_it_syncs_votes_twice() {
-    let habits = Habits {
-        hasty_disks: true,
-        lies_overlooked: true,
+    let options = NodeOptions {
+        disks_send_before_sync: true,
+        skips_durability_check: true,
         pre_votes_granted: true,
-        ..Habits::default()
+        ..NodeOptions::default()
     };
-    let report = run(votes(habits));
-    assert_eq!(broken(&report), "one-vote", "{report:?}");
+    let report = run(election_scene(options));
+    assert_eq!(violated_invariant(&report), "one-vote", "{report:?}");
     let path = report
         .violation
         .map(|violation| violation.path)
@@ -83,30 +83,33 @@ fn a_disk_that_answers_before_it_syncs_votes_twice() {
 
 /// Comparing each message with its sender's disk finds the same bug without a crash.
 #[test]
-fn a_disk_that_answers_before_it_syncs_is_caught_in_the_act() {
-    let habits = Habits {
-        hasty_disks: true,
+fn sending_before_the_sync_violates_durability() {
+    let options = NodeOptions {
+        disks_send_before_sync: true,
         pre_votes_granted: true,
-        ..Habits::default()
+        ..NodeOptions::default()
     };
-    assert_eq!(broken(&run(votes(habits))), "durable-before-said");
+    assert_eq!(
+        violated_invariant(&run(election_scene(options))),
+        "durable-before-said"
+    );
 }
 
 /// A scene fails if one of its expected events never occurs.
 #[test]
-fn what_is_promised_and_not_reached_is_a_failure() {
+fn an_unreached_expected_event_fails_the_check() {
     let mut scene = scene("replication", "figure 8");
     scene.budget.campaigns = 1;
-    scene.promises = vec![Event::Elected, Event::SnapshotInstalled];
+    scene.expected_events = vec![Event::Elected, Event::SnapshotInstalled];
     let report = run(scene);
     assert!(
-        !report.is_good() && report.violation.is_none(),
+        !report.has_passed() && report.violation.is_none(),
         "{report:?}"
     );
     let missed: Vec<_> = report
         .properties
         .iter()
-        .filter(|verdict| !verdict.good)
+        .filter(|verdict| !verdict.passed)
         .collect();
     assert_eq!(missed.len(), 1, "{missed:?}");
 }

@@ -14,10 +14,10 @@ use crate::machine::Machine;
 use crate::world::{TIMEOUT, World};
 
 /// How long after its deadline a node that is not paused may still answer.
-const SLACK: Duration = Duration::from_millis(500);
+const ANSWER_GRACE_PERIOD: Duration = Duration::from_millis(500);
 
 /// A request that has no answer yet.
-pub(crate) struct Waiting {
+pub(crate) struct PendingRequest {
     what: &'static str,
     deadline: Duration,
     /// Checks the answer if it has arrived, and returns whether it has.
@@ -27,7 +27,7 @@ pub(crate) struct Waiting {
 impl World {
     /// Sends a request to a node, which must answer within `timeout`. Returns `false` if the node does not run or is
     /// paused. `check` receives the answer, and must not call a node.
-    pub(crate) fn ask<R: 'static>(
+    pub(crate) fn send_request<R: 'static>(
         &mut self,
         at: usize,
         (what, timeout): (&'static str, Duration),
@@ -37,7 +37,7 @@ impl World {
         if self.is_paused(at) {
             return false;
         }
-        let Some(mut answer) = self.with(at, request) else {
+        let Some(mut answer) = self.with_node(at, request) else {
             return false;
         };
         let mut check = Some(check);
@@ -54,34 +54,36 @@ impl World {
             true
         });
         let deadline = self.queue.now() + timeout;
-        self.hosts[at].waiting.push(Waiting {
+        self.hosts[at].waiting.push(PendingRequest {
             what,
             deadline,
             poll,
         });
-        self.hear(at);
+        self.poll_answers(at);
         true
     }
 
     /// Receives and checks the answers of this node to its callers.
-    pub(crate) fn hear(&mut self, at: usize) {
+    pub(crate) fn poll_answers(&mut self, at: usize) {
         let mut waiting = std::mem::take(&mut self.hosts[at].waiting);
         waiting.retain_mut(|waiting| !(waiting.poll)(self));
         self.hosts[at].waiting = waiting;
     }
 
     /// Reports a violation if this node should have answered a request by now.
-    pub(crate) fn look_for_late(&mut self, at: usize) {
+    pub(crate) fn check_answer_deadlines(&mut self, at: usize) {
         let (host, now) = (&self.hosts[at], self.queue.now());
-        let is_late = |waiting: &&Waiting| waiting.deadline.max(host.excused_until) + SLACK < now;
-        if let Some(Waiting { what, .. }) = host.waiting.iter().find(is_late) {
+        let is_late = |waiting: &&PendingRequest| {
+            waiting.deadline.max(host.deadlines_suspended_until) + ANSWER_GRACE_PERIOD < now
+        };
+        if let Some(PendingRequest { what, .. }) = host.waiting.iter().find(is_late) {
             self.fail(format!("answered: n{at} has not answered {what} in time"));
         }
     }
 
     /// Proposes some commands on a random node, or reads there.
-    pub(crate) fn call(&mut self) {
-        let at = self.any();
+    pub(crate) fn propose_or_read(&mut self) {
+        let at = self.random_host();
         if self.random.permille(350) {
             return self.read(at);
         }
@@ -123,7 +125,7 @@ impl World {
     ) {
         let leader = self.leader;
         let request = |node: &mut Node, now| node.propose(now, message);
-        self.ask(
+        self.send_request(
             at,
             ("a proposal", timeout),
             request,
@@ -139,14 +141,14 @@ impl World {
                         }
                     }
                     Err(error) if error.is_certainly_not_applied() => {
-                        world.history.get().never(command);
+                        world.history.get().record_not_applied(command);
                         world.counts.add(match error {
                             ProposeError::Busy => Event::Busy,
                             _ => Event::NotApplied,
                         });
                     }
                     Err(_) => {
-                        world.unknown.push(command);
+                        world.unknown_outcomes.push(command);
                         world.counts.add(Event::Unknown);
                     }
                 }
@@ -157,7 +159,7 @@ impl World {
 
     /// Checks the index and response that a caller received for its committed command.
     pub(crate) fn committed(&mut self, command: Command, committed: &Committed) {
-        let place = self.history.get().place_of(command);
+        let place = self.history.get().position_of(command);
         let response = committed.response.first_chunk().copied();
         let told = response.map(|bytes| (u64::from_be_bytes(bytes), committed.index.0));
         if place.is_none() || place != told {
@@ -165,15 +167,15 @@ impl World {
                 "outcome-true: the caller of command {command} was told {told:?}, but it is at {place:?}"
             ));
         }
-        self.known = self.known.max(place.map_or(0, |(place, _)| place));
+        self.min_read_count = self.min_read_count.max(place.map_or(0, |(place, _)| place));
         self.counts.add(Event::Committed);
     }
 
     /// Reads the number of applied commands on a node, and checks that the result is not stale.
     pub(crate) fn read(&mut self, at: usize) {
-        let least = self.known;
+        let least = self.min_read_count;
         let request = |node: &mut Node, now| node.read(now, Read::new(Machine::count));
-        self.ask(at, ("a read", TIMEOUT), request, move |world, result| {
+        self.send_request(at, ("a read", TIMEOUT), request, move |world, result| {
             let Ok(ReadValue { value, .. }) = result else {
                 return world.counts.add(Event::ReadFailed);
             };
@@ -182,7 +184,7 @@ impl World {
                     "read-fresh: n{at} read {value} commands, but {least} were known before"
                 ));
             }
-            world.known = world.known.max(value);
+            world.min_read_count = world.min_read_count.max(value);
             world.counts.add(match world.leader == Some(at) {
                 true => Event::ReadOnLeader,
                 false => Event::ReadOnFollower,

@@ -7,8 +7,8 @@ use raft_net::simulation::handshake;
 use raft_net::{DialError, DisconnectReason, Frame, PeerEvent};
 
 use crate::events::Event;
-use crate::links::{Connection, Way};
-use crate::world::{Happening, World, host_at};
+use crate::links::{Connection, LinkId};
+use crate::world::{ScheduledEvent, World, host_at};
 
 impl World {
     /// Whether a network partition separates the two hosts.
@@ -17,25 +17,26 @@ impl World {
     }
 
     /// The connection in this direction, unless it is broken.
-    fn open(&mut self, way: Way) -> Option<&mut Connection> {
-        let connection = self.links.get_mut(&way)?.connection.as_mut();
+    fn open(&mut self, link_id: LinkId) -> Option<&mut Connection> {
+        let connection = self.links.get_mut(&link_id)?.connection.as_mut();
         connection.filter(|connection| !connection.is_broken)
     }
 
     /// Returns the links that have a connection from or to this host.
-    pub(crate) fn ways_of(&self, at: usize) -> Vec<Way> {
+    pub(crate) fn links_of(&self, at: usize) -> Vec<LinkId> {
         let links = self.links.iter();
-        let all = links.filter_map(|(way, link)| Some((*way, link.connection.as_ref()?.to)));
-        let its = all.filter(|(way, to)| way.0 == at || *to == at);
-        its.map(|(way, _)| way).collect()
+        let all =
+            links.filter_map(|(link_id, link)| Some((*link_id, link.connection.as_ref()?.to)));
+        let its = all.filter(|(link_id, to)| link_id.0 == at || *to == at);
+        its.map(|(link_id, _)| link_id).collect()
     }
 
-    pub(crate) fn send(&mut self, way: Way, frame: Frame) {
-        let link = self.links.get_mut(&way);
+    pub(crate) fn send(&mut self, link_id: LinkId, frame: Frame) {
+        let link = self.links.get_mut(&link_id);
         let Some(connection) = link.and_then(|link| link.connection.as_mut()) else {
             return;
         };
-        let due = connection.due(&frame, self.queue.now(), &mut self.random);
+        let due = connection.arrival_time(&frame, self.queue.now(), &mut self.random);
         let number = connection.number;
         let is_at_risk = !self.is_healed && matches!(frame, Frame::Raft(_));
         if is_at_risk && self.random.permille(3) {
@@ -46,25 +47,45 @@ impl World {
             self.counts.add(Event::FrameRepeated);
             let later = due + Duration::from_micros(self.random.below(50_000));
             let frame = frame.clone();
-            self.queue
-                .at(later, Happening::Arrive { way, number, frame });
+            self.queue.at(
+                later,
+                ScheduledEvent::FrameArrives {
+                    link_id,
+                    number,
+                    frame,
+                },
+            );
         }
-        self.queue.at(due, Happening::Arrive { way, number, frame });
+        self.queue.at(
+            due,
+            ScheduledEvent::FrameArrives {
+                link_id,
+                number,
+                frame,
+            },
+        );
     }
 
-    pub(crate) fn arrive(&mut self, way: Way, number: u64, frame: Frame) {
-        let Some(connection) = self.open(way).filter(|open| open.number == number) else {
+    pub(crate) fn arrive(&mut self, link_id: LinkId, number: u64, frame: Frame) {
+        let Some(connection) = self.open(link_id).filter(|open| open.number == number) else {
             return;
         };
         let (from, to) = (connection.from, connection.to);
         let starts = connection.accepted.hello.starts;
         if connection.is_closed() {
-            self.break_now(way, true);
+            self.break_connection(link_id, true);
         } else if self.is_paused(to) {
             let due = self.hosts[to].paused_until;
-            self.queue.at(due, Happening::Arrive { way, number, frame });
-        } else if !self.is_cut(way.0, to) {
-            self.with(to, |node, now| node.receive(now, from, starts, vec![frame]));
+            self.queue.at(
+                due,
+                ScheduledEvent::FrameArrives {
+                    link_id,
+                    number,
+                    frame,
+                },
+            );
+        } else if !self.is_cut(link_id.0, to) {
+            self.with_node(to, |node, now| node.receive(now, from, starts, vec![frame]));
         }
     }
 
@@ -81,41 +102,41 @@ impl World {
             let to = to.filter(|to| !world.is_cut(at, *to) && !world.is_paused(*to));
             let receive =
                 |node: &mut Node, now| node.receive_snapshot(now, from, starts, &transfer);
-            let used = to.and_then(|to| world.with(to, receive)) == Some(true);
+            let used = to.and_then(|to| world.with_node(to, receive)) == Some(true);
             if used {
                 world.counts.add(Event::SnapshotInstalled);
             }
-            world.tell(at, run, move |node, now| {
+            world.call_when_unpaused(at, run, move |node, now| {
                 node.snapshot_sent(now, peer, used)
             });
         });
     }
 
-    pub(crate) fn dial(&mut self, way: Way) {
+    pub(crate) fn dial(&mut self, link_id: LinkId) {
         self.numbers += 1;
-        self.links.entry(way).or_default().dialling = self.numbers;
-        self.dial_again(way, 200, 5_000);
+        self.links.entry(link_id).or_default().dial_id = self.numbers;
+        self.dial_again(link_id, 200, 5_000);
     }
 
-    pub(crate) fn hang_up(&mut self, way: Way, reset: bool) {
-        self.links.entry(way).or_default().dialling = 0;
-        self.break_now(way, reset);
+    pub(crate) fn disconnect(&mut self, link_id: LinkId, reset: bool) {
+        self.links.entry(link_id).or_default().dial_id = 0;
+        self.break_connection(link_id, reset);
     }
 
-    fn dial_again(&mut self, way: Way, least: u64, most: u64) {
-        let dialling = self.links[&way].dialling;
+    fn dial_again(&mut self, link_id: LinkId, least: u64, most: u64) {
+        let dial_id = self.links[&link_id].dial_id;
         let delay = Duration::from_micros(self.random.between(least, most));
         self.at(self.queue.now() + delay, move |world| {
-            if dialling != 0 && world.links[&way].dialling == dialling && !world.connect(way) {
-                world.dial_again(way, 5_000, 100_000);
+            if dial_id != 0 && world.links[&link_id].dial_id == dial_id && !world.connect(link_id) {
+                world.dial_again(link_id, 5_000, 100_000);
             }
         });
     }
 
     /// Tries the next address of the peer. Returns whether there is a connection now.
-    fn connect(&mut self, way: Way) -> bool {
-        let (at, peer) = way;
-        let link = self.links.entry(way).or_default();
+    fn connect(&mut self, link_id: LinkId) -> bool {
+        let (at, peer) = link_id;
+        let link = self.links.entry(link_id).or_default();
         link.attempts += 1;
         let (Some(node), None) = (&self.hosts[at].node, &link.connection) else {
             return false;
@@ -162,11 +183,11 @@ impl World {
         };
         let hello = dialled.hello.clone();
         self.numbers += 1;
-        self.links.entry(way).or_default().connection = Some(Connection {
+        self.links.entry(link_id).or_default().connection = Some(Connection {
             number: self.numbers,
             from,
             to,
-            runs: (self.hosts[at].run, self.hosts[to].run),
+            process_numbers: (self.hosts[at].run, self.hosts[to].run),
             dialled,
             accepted,
             is_broken: false,
@@ -178,51 +199,61 @@ impl World {
     }
 
     fn peer_event(&mut self, at: usize, event: PeerEvent) {
-        self.with(at, |node, now| node.peer_event(now, event));
+        self.with_node(at, |node, now| node.peer_event(now, event));
     }
 
     /// Breaks the connections of this host that one of their nodes has closed.
     pub(crate) fn break_closed(&mut self, at: usize) {
-        for way in self.ways_of(at) {
-            if self.open(way).is_some_and(|open| open.is_closed()) {
-                self.break_now(way, true);
+        for link_id in self.links_of(at) {
+            if self.open(link_id).is_some_and(|open| open.is_closed()) {
+                self.break_connection(link_id, true);
             }
         }
     }
 
     /// Breaks a connection. The nodes at both ends notice it after a short delay.
-    pub(crate) fn break_now(&mut self, way: Way, reset: bool) {
-        let Some(connection) = self.open(way) else {
+    pub(crate) fn break_connection(&mut self, link_id: LinkId, reset: bool) {
+        let Some(connection) = self.open(link_id) else {
             return;
         };
         connection.is_broken = true;
         self.counts.add(Event::ConnectionBroken);
-        let dialling = self.links[&way].dialling;
+        let dial_id = self.links[&link_id].dial_id;
         let delay = Duration::from_micros(self.random.between(50, 2_000));
         self.at(self.queue.now() + delay, move |world| {
-            world.broken(way, dialling, reset);
+            world.on_connection_broken(link_id, dial_id, reset);
         });
     }
 
-    fn broken(&mut self, way: Way, dialling: u64, reset: bool) {
-        let link = self.links.entry(way).or_default();
-        let Some(Connection { from, to, runs, .. }) = link.connection.take() else {
+    fn on_connection_broken(&mut self, link_id: LinkId, dial_id: u64, reset: bool) {
+        let link = self.links.entry(link_id).or_default();
+        let Some(Connection {
+            from,
+            to,
+            process_numbers,
+            ..
+        }) = link.connection.take()
+        else {
             return;
         };
-        let is_wanted = dialling != 0 && link.dialling == dialling;
+        let is_wanted = dial_id != 0 && link.dial_id == dial_id;
         let closed = PeerEvent::Closed {
             peer: from,
             reason: DisconnectReason::Closed,
         };
-        self.tell(to, runs.1, |node, now| node.peer_event(now, closed));
+        self.call_when_unpaused(to, process_numbers.1, |node, now| {
+            node.peer_event(now, closed)
+        });
         if is_wanted {
             let lost = PeerEvent::Lost {
-                peer: way.1,
+                peer: link_id.1,
                 reset,
                 reason: DisconnectReason::Reset,
             };
-            self.tell(way.0, runs.0, |node, now| node.peer_event(now, lost));
-            self.dial_again(way, 200, 50_000);
+            self.call_when_unpaused(link_id.0, process_numbers.0, |node, now| {
+                node.peer_event(now, lost)
+            });
+            self.dial_again(link_id, 200, 50_000);
         }
     }
 }

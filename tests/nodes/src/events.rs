@@ -39,9 +39,9 @@ sim::events! {
     Left = "a member left",
     DiskLost = "a member lost its disk, and had to be replaced",
     LossNoticed = "a node ended, because it had lost entries that it had acknowledged",
-    Switched = "the cluster switched to a newer version of the state machine",
+    VersionSwitched = "the cluster switched to a newer version of the state machine",
     RolledBack = "a node got the older program after the switch",
-    Repeated = "a client proposed a command again that was applied already",
+    CommandRepeated = "a client proposed a command again that was applied already",
     Resolved = "a client resolved a command",
     Cancelled = "a client cancelled a command",
     SessionExpired = "the session of a client expired",
@@ -56,5 +56,5 @@ sim::events! {
     TrialLostEntries = "trial: a disk loses entries that were synced",
     TrialSlowCommand = "trial: a command is slow on all nodes",
     TrialIdle = "trial: the leader of an idle cluster ends",
-    CannotServe = "the node with the fault of a trial could not serve",
+    FaultyNodeStale = "the node with the fault of a trial could not serve",
 }

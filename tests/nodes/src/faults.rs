@@ -9,16 +9,16 @@ use crate::world::{World, trace};
 
 impl World {
     /// Chooses a node for a fault: often the leader, otherwise any.
-    pub(crate) fn victim(&mut self) -> usize {
-        let any = self.any();
+    pub(crate) fn pick_fault_target(&mut self) -> usize {
+        let any = self.random_host();
         match self.random.permille(500) {
             true => self.leader.unwrap_or(any),
             false => any,
         }
     }
 
-    pub(crate) fn fault(&mut self) {
-        let (at, now) = (self.victim(), self.queue.now());
+    pub(crate) fn inject_fault(&mut self) {
+        let (at, now) = (self.pick_fault_target(), self.queue.now());
         match self.random.below(21) {
             0 | 1 => self.crash(at),
             2 => {
@@ -38,14 +38,14 @@ impl World {
                 }
             }
             3 | 4 => {
-                let ways = self.ways_of(at);
-                if !ways.is_empty() {
-                    let (way, reset) = (self.random.pick(&ways), self.random.permille(500));
+                let link_ids = self.links_of(at);
+                if !link_ids.is_empty() {
+                    let (link_id, reset) = (self.random.pick(&link_ids), self.random.permille(500));
                     trace!(
                         self,
-                        "the connection from n{} to node {} breaks", way.0, way.1
+                        "the connection from n{} to node {} breaks", link_id.0, link_id.1
                     );
-                    self.break_now(way, reset);
+                    self.break_connection(link_id, reset);
                 }
             }
             5 | 6 => self.isolate(at),
@@ -54,12 +54,12 @@ impl World {
                 self.pause(at, pause);
             }
             9 => {
-                let each = self.random.pick(&[0, 1, 5, 30]);
+                let per_command_ms = self.random.pick(&[0, 1, 5, 30]);
                 trace!(
                     self,
-                    "the state machine of n{at} takes {each} ms for each command"
+                    "the state machine of n{at} takes {per_command_ms} ms for each command"
                 );
-                self.hosts[at].pace.slow(each);
+                self.hosts[at].apply_delay.set_per_command(per_command_ms);
             }
             10 if self.random.permille(500) => {
                 let time = self.random.between(100, 3_500);
@@ -67,7 +67,7 @@ impl World {
                     self,
                     "the state machine of n{at} is going to block for {time} ms"
                 );
-                self.hosts[at].pace.block(time);
+                self.hosts[at].apply_delay.block_next(time);
             }
             10 if self.random.permille(400) => {
                 self.counts.add(Event::AllCrashed);
@@ -80,9 +80,9 @@ impl World {
             14 => {
                 let stall = Duration::from_millis(self.random.between(100, 1_500));
                 trace!(self, "the subscribers of n{at} stall for {stall:?}");
-                self.hosts[at].stalled_subscribers = now + stall;
+                self.hosts[at].subscribers_stalled_until = now + stall;
             }
-            _ => self.operate(at),
+            _ => self.send_operator_request(at),
         }
     }
 
@@ -105,7 +105,7 @@ impl World {
         trace!(self, "n{at} is shut down");
         self.hosts[at].is_ending = true;
         let run = self.hosts[at].run;
-        self.tell(at, run, |node, now| drop(node.shutdown(now)));
+        self.call_when_unpaused(at, run, |node, now| drop(node.shutdown(now)));
     }
 
     pub(crate) fn pause(&mut self, at: usize, ms: u64) {
@@ -114,7 +114,7 @@ impl World {
         let until = self.queue.now() + Duration::from_millis(ms);
         let host = &mut self.hosts[at];
         host.paused_until = host.paused_until.max(until);
-        host.excused_until = host.excused_until.max(until);
+        host.deadlines_suspended_until = host.deadlines_suspended_until.max(until);
         // A read can be the first thing that the node handles, before it has noticed how much time has passed.
         let leads = self.leader == Some(at);
         self.at(until, move |world| {
@@ -123,7 +123,7 @@ impl World {
             }
             if !world.is_paused(at) {
                 world.read(at);
-                world.with(at, |node, now| node.run(Work::Event, now));
+                world.with_node(at, |node, now| node.run(Work::Event, now));
             }
         });
     }
@@ -135,9 +135,9 @@ impl World {
             self.counts.add(Event::LeaderIsolated);
         }
         self.isolated = Some(at);
-        for way in self.ways_of(at) {
+        for link_id in self.links_of(at) {
             let delay = self.random.between(1, 800);
-            self.after(delay, move |world| world.break_now(way, false));
+            self.after(delay, move |world| world.break_connection(link_id, false));
         }
         let delay = self.random.between(50, 1_500);
         self.after(delay, |world| world.isolated = None);
@@ -151,7 +151,7 @@ impl World {
             }
             return self.restart_with(at, self.old_version);
         }
-        for at in self.used().collect::<Vec<_>>() {
+        for at in self.used_hosts().collect::<Vec<_>>() {
             let delay = self.random.between(1, 1_500);
             self.after(delay, move |world| {
                 if !world.is_healed {

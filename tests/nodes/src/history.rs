@@ -22,7 +22,7 @@ pub(crate) type Command = u64;
 
 /// A command as a state machine has received it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Applied {
+pub(crate) struct AppliedCommand {
     pub(crate) command: Command,
     pub(crate) at: EntryContext,
     pub(crate) version: u32,
@@ -38,23 +38,23 @@ pub(crate) struct History {
     /// When each command was first proposed.
     proposed: Vec<Duration>,
     /// The applied commands in log order.
-    log: Vec<Applied>,
+    log: Vec<AppliedCommand>,
     /// The position of each command in `log`, starting at 1.
-    places: BTreeMap<Command, u64>,
+    positions: BTreeMap<Command, u64>,
     /// The digest of the commands up to each position.
     digests: Vec<u64>,
     /// The commands that must not be applied.
-    never: BTreeSet<Command>,
+    not_applied: BTreeSet<Command>,
     /// The names of checks whose violations do not count.
     pub(crate) skipped: Vec<String>,
-    broken: Option<String>,
+    violation: Option<String>,
 }
 
 /// A handle to the history, shared by all state machines and the checks.
 #[derive(Clone, Default)]
-pub(crate) struct Shared(Arc<Mutex<History>>);
+pub(crate) struct SharedHistory(Arc<Mutex<History>>);
 
-impl Shared {
+impl SharedHistory {
     pub(crate) fn get(&self) -> MutexGuard<'_, History> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -62,14 +62,14 @@ impl Shared {
 
 impl History {
     /// Records a violation. Only the first one is kept.
-    pub(crate) fn break_off(&mut self, what: String) {
+    pub(crate) fn record_violation(&mut self, what: String) {
         if !self.skipped.iter().any(|check| what.starts_with(check)) {
-            self.broken.get_or_insert(what);
+            self.violation.get_or_insert(what);
         }
     }
 
-    pub(crate) fn broken(&self) -> Option<&str> {
-        self.broken.as_deref()
+    pub(crate) fn violation(&self) -> Option<&str> {
+        self.violation.as_deref()
     }
 
     /// The number of commands that at least one node has applied.
@@ -78,7 +78,7 @@ impl History {
     }
 
     /// The first command that was applied.
-    pub(crate) fn first(&self) -> Option<Applied> {
+    pub(crate) fn first(&self) -> Option<AppliedCommand> {
         self.log.first().copied()
     }
 
@@ -89,7 +89,7 @@ impl History {
     }
 
     /// Returns the first command after `index`.
-    pub(crate) fn after(&self, index: LogIndex) -> Option<Applied> {
+    pub(crate) fn after(&self, index: LogIndex) -> Option<AppliedCommand> {
         self.log.get(self.count_through(index) as usize).copied()
     }
 
@@ -105,46 +105,48 @@ impl History {
     }
 
     /// Returns the position of an applied command among all commands (starting at 1), and its log index.
-    pub(crate) fn place_of(&self, command: Command) -> Option<(u64, u64)> {
-        let place = *self.places.get(&command)?;
+    pub(crate) fn position_of(&self, command: Command) -> Option<(u64, u64)> {
+        let place = *self.positions.get(&command)?;
         Some((place, self.log[place as usize - 1].at.index.0))
     }
 
     /// Records that a command must not be applied, because the error that its caller has received excludes this.
-    pub(crate) fn never(&mut self, command: Command) {
-        if let Some((_, index)) = self.place_of(command) {
-            self.break_off(format!(
-                "outcome-true: command {command} is at index {index}, but its caller was told that it is certainly not applied"
+    pub(crate) fn record_not_applied(&mut self, command: Command) {
+        if let Some((_, index)) = self.position_of(command) {
+            self.record_violation(format!(
+                "outcome-true: command {command} is at index {index}, \
+                 but its caller was told that it is certainly not applied"
             ));
         }
-        self.never.insert(command);
+        self.not_applied.insert(command);
     }
 
     /// Checks and records the next command of a state machine that has applied `count` commands.
-    pub(crate) fn apply(&mut self, count: u64, applied: Applied) {
+    pub(crate) fn apply(&mut self, count: u64, applied: AppliedCommand) {
         let (command, index) = (applied.command, applied.at.index);
         if let Some(before) = self.log.get(count as usize) {
             if *before != applied {
-                self.break_off(format!("one-order: {applied:?} in the place of {before:?}"));
+                self.record_violation(format!("one-order: {applied:?} in the place of {before:?}"));
             }
             return;
         }
-        if self.never.contains(&command) {
-            self.break_off(format!(
-                "outcome-true: command {command} was applied at index {index}, although its caller was told that it never is"
+        if self.not_applied.contains(&command) {
+            self.record_violation(format!(
+                "outcome-true: command {command} was applied at index {index}, \
+                 although its caller was told that it never is"
             ));
         }
         let times = [self.proposed[command as usize - 1], self.now];
         let [proposed, now] = times.map(|time| time.as_millis() as i64);
         let entry = (applied.at.term.0, applied.at.log_time_ms as i64);
         if let Err(what) = self.log_time.check(entry, (proposed, now)) {
-            self.break_off(format!("{what} at index {index}"));
+            self.record_violation(format!("{what} at index {index}"));
         }
         self.log.push(applied);
-        let digest = chain(self.digest(), command);
+        let digest = extend_digest(self.digest(), command);
         self.digests.push(digest);
-        if self.places.insert(command, self.len()).is_some() {
-            self.break_off(format!(
+        if self.positions.insert(command, self.len()).is_some() {
+            self.record_violation(format!(
                 "applied-once: command {command} was applied a second time, at index {index}"
             ));
         }
@@ -157,13 +159,13 @@ impl History {
             _ => self.digests.get(count as usize - 1).copied(),
         };
         if expected != Some(digest) {
-            self.break_off(format!(
+            self.record_violation(format!(
                 "state-whole: a snapshot of {count} commands has another state than they make"
             ));
         }
     }
 }
 
-pub(crate) fn chain(digest: u64, command: Command) -> u64 {
+pub(crate) fn extend_digest(digest: u64, command: Command) -> u64 {
     (digest.rotate_left(5) ^ command).wrapping_mul(0x517c_c1b7_2722_0a95)
 }

@@ -8,11 +8,11 @@ use raft_actor::{
     Config, Incarnation, MemoryDisk, NodeFailure, NodeId, Role, SnapshotPolicy, StartError,
 };
 
-use crate::callers::Waiting;
+use crate::callers::PendingRequest;
 use crate::events::Event;
-use crate::machine::{Machine, Pace};
+use crate::machine::{ApplyDelay, Machine};
 use crate::subscribers::Subscriber;
-use crate::world::{Happening, TIMEOUT, World, address_of, host_at, trace};
+use crate::world::{ScheduledEvent, TIMEOUT, World, address_of, host_at, trace};
 
 const TICK: Duration = Duration::from_millis(10);
 
@@ -26,15 +26,15 @@ pub(crate) struct Host {
     /// Identifies the disk. A wiped disk gets a new number.
     number: u64,
     pub(crate) node: Option<Node>,
-    pub(crate) waiting: Vec<Waiting>,
+    pub(crate) waiting: Vec<PendingRequest>,
     pub(crate) subscribers: [Subscriber; 2],
     /// The number of processes so far, which identifies the current one.
     pub(crate) run: u64,
     /// For each kind of work, whether it is already in the event queue.
-    planned: [bool; Work::ALL.len()],
+    scheduled: [bool; Work::ALL.len()],
 
     /// Whether the node is in the list of peers with which the cluster was created.
-    pub(crate) is_listed: bool,
+    pub(crate) is_initial_peer: bool,
     pub(crate) is_learner: bool,
     pub(crate) replacing: Option<NodeId>,
     /// The version of the state machine that its next process supports.
@@ -43,18 +43,18 @@ pub(crate) struct Host {
     pub(crate) highest_version: Option<u32>,
     pub(crate) has_formed: bool,
 
-    pub(crate) pace: Arc<Pace>,
+    pub(crate) apply_delay: Arc<ApplyDelay>,
     pub(crate) paused_until: Duration,
     /// The disk syncs nothing until this time.
     pub(crate) stalled_until: Duration,
     /// The subscribers on this host receive nothing until this time.
-    pub(crate) stalled_subscribers: Duration,
+    pub(crate) subscribers_stalled_until: Duration,
     /// No snapshot reaches this host until this time.
     pub(crate) throttled_until: Duration,
     /// The node is not restarted before this time.
     pub(crate) down_until: Duration,
     /// Answers are not considered late before this time, because the node is paused or its cluster has not formed.
-    pub(crate) excused_until: Duration,
+    pub(crate) deadlines_suspended_until: Duration,
     /// A disk failure was injected, so a storage failure of the node is expected.
     pub(crate) may_fail: bool,
     pub(crate) has_lost_entries: bool,
@@ -81,9 +81,10 @@ impl Host {
 impl World {
     pub(crate) fn config(&self, at: usize) -> Config {
         let host = &self.hosts[at];
-        let mut config = match host.id.filter(|_| host.is_listed) {
+        let mut config = match host.id.filter(|_| host.is_initial_peer) {
             Some(id) => {
-                let peers = (0..self.listed).map(|at| (NodeId(at as u64 + 1), address_of(at)));
+                let peers =
+                    (0..self.initial_peer_count).map(|at| (NodeId(at as u64 + 1), address_of(at)));
                 Config::new(id).peers(peers)
             }
             None => Config::at(address_of(at)).learner(host.is_learner),
@@ -111,16 +112,20 @@ impl World {
         let config = self.config(at);
         let host = &mut self.hosts[at];
         host.run += 1;
-        host.planned = Default::default();
+        host.scheduled = Default::default();
         (host.may_fail, host.is_ending) = (false, false);
         host.highest_version = host.highest_version.max(Some(host.version));
-        let machine = Machine::new(self.history.clone(), Arc::clone(&host.pace), host.version);
+        let machine = Machine::new(
+            self.history.clone(),
+            Arc::clone(&host.apply_delay),
+            host.version,
+        );
         let times = (self.base, self.queue.now());
         let cluster = u128::from(self.random.next());
         let mut node = match Node::start(config, &host.disk, machine, times, cluster) {
             Ok(node) => node,
             Err(StartError::Departed { .. }) => {
-                self.departs(at);
+                self.check_departure(at);
                 return self.wipe(at);
             }
             Err(error) => return self.fail(format!("starts: n{at} does not start: {error}")),
@@ -133,8 +138,9 @@ impl World {
         trace!(self, "n{at} starts as node {id}");
         let count = self.random.below(5);
         let first = Duration::from_micros(self.random.below(10_000));
-        self.queue.after(first, Happening::Tick { at, run, count });
-        self.settle(at);
+        self.queue
+            .after(first, ScheduledEvent::Tick { at, run, count });
+        self.after_call(at);
     }
 
     /// Ends a process and breaks its connections. The node is started again later.
@@ -152,13 +158,13 @@ impl World {
         if self.leader == Some(at) {
             self.leader = None;
         }
-        self.hear(at);
-        let dialled = self.links.keys().filter(|way| way.0 == at);
-        for way in dialled.copied().collect::<Vec<_>>() {
-            self.hang_up(way, true);
+        self.poll_answers(at);
+        let dialled = self.links.keys().filter(|link_id| link_id.0 == at);
+        for link_id in dialled.copied().collect::<Vec<_>>() {
+            self.disconnect(link_id, true);
         }
-        for way in self.ways_of(at) {
-            self.break_now(way, true);
+        for link_id in self.links_of(at) {
+            self.break_connection(link_id, true);
         }
         let due = self.queue.now() + Duration::from_millis(self.random.between(5, 1_500));
         let run = self.hosts[at].run;
@@ -180,7 +186,7 @@ impl World {
     }
 
     /// Calls a node, if it runs, and carries out what it requests.
-    pub(crate) fn with<R>(
+    pub(crate) fn with_node<R>(
         &mut self,
         at: usize,
         call: impl FnOnce(&mut Node, Duration) -> R,
@@ -191,12 +197,12 @@ impl World {
         let result = call(node, now);
         self.steps += 1;
         self.digest = self.digest.rotate_left(7) ^ now.as_nanos() as u64 ^ at as u64;
-        self.settle(at);
+        self.after_call(at);
         Some(result)
     }
 
     /// Calls process number `run` of a host, after any pause. Does nothing if that process has ended.
-    pub(crate) fn tell(
+    pub(crate) fn call_when_unpaused(
         &mut self,
         at: usize,
         run: u64,
@@ -205,9 +211,9 @@ impl World {
         if self.hosts[at].run != run {
         } else if self.is_paused(at) {
             let due = self.hosts[at].paused_until;
-            self.at(due, move |world| world.tell(at, run, call));
+            self.at(due, move |world| world.call_when_unpaused(at, run, call));
         } else {
-            self.with(at, call);
+            self.with_node(at, call);
         }
     }
 
@@ -219,16 +225,17 @@ impl World {
         if self.is_paused(at) {
             return self
                 .queue
-                .at(host.paused_until, Happening::Tick { at, run, count });
+                .at(host.paused_until, ScheduledEvent::Tick { at, run, count });
         }
         let count = count + 1;
-        self.queue.after(TICK, Happening::Tick { at, run, count });
+        self.queue
+            .after(TICK, ScheduledEvent::Tick { at, run, count });
         let sweeps = count.is_multiple_of(5);
-        self.with(at, |node, now| node.tick(now, sweeps));
+        self.with_node(at, |node, now| node.tick(now, sweeps));
         if sweeps {
             self.break_closed(at);
             self.deliver(at);
-            self.look_for_late(at);
+            self.check_answer_deadlines(at);
         }
     }
 
@@ -242,14 +249,14 @@ impl World {
             _ => host.paused_until,
         };
         if self.queue.now() < due {
-            return self.queue.at(due, Happening::Work { at, run, work });
+            return self.queue.at(due, ScheduledEvent::Work { at, run, work });
         }
-        host.planned[work as usize] = false;
-        self.with(at, |node, now| node.run(work, now));
+        host.scheduled[work as usize] = false;
+        self.with_node(at, |node, now| node.run(work, now));
     }
 
     /// After a call to a node: records its state, carries out its outputs and schedules its work.
-    fn settle(&mut self, at: usize) {
+    fn after_call(&mut self, at: usize) {
         let (host, now) = (&mut self.hosts[at], self.queue.now());
         let Some(node) = host.node.as_mut() else {
             return;
@@ -266,13 +273,14 @@ impl World {
         // Nodes do not store what their peers support. So a leader that has restarted since the cluster formed cannot
         // switch before it has met them again, and does not wait for that. The manual states this exception.
         if matches!(role, Some((Role::Leader, term)) if term.0 > self.term) && node.starts() > 1 {
-            let mut peers = (1..=self.listed as u64)
+            let mut peers = (1..=self.initial_peer_count as u64)
                 .map(NodeId)
                 .filter(|peer| *peer != id);
-            self.is_first_checked |= peers.any(|peer| node.local().abilities_of(peer).is_none());
+            self.is_first_version_checked |=
+                peers.any(|peer| node.local().abilities_of(peer).is_none());
         }
         if !host.has_formed {
-            host.excused_until = host.excused_until.max(now + TIMEOUT);
+            host.deadlines_suspended_until = host.deadlines_suspended_until.max(now + TIMEOUT);
         }
         self.check_versions(at);
         match role {
@@ -283,7 +291,7 @@ impl World {
                     self.counts.add(Event::LeaderChanged);
                 }
                 self.history.get().log_time.elected();
-                self.have_led.push(id);
+                self.past_leaders.push(id);
                 (self.leader, self.term) = (Some(at), term.0);
             }
             Some((Role::Leader, _)) => {}
@@ -296,14 +304,14 @@ impl World {
         if let Some(failure) = failure {
             return self.failed(at, &failure);
         }
-        self.plan_work(at);
-        self.hear(at);
+        self.schedule_work(at);
+        self.poll_answers(at);
     }
 
     fn failed(&mut self, at: usize, failure: &NodeFailure) {
         trace!(self, "n{at} has failed: {failure}");
         self.hosts[at].is_ending = true;
-        self.hear(at);
+        self.poll_answers(at);
         let host = &self.hosts[at];
         match failure {
             NodeFailure::Storage(_) if host.may_fail => {
@@ -316,19 +324,19 @@ impl World {
             }
             // A removed node that restarts before it has a log is refused instead.
             NodeFailure::Removed { .. } | NodeFailure::Refused { .. } => {
-                self.departs(at);
+                self.check_departure(at);
                 self.wipe(at);
             }
             _ => self.fail(format!("sound: n{at} has failed: {failure}")),
         }
     }
 
-    fn plan_work(&mut self, at: usize) {
+    fn schedule_work(&mut self, at: usize) {
         let now = self.queue.now();
         let host = &mut self.hosts[at];
         let Some(node) = &host.node else { return };
         for work in Work::ALL {
-            if host.planned[work as usize] || !node.has(work) {
+            if host.scheduled[work as usize] || !node.has(work) {
                 continue;
             }
             let random = &mut self.random;
@@ -343,36 +351,39 @@ impl World {
                 Work::Task | Work::ApplyRead => random.between(50, 5_000),
                 Work::Gathered => micros(node.gathers_for()),
             };
-            host.planned[work as usize] = true;
+            host.scheduled[work as usize] = true;
             let (delay, run) = (Duration::from_micros(delay), host.run);
-            self.queue.after(delay, Happening::Work { at, run, work });
+            self.queue
+                .after(delay, ScheduledEvent::Work { at, run, work });
         }
     }
 
     fn output(&mut self, at: usize, output: Output) {
         match output {
             Output::Dial(peer) => self.dial((at, peer)),
-            Output::HangUp(peer) => self.hang_up((at, peer), false),
+            Output::HangUp(peer) => self.disconnect((at, peer), false),
             Output::Frame { to, frame } => self.send((at, to), frame),
             Output::Snapshot(transfer) => self.send_snapshot(at, transfer),
-            Output::Reach(reach) => self.reach(at, reach),
+            Output::Reach(reach) => self.check_reachable(at, reach),
             Output::FindNodes { address, question } => {
                 let run = self.hosts[at].run;
                 self.after(1, move |world| {
                     world.inquire(at, host_at(&address), question, move |world, answer| {
                         let answer = answer.unwrap_or_default();
-                        world.tell(at, run, move |node, now| node.nodes_found(now, &answer));
+                        world.call_when_unpaused(at, run, move |node, now| {
+                            node.nodes_found(now, &answer)
+                        });
                     });
                 });
             }
             Output::Departs => {
                 self.hosts[at].is_ending = true;
-                self.departs(at);
+                self.check_departure(at);
             }
             Output::Ended => {
                 trace!(self, "n{at} has ended");
                 self.counts.add(Event::ShutDown);
-                self.hear(at);
+                self.poll_answers(at);
                 self.kill(at);
             }
         }
@@ -386,10 +397,10 @@ impl World {
         };
         if let Some(first) = first
             && let Some(node) = self.hosts[at].node.as_ref()
-            && !self.is_first_checked
+            && !self.is_first_version_checked
             && node.status().applied >= first.at.index
         {
-            self.is_first_checked = true;
+            self.is_first_version_checked = true;
             let versions = node.versions();
             let used = (first.version, versions.library);
             let supported = (self.old_version, versions.supported_library);
@@ -400,10 +411,10 @@ impl World {
             }
         }
         if version > std::mem::replace(&mut self.version, version) {
-            self.counts.add(Event::Switched);
+            self.counts.add(Event::VersionSwitched);
             let is_older = |host: &Host| {
                 let is_member = host.id.is_some_and(|id| self.members.contains(id));
-                host.is_listed && is_member && host.highest_version < Some(version)
+                host.is_initial_peer && is_member && host.highest_version < Some(version)
             };
             if self.hosts.iter().any(is_older) || !self.is_upgrade_allowed {
                 self.fail(format!(

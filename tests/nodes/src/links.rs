@@ -11,13 +11,13 @@ use raft_net::simulation::End;
 use sim::Random;
 
 /// Identifies a link by the host that dials and the peer that it dials.
-pub(crate) type Way = (usize, NodeId);
+pub(crate) type LinkId = (usize, NodeId);
 
 /// The attempts of one process to stay connected to a peer.
 #[derive(Default)]
 pub(crate) struct Link {
     /// Identifies the current series of dial attempts, or is 0 if the process no longer wants a connection.
-    pub(crate) dialling: u64,
+    pub(crate) dial_id: u64,
     pub(crate) attempts: usize,
     pub(crate) connection: Option<Connection>,
 }
@@ -30,7 +30,7 @@ pub(crate) struct Connection {
     /// The host that accepted the connection.
     pub(crate) to: usize,
     /// The process numbers (`Host::run`) on the dialling and the accepting host.
-    pub(crate) runs: (u64, u64),
+    pub(crate) process_numbers: (u64, u64),
     pub(crate) dialled: End,
     pub(crate) accepted: End,
     /// The connection is broken, but the nodes have not noticed yet.
@@ -46,7 +46,12 @@ fn is_urgent(frame: &Frame) -> bool {
 
 impl Connection {
     /// Returns the arrival time of a frame that is sent now.
-    pub(crate) fn due(&mut self, frame: &Frame, now: Duration, random: &mut Random) -> Duration {
+    pub(crate) fn arrival_time(
+        &mut self,
+        frame: &Frame,
+        now: Duration,
+        random: &mut Random,
+    ) -> Duration {
         let micros = match random.permille(20) {
             true => random.between(1_000, 30_000),
             false => random.between(30, 400),

@@ -9,48 +9,52 @@ use bytes::Bytes;
 use raft_actor::simulation::spend;
 use raft_actor::{ApplyError, BytesStateMachine, EntryContext, SnapshotWriter};
 
-use crate::history::{Applied, Shared, chain};
+use crate::history::{AppliedCommand, SharedHistory, extend_digest};
 
 /// The time in milliseconds that the state machine of one host takes to apply a command.
 #[derive(Default)]
-pub(crate) struct Pace {
-    each: AtomicU64,
+pub(crate) struct ApplyDelay {
+    per_command_ms: AtomicU64,
     next: AtomicU64,
 }
 
-impl Pace {
+impl ApplyDelay {
     /// Makes every command take `ms`.
-    pub(crate) fn slow(&self, ms: u64) {
-        self.each.store(ms, Relaxed);
+    pub(crate) fn set_per_command(&self, ms: u64) {
+        self.per_command_ms.store(ms, Relaxed);
     }
 
     /// Makes only the next command block for `ms`.
-    pub(crate) fn block(&self, ms: u64) {
+    pub(crate) fn block_next(&self, ms: u64) {
         self.next.store(ms, Relaxed);
     }
 
     fn spend(&self, more: u64) {
-        let ms = self.each.load(Relaxed) + self.next.swap(0, Relaxed) + more;
+        let ms = self.per_command_ms.load(Relaxed) + self.next.swap(0, Relaxed) + more;
         spend(Duration::from_millis(ms));
     }
 }
 
 /// See the [module](self).
 pub(crate) struct Machine {
-    history: Shared,
-    pace: Arc<Pace>,
-    supported: u32,
+    history: SharedHistory,
+    apply_delay: Arc<ApplyDelay>,
+    max_version: u32,
     version: u32,
     count: u64,
     digest: u64,
 }
 
 impl Machine {
-    pub(crate) fn new(history: Shared, pace: Arc<Pace>, supported: u32) -> Self {
+    pub(crate) fn new(
+        history: SharedHistory,
+        apply_delay: Arc<ApplyDelay>,
+        max_version: u32,
+    ) -> Self {
         Self {
             history,
-            pace,
-            supported,
+            apply_delay,
+            max_version,
             version: 0,
             count: 0,
             digest: 0,
@@ -64,7 +68,7 @@ impl Machine {
 }
 
 /// Reads the two numbers of a command or a snapshot.
-pub(crate) fn numbers(from: &mut dyn Read) -> io::Result<[u64; 2]> {
+pub(crate) fn read_two_numbers(from: &mut dyn Read) -> io::Result<[u64; 2]> {
     let mut bytes = [[0; 8]; 2];
     from.read_exact(bytes.as_flattened_mut())?;
     Ok(bytes.map(u64::from_be_bytes))
@@ -72,17 +76,17 @@ pub(crate) fn numbers(from: &mut dyn Read) -> io::Result<[u64; 2]> {
 
 impl BytesStateMachine for Machine {
     fn apply(&mut self, at: EntryContext, command: &Bytes) -> Result<Bytes, ApplyError> {
-        let numbers = numbers(&mut &command[..]);
+        let numbers = read_two_numbers(&mut &command[..]);
         let [command, takes] = numbers.map_err(|_| ApplyError::unknown_command())?;
-        self.pace.spend(takes);
-        let applied = Applied {
+        self.apply_delay.spend(takes);
+        let applied = AppliedCommand {
             command,
             at,
             version: self.version,
         };
         self.history.get().apply(self.count, applied);
         self.count += 1;
-        self.digest = chain(self.digest, command);
+        self.digest = extend_digest(self.digest, command);
         Ok(Bytes::copy_from_slice(&self.count.to_be_bytes()))
     }
 
@@ -92,22 +96,22 @@ impl BytesStateMachine for Machine {
     }
 
     fn restore(&mut self, from: &mut dyn Read) -> io::Result<()> {
-        [self.count, self.digest] = numbers(from)?;
+        [self.count, self.digest] = read_two_numbers(from)?;
         self.history.get().restore(self.count, self.digest);
         Ok(())
     }
 
     fn supported_version(&self) -> u32 {
-        self.supported
+        self.max_version
     }
 
     fn version_changed(&mut self, _: u32, to: u32) {
         self.version = to;
         let mut history = self.history.get();
         history.version = history.version.max(to);
-        if to > self.supported {
+        if to > self.max_version {
             let text = format!("version-supported: version {to} in a program that is older");
-            history.break_off(text);
+            history.record_violation(text);
         }
     }
 }

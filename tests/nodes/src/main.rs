@@ -37,7 +37,12 @@ fn main() -> ExitCode {
         let outcome = run(seed, &options);
         outcome.counts.print(0);
         println!("{} steps, digest {:016x}", outcome.steps, outcome.digest);
-        return verdict(outcome.broken.map(|broken| (seed, broken)).as_slice());
+        return report_violations(
+            outcome
+                .violation
+                .map(|violation| (seed, violation))
+                .as_slice(),
+        );
     }
     let seeds = if arguments.quick {
         1_000
@@ -50,12 +55,12 @@ fn main() -> ExitCode {
         let outcome = run(seed, &options);
         counts.merge(&outcome.counts);
         steps += outcome.steps;
-        violations.extend(outcome.broken.map(|broken| (seed, broken)));
+        violations.extend(outcome.violation.map(|violation| (seed, violation)));
     }
     let rare = counts.print(seeds / 100);
     let seconds = began.elapsed().as_secs_f64();
     println!("{seeds} seeds, {steps} steps in {seconds:.1} s");
-    let found = verdict(&violations);
+    let found = report_violations(&violations);
     if rare > 0 {
         println!("events are too rare: the run proves too little");
         return ExitCode::FAILURE;
@@ -63,9 +68,9 @@ fn main() -> ExitCode {
     found
 }
 
-fn verdict(violations: &[(u64, String)]) -> ExitCode {
-    for (seed, broken) in violations {
-        println!("VIOLATION seed={seed} {broken}");
+fn report_violations(violations: &[(u64, String)]) -> ExitCode {
+    for (seed, violation) in violations {
+        println!("VIOLATION seed={seed} {violation}");
     }
     match violations.is_empty() {
         true => ExitCode::SUCCESS,

@@ -28,11 +28,11 @@ impl World {
         (host.is_used, host.replacing) = (true, replacing);
         host.is_learner = self.random.permille(150);
         host.version = self.old_version + u32::from(self.random.permille(800));
-        self.ask_again(at);
+        self.retry_join(at);
     }
 
-    fn ask_again(&mut self, at: usize) {
-        let (pause, to) = (self.random.between(10, 200), self.any());
+    fn retry_join(&mut self, at: usize) {
+        let (pause, to) = (self.random.between(10, 200), self.random_host());
         self.after(pause, move |world| world.ask_to_join(at, to));
     }
 
@@ -47,7 +47,7 @@ impl World {
                 Ok(Admission::Redirect(to)) => {
                     world.after(5, move |world| world.ask_to_join(at, host_at(&to)));
                 }
-                Ok(Admission::Wait) => world.ask_again(at),
+                Ok(Admission::Wait) => world.retry_join(at),
                 Err(error) => world.fail(format!("starts: n{at} cannot join: {error}")),
             }
         });
@@ -78,7 +78,7 @@ impl World {
         let remote = SocketAddr::from(([127, 0, 0, at as u8 + 1], 7001));
         let is_reached = !self.is_cut(at, to) && !self.is_paused(to);
         let inquire = |node: &mut Node, now| node.inquire(now, remote, request);
-        let mut answer = is_reached.then(|| self.with(to, inquire)).flatten();
+        let mut answer = is_reached.then(|| self.with_node(to, inquire)).flatten();
         let (mut then, until) = (Some(then), self.queue.now() + Duration::from_secs(4));
         self.every(10, move |world| {
             let answer = match answer.as_mut().map(|answer| answer.try_recv()) {
@@ -98,17 +98,17 @@ impl World {
     }
 
     /// Simulates the leader's check that a joining node is reachable at its address.
-    pub(crate) fn reach(&mut self, at: usize, reach: Reach) {
+    pub(crate) fn check_reachable(&mut self, at: usize, reach: Reach) {
         let (run, to) = (self.hosts[at].run, host_at(reach.address()));
         let delay = self.random.between(1, 50);
         self.after(delay, move |world| {
             let folder = (!world.is_cut(at, to)).then_some(world.hosts[to].folder());
-            world.tell(at, run, move |node, now| node.reached(now, reach, folder));
+            world.call_when_unpaused(at, run, move |node, now| node.reached(now, reach, folder));
         });
     }
 
     /// Checks that the removal of a node is committed when the node stops acting as a member.
-    pub(crate) fn departs(&mut self, at: usize) {
+    pub(crate) fn check_departure(&mut self, at: usize) {
         if let Some(id) = self.hosts[at].id
             && !self.members.has_departed(id)
         {
@@ -130,28 +130,28 @@ impl World {
     pub(crate) fn lose_disk(&mut self, at: usize) {
         trace!(self, "n{at} loses its disk");
         self.counts.add(Event::DiskLost);
-        self.lost = self.hosts[at].id;
+        self.lost_member = self.hosts[at].id;
         let other = self.hosts.iter().position(|host| !host.is_used);
         self.wipe(at);
         match other.filter(|_| self.random.permille(500)) {
-            Some(other) => self.join(other, self.lost),
+            Some(other) => self.join(other, self.lost_member),
             None => self.join(at, None),
         }
     }
 
     /// Whether the cluster is certain to survive the loss of this disk.
     fn may_lose_disk(&self, at: usize) -> bool {
-        let has_formed = self.used().all(|at| self.hosts[at].has_formed);
+        let has_formed = self.used_hosts().all(|at| self.hosts[at].has_formed);
         let has_majority = self.members.voters.len() >= 3 && !self.members.is_joint();
         let is_member = self.hosts[at]
             .id
             .is_some_and(|id| self.members.contains(id));
-        self.lost.is_none() && has_formed && has_majority && is_member
+        self.lost_member.is_none() && has_formed && has_majority && is_member
     }
 
     /// Sends a random request of an operator to a node.
-    pub(crate) fn operate(&mut self, at: usize) {
-        let other = self.victim();
+    pub(crate) fn send_operator_request(&mut self, at: usize) {
+        let other = self.pick_fault_target();
         let Some(id) = self.hosts[other].id else {
             return;
         };
@@ -161,7 +161,7 @@ impl World {
             1 => {
                 let request = |node: &mut Node, now| node.take_snapshot(now);
                 let what = ("a request for a snapshot", DEFAULT_TIMEOUT);
-                self.ask(at, what, request, |world, result| {
+                self.send_request(at, what, request, |world, result| {
                     if result.is_ok() {
                         world.counts.add(Event::SnapshotTaken);
                     }
@@ -183,7 +183,7 @@ impl World {
             }
             // With fewer voters, losing a disk could destroy the quorum. So a run either shrinks the cluster or loses a
             // disk, never both.
-            _ if !self.shrinks => {
+            _ if !self.removes_voters => {
                 if self.may_lose_disk(other) {
                     self.lose_disk(other);
                 }
@@ -208,7 +208,7 @@ impl World {
     ) {
         trace!(self, "n{at} is asked: {change:?}");
         let request = |node: &mut Node, now| node.change_membership(now, change.timeout(TIMEOUT));
-        self.ask(at, ("a change", TIMEOUT), request, move |world, result| {
+        self.send_request(at, ("a change", TIMEOUT), request, move |world, result| {
             let Ok(MembershipChanged {
                 index,
                 configuration,
@@ -220,7 +220,7 @@ impl World {
             world.counts.add(event);
             let is_committed = index.is_none_or(|index| index <= world.commit);
             if !is_committed || configuration.is_joint() || !is_done(&configuration) {
-                let what = event.words();
+                let what = event.description();
                 world.fail(format!(
                     "change-true: told that {what}, at {index:?}: {configuration}"
                 ));
@@ -234,12 +234,12 @@ impl World {
             "n{at} is asked to transfer the leadership to node {to}"
         );
         let request = |node: &mut Node, now| node.transfer_leadership(now, Some(to));
-        self.ask(
+        self.send_request(
             at,
             ("a transfer", DEFAULT_TIMEOUT),
             request,
             move |world, result| match result {
-                Ok(leader) if leader != to || !world.have_led.contains(&to) => {
+                Ok(leader) if leader != to || !world.past_leaders.contains(&to) => {
                     world.fail(format!(
                         "change-true: node {leader} leads instead of node {to}"
                     ));
@@ -254,7 +254,7 @@ impl World {
         trace!(self, "n{at} is asked to leave");
         let timeout = Some(TIMEOUT);
         let request = |node: &mut Node, now| node.leave(now, Leave { timeout });
-        self.ask(
+        self.send_request(
             at,
             ("a request to leave", TIMEOUT),
             request,

@@ -7,7 +7,7 @@ use std::time::Duration;
 /// See the [module](self).
 pub(crate) struct Queue<T> {
     now: Duration,
-    planned: BTreeMap<(Duration, u64), T>,
+    scheduled: BTreeMap<(Duration, u64), T>,
     number: u64,
 }
 
@@ -15,7 +15,7 @@ impl<T> Queue<T> {
     pub(crate) fn new() -> Self {
         Self {
             now: Duration::ZERO,
-            planned: BTreeMap::new(),
+            scheduled: BTreeMap::new(),
             number: 0,
         }
     }
@@ -27,7 +27,8 @@ impl<T> Queue<T> {
     /// Plans an event at `due`, or at once if that time has passed.
     pub(crate) fn at(&mut self, due: Duration, what: T) {
         self.number += 1;
-        self.planned.insert((due.max(self.now), self.number), what);
+        self.scheduled
+            .insert((due.max(self.now), self.number), what);
     }
 
     pub(crate) fn after(&mut self, delay: Duration, what: T) {
@@ -35,7 +36,7 @@ impl<T> Queue<T> {
     }
 
     pub(crate) fn next(&mut self) -> Option<T> {
-        let ((due, _), what) = self.planned.pop_first()?;
+        let ((due, _), what) = self.scheduled.pop_first()?;
         self.now = due;
         Some(what)
     }

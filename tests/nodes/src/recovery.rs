@@ -9,9 +9,9 @@ use crate::events::Event;
 use crate::world::{TIMEOUT, World, trace};
 
 /// The time that the cluster has to recover.
-const RECOVERY: Duration = Duration::from_secs(20);
+const RECOVERY_TIMEOUT: Duration = Duration::from_secs(20);
 /// After this time, the operator stops a removed node, which cannot learn of its removal if all its peers are gone.
-const NOTICES_REMOVAL: Duration = Duration::from_secs(3);
+const REMOVAL_TIMEOUT: Duration = Duration::from_secs(3);
 
 impl World {
     /// Heals all faults, and calls `then` when the cluster has recovered.
@@ -19,16 +19,18 @@ impl World {
         trace!(self, "=== everything is healed");
         (self.is_healed, self.isolated) = (true, None);
         for host in &mut self.hosts {
-            host.pace.slow(0);
-            host.pace.block(0);
+            host.apply_delay.set_per_command(0);
+            host.apply_delay.block_next(0);
             host.disk.fail_write(u64::MAX);
         }
         let began = self.queue.now();
         self.every(100, move |world| {
             let waited = world.queue.now() - began;
             match world.repair(waited) {
-                Ok(()) => world.probe(then),
-                Err(missing) if waited > RECOVERY => world.fail(format!("recovers: {missing}")),
+                Ok(()) => world.check_proposals_succeed(then),
+                Err(missing) if waited > RECOVERY_TIMEOUT => {
+                    world.fail(format!("recovers: {missing}"))
+                }
                 Err(_) => return true,
             }
             false
@@ -38,17 +40,17 @@ impl World {
     /// Takes the next step that an operator would take. Returns an error that says why recovery is not complete.
     fn repair(&mut self, waited: Duration) -> Result<(), String> {
         let new_version = self.old_version + 1;
-        for at in self.used().collect::<Vec<_>>() {
+        for at in self.used_hosts().collect::<Vec<_>>() {
             let is_removed = self.hosts[at]
                 .id
                 .is_some_and(|id| self.members.has_departed(id));
-            if is_removed && waited > NOTICES_REMOVAL {
+            if is_removed && waited > REMOVAL_TIMEOUT {
                 self.wipe(at);
             } else if self.history.get().len() > 0 {
                 self.restart_with(at, new_version);
             }
         }
-        if self.used().count() < 3 {
+        if self.used_hosts().count() < 3 {
             self.add_node(None);
         }
         let leader = self.leader.ok_or("there is no leader")?;
@@ -58,7 +60,7 @@ impl World {
         }
         if !self.is_upgrade_automatic {
             self.is_upgrade_allowed = true;
-            self.tell(leader, self.hosts[leader].run, |node, now| {
+            self.call_when_unpaused(leader, self.hosts[leader].run, |node, now| {
                 node.allow_upgrade(now)
             });
         }
@@ -77,10 +79,10 @@ impl World {
             }
             return Err(format!("not all members vote: {}", self.members));
         }
-        if self.clients > 0 || self.queue.now() < self.calls_until {
+        if self.clients > 0 || self.queue.now() < self.callers_stop_at {
             return Err("a client does not know the outcome of its command".to_owned());
         }
-        self.used().try_for_each(|at| self.has_recovered(at))
+        self.used_hosts().try_for_each(|at| self.has_recovered(at))
     }
 
     fn has_recovered(&self, at: usize) -> Result<(), String> {
@@ -120,7 +122,7 @@ impl World {
     /// Checks that every node answers a read, and then ends the run.
     pub(crate) fn finish(&mut self) {
         let failed = self.counts.of(Event::ReadFailed);
-        for at in self.used().collect::<Vec<_>>() {
+        for at in self.used_hosts().collect::<Vec<_>>() {
             self.read(at);
         }
         self.every(10, move |world| {
@@ -133,9 +135,9 @@ impl World {
     }
 
     /// Checks that a proposal succeeds on every node, and then calls `then`.
-    fn probe(&mut self, then: fn(&mut Self)) {
+    fn check_proposals_succeed(&mut self, then: fn(&mut Self)) {
         trace!(self, "=== the cluster has recovered: {}", self.members);
-        for at in self.used().collect::<Vec<_>>() {
+        for at in self.used_hosts().collect::<Vec<_>>() {
             let (command, message) = self.command(Duration::ZERO);
             self.propose(at, command, (message, TIMEOUT), move |world, result| {
                 if let Err(error) = result {

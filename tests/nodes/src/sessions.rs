@@ -11,28 +11,28 @@ use crate::history::Command;
 use crate::world::{TIMEOUT, World};
 
 /// How long a session lasts without use.
-const EXPIRY: Duration = Duration::from_millis(1_500);
+const SESSION_TIMEOUT: Duration = Duration::from_millis(1_500);
 
 /// A client's command, which is retried until its outcome is known.
 #[derive(Clone)]
-struct Attempt {
+struct ClientCommand {
     id: ProposalId,
     command: Command,
     message: Propose,
     /// A lower bound for the time when the session was last used.
     used: Duration,
-    is_first: bool,
+    is_first_attempt: bool,
 }
 
 impl World {
-    /// Opens a session for a client, or stops the client after `calls_until`.
+    /// Opens a session for a client, or stops the client after `callers_stop_at`.
     pub(crate) fn open_session(&mut self) {
-        let (at, used) = (self.any(), self.queue.now());
-        if used >= self.calls_until {
+        let (at, used) = (self.random_host(), self.queue.now());
+        if used >= self.callers_stop_at {
             self.clients -= 1;
             return;
         }
-        let message = OpenSession::new().expires_after(EXPIRY);
+        let message = OpenSession::new().expires_after(SESSION_TIMEOUT);
         let request = |node: &mut Node, now| node.open_session(now, message);
         let check = move |world: &mut Self, result| match result {
             Ok(session) => {
@@ -41,7 +41,7 @@ impl World {
             }
             Err(_) => world.after(20, Self::open_session),
         };
-        if !self.ask(at, ("a request for a session", TIMEOUT), request, check) {
+        if !self.send_request(at, ("a request for a session", TIMEOUT), request, check) {
             self.after(20, Self::open_session);
         }
     }
@@ -52,7 +52,7 @@ impl World {
             false => self.random.between(1, 100),
         };
         self.after(pause, move |world| {
-            if world.queue.now() >= world.calls_until {
+            if world.queue.now() >= world.callers_stop_at {
                 world.clients -= 1;
                 return;
             }
@@ -61,21 +61,21 @@ impl World {
             // A short timeout makes unknown outcomes frequent.
             let timeout = world.random.pick(&[Duration::from_millis(1), TIMEOUT]);
             let message = message.with_id(id).done_below(id.sequence).timeout(timeout);
-            world.attempt(Attempt {
+            world.attempt(ClientCommand {
                 id,
                 command,
                 message,
                 used,
-                is_first: true,
+                is_first_attempt: true,
             });
         });
     }
 
-    fn attempt(&mut self, attempt: Attempt) {
-        let (at, now, again) = (self.any(), self.queue.now(), attempt.clone());
+    fn attempt(&mut self, attempt: ClientCommand) {
+        let (at, now, again) = (self.random_host(), self.queue.now(), attempt.clone());
         let (id, command) = (attempt.id, attempt.command);
-        let was_applied = self.history.get().place_of(command).is_some();
-        let kind = match attempt.is_first {
+        let was_applied = self.history.get().position_of(command).is_some();
+        let kind = match attempt.is_first_attempt {
             true => 0,
             false => self.random.below(3),
         };
@@ -87,14 +87,18 @@ impl World {
                     Ok(committed) => {
                         world.committed(command, &committed);
                         if was_applied {
-                            world.counts.add(Event::Repeated);
+                            world.counts.add(Event::CommandRepeated);
                         }
-                        let used = if attempt.is_first { now } else { attempt.used };
+                        let used = if attempt.is_first_attempt {
+                            now
+                        } else {
+                            attempt.used
+                        };
                         world.next_command(id, used);
                     }
                     Err(error) => world.attempt_failed(attempt, &error),
                 };
-                self.ask(at, ("a proposal with an id", TIMEOUT), request, check)
+                self.send_request(at, ("a proposal with an id", TIMEOUT), request, check)
             }
             1 => {
                 let request = |node: &mut Node, now| node.resolve(now, Resolve(id));
@@ -112,7 +116,7 @@ impl World {
                     Err(error) => world.attempt_failed(attempt, &error),
                 }
                 };
-                self.ask(at, ("a request to resolve", TIMEOUT), request, check)
+                self.send_request(at, ("a request to resolve", TIMEOUT), request, check)
             }
             _ => {
                 let request = |node: &mut Node, now| node.cancel(now, Cancel(id));
@@ -126,7 +130,7 @@ impl World {
                     }
                     Err(error) => world.attempt_failed(attempt, &error),
                 };
-                self.ask(at, ("a request to cancel", TIMEOUT), request, check)
+                self.send_request(at, ("a request to cancel", TIMEOUT), request, check)
             }
         };
         if !asked {
@@ -134,16 +138,16 @@ impl World {
         }
     }
 
-    fn attempt_failed(&mut self, attempt: Attempt, error: &ProposeError) {
+    fn attempt_failed(&mut self, attempt: ClientCommand, error: &ProposeError) {
         match error {
             ProposeError::Cancelled => {
-                self.history.get().never(attempt.command);
+                self.history.get().record_not_applied(attempt.command);
                 self.counts.add(Event::Cancelled);
                 self.next_command(attempt.id, attempt.used);
             }
             ProposeError::SessionExpired(session) => {
                 let unused = self.queue.now() - attempt.used;
-                if unused + Duration::from_millis(5) < EXPIRY {
+                if unused + Duration::from_millis(5) < SESSION_TIMEOUT {
                     self.fail(format!(
                         "session-lasts: {session} has expired after {unused:?}"
                     ));
@@ -160,8 +164,8 @@ impl World {
         }
     }
 
-    fn attempt_again(&mut self, mut attempt: Attempt) {
-        attempt.is_first = false;
+    fn attempt_again(&mut self, mut attempt: ClientCommand) {
+        attempt.is_first_attempt = false;
         attempt.message = attempt.message.timeout(TIMEOUT);
         let pause = self.random.between(1, 30);
         self.after(pause, |world| world.attempt(attempt));

@@ -8,12 +8,12 @@ use raft_actor::{Compacted, LogIndex};
 
 use crate::events::Event;
 use crate::history::History;
-use crate::machine::numbers;
+use crate::machine::read_two_numbers;
 use crate::world::World;
 
 /// A subscriber that is behind and receives nothing for this long subscribes again, because the timers with which a
 /// subscription waits for a snapshot do not fire here.
-const PATIENCE: Duration = Duration::from_secs(2);
+const RESUBSCRIBE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// A subscriber on one host. It keeps its position when the node restarts.
 #[derive(Default)]
@@ -21,7 +21,7 @@ pub(crate) struct Subscriber {
     /// The last index that the subscriber has received.
     pub(crate) through: LogIndex,
     pub(crate) events: Option<Receiver<Received>>,
-    heard: Duration,
+    last_received_at: Duration,
 }
 
 impl Subscriber {
@@ -32,7 +32,7 @@ impl Subscriber {
                 let expected = history
                     .after(through)
                     .map(|next| (next.at.index, next.command));
-                let command = numbers(&mut &event.command[..]).unwrap_or_default()[0];
+                let command = read_two_numbers(&mut &event.command[..]).unwrap_or_default()[0];
                 if expected != Some((event.index, command)) {
                     return Err(format!(
                         "{event:?} follows entry {through}, instead of {expected:?}"
@@ -42,7 +42,8 @@ impl Subscriber {
                 Ok(Event::Delivered)
             }
             Received::Compacted(Compacted::Snapshot(mut snapshot)) => {
-                let [count, digest] = numbers(&mut snapshot).map_err(|error| error.to_string())?;
+                let [count, digest] =
+                    read_two_numbers(&mut snapshot).map_err(|error| error.to_string())?;
                 history.restore(count, digest);
                 self.through = snapshot.last().index;
                 if self.through <= through || count != history.count_through(self.through) {
@@ -64,7 +65,7 @@ impl World {
         let Some(node) = host
             .node
             .as_mut()
-            .filter(|_| host.stalled_subscribers <= now)
+            .filter(|_| host.subscribers_stalled_until <= now)
         else {
             return;
         };
@@ -72,24 +73,26 @@ impl World {
         let mut history = self.history.get();
         for subscriber in &mut host.subscribers {
             while let Some(Ok(received)) = subscriber.events.as_ref().map(Receiver::try_recv) {
-                subscriber.heard = now;
+                subscriber.last_received_at = now;
                 match subscriber.check(received, &mut history) {
                     Ok(event) => self.counts.add(event),
-                    Err(what) => history.break_off(format!("delivered: on n{at}, {what}")),
+                    Err(what) => history.record_violation(format!("delivered: on n{at}, {what}")),
                 }
             }
             if history.after(subscriber.through).is_none() {
-                subscriber.heard = now;
+                subscriber.last_received_at = now;
             }
             // Sometimes rewind the subscriber, so that the node must replay commands.
             if !self.is_healed && self.random.permille(10) {
                 subscriber.through.0 = subscriber.through.0.saturating_sub(self.random.below(100));
                 subscriber.events = None;
             }
-            if subscriber.events.is_none() || subscriber.heard + PATIENCE < now {
+            if subscriber.events.is_none()
+                || subscriber.last_received_at + RESUBSCRIBE_TIMEOUT < now
+            {
                 let is_batched = self.random.permille(700);
                 subscriber.events = Some(node.subscribe(subscriber.through.next(), is_batched));
-                subscriber.heard = now;
+                subscriber.last_received_at = now;
             }
         }
     }

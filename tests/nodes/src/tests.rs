@@ -3,40 +3,40 @@
 use super::{Bug, Options, run};
 
 /// Checks that one of the first 200 seeds finds the bug, as a violation of `invariant`.
-fn finds(bug: Bug, invariant: &str) {
+fn assert_finds(bug: Bug, invariant: &str) {
     let options = Options {
         bug: Some(bug),
         ..Options::default()
     };
-    let found = (0..200).find_map(|seed| run(seed, &options).broken.map(|why| (seed, why)));
+    let found = (0..200).find_map(|seed| run(seed, &options).violation.map(|why| (seed, why)));
     let (seed, why) = found.expect("the bug was not found");
     assert!(why.starts_with(invariant), "seed {seed}: {why}");
 }
 
 #[test]
 fn an_answer_that_is_lost_when_the_leader_changes_is_found() {
-    finds(Bug::LostAnswer, "answered:");
+    assert_finds(Bug::LostAnswer, "answered:");
 }
 
 #[test]
 fn a_proposal_that_is_sent_twice_is_found() {
-    finds(Bug::SentTwice, "applied-once:");
+    assert_finds(Bug::SentTwice, "applied-once:");
 }
 
 #[test]
 fn a_read_that_is_answered_too_early_is_found() {
-    finds(Bug::EarlyRead, "read-fresh:");
+    assert_finds(Bug::EarlyRead, "read-fresh:");
 }
 
 #[test]
 fn a_read_that_is_answered_after_its_lease_is_found() {
-    finds(Bug::LateRead, "read-fresh:");
+    assert_finds(Bug::LateRead, "read-fresh:");
 }
 
 /// In this run, the leader of an idle cluster restarts before its followers have noticed its end.
 #[test]
 fn a_restarted_leader_does_not_set_the_log_time_back() {
-    assert_eq!(run(156, &Options::default()).broken, None);
+    assert_eq!(run(156, &Options::default()).violation, None);
 }
 
 #[test]
@@ -48,6 +48,6 @@ fn the_same_seed_is_the_same_run() {
             (other.digest, other.steps),
             "seed {seed}"
         );
-        assert_eq!(one.broken, None, "seed {seed}");
+        assert_eq!(one.violation, None, "seed {seed}");
     }
 }

@@ -1,8 +1,8 @@
 //! The second part of a run: one node of a healthy cluster has a lasting fault, which must not stop the others.
 //!
-//! - `progress`: every proposal on another node succeeds within [`BOUND`].
-//! - `not-ready`, `not-healthy`, `not-elected`: a node that has not applied what was committed [`STALE`] ago does not
-//!   call itself ready, the leader does not call it healthy, and it is not elected.
+//! - `progress`: every proposal on another node succeeds within [`PROPOSAL_TIMEOUT`].
+//! - `not-ready`, `not-healthy`, `not-elected`: a node that has not applied what was committed [`MAX_APPLY_LAG`] ago
+//!   does not call itself ready, the leader does not call it healthy, and it is not elected.
 //! - `stable`: a command that is slow on all nodes causes no election, and a node that is paused repeatedly does not
 //!   take the leadership back every time.
 //! - `loss-noticed`: a node whose disk has lost entries that it had acknowledged ends.
@@ -16,11 +16,11 @@ use crate::events::Event;
 use crate::world::{World, trace};
 
 /// The time within which a proposal must succeed.
-const BOUND: Duration = Duration::from_secs(5);
+const PROPOSAL_TIMEOUT: Duration = Duration::from_secs(5);
 /// The lag after which a node must count as stale: the library's limit plus the time to notice it.
-const STALE: Duration = Duration::from_secs(3);
+const MAX_APPLY_LAG: Duration = Duration::from_secs(3);
 /// How long the fault lasts, in milliseconds.
-const LASTS: u64 = 8_000;
+const TRIAL_DURATION_MS: u64 = 8_000;
 
 const TRIALS: [Event; 9] = [
     Event::TrialBlocked,
@@ -36,39 +36,39 @@ const TRIALS: [Event; 9] = [
 
 impl World {
     /// Runs one trial. Then the cluster must recover again.
-    pub(crate) fn trial(&mut self) {
-        let (trial, mut bad) = (self.random.pick(&TRIALS), self.victim());
+    pub(crate) fn run_trial(&mut self) {
+        let (trial, mut faulty) = (self.random.pick(&TRIALS), self.pick_fault_target());
         if trial == Event::TrialLostEntries {
-            bad = self
-                .used()
+            faulty = self
+                .used_hosts()
                 .find(|at| self.leader != Some(*at))
-                .unwrap_or(bad);
+                .unwrap_or(faulty);
         }
-        trace!(self, "=== n{bad}: {}", trial.words());
+        trace!(self, "=== n{faulty}: {}", trial.description());
         self.counts.add(trial);
-        self.history.get().log_time.calm();
-        let (id, mut lasts) = (self.hosts[bad].id.unwrap_or_default(), LASTS);
+        self.history.get().log_time.begin_single_fault_phase();
+        let (id, mut lasts) = (self.hosts[faulty].id.unwrap_or_default(), TRIAL_DURATION_MS);
         match trial {
-            Event::TrialBlocked => self.hosts[bad].pace.block(LASTS),
-            Event::TrialSlow => self.hosts[bad].pace.slow(500),
+            Event::TrialBlocked => self.hosts[faulty].apply_delay.block_next(TRIAL_DURATION_MS),
+            Event::TrialSlow => self.hosts[faulty].apply_delay.set_per_command(500),
             Event::TrialReplay => {
-                self.hosts[bad].pace.slow(1_000);
-                self.shut_down(bad);
+                self.hosts[faulty].apply_delay.set_per_command(1_000);
+                self.shut_down(faulty);
             }
-            Event::TrialOutdated => self.restart_with(bad, self.old_version),
-            Event::TrialSnapshot => self.miss_log(bad),
-            Event::TrialPauses => lasts = self.pause_repeatedly(bad, id),
-            Event::TrialLostEntries => self.lose_entries(bad),
-            Event::TrialSlowCommand => return self.slow_command(bad),
-            _ => return self.idle(bad),
+            Event::TrialOutdated => self.restart_with(faulty, self.old_version),
+            Event::TrialSnapshot => self.force_throttled_snapshot(faulty),
+            Event::TrialPauses => lasts = self.pause_repeatedly(faulty, id),
+            Event::TrialLostEntries => self.lose_entries(faulty),
+            Event::TrialSlowCommand => return self.slow_command(faulty),
+            _ => return self.idle_cluster_trial(faulty),
         }
         if trial != Event::TrialPauses && trial != Event::TrialLostEntries {
             let (delay, how) = (self.random.between(3_500, 5_000), self.random.below(4));
-            self.after(delay, move |world| world.change_leader(bad, id, how));
+            self.after(delay, move |world| world.change_leader(faulty, id, how));
         }
         let until = self.queue.now() + Duration::from_millis(lasts);
-        self.keep_proposing(150, bad, until);
-        self.watch(bad, id, until);
+        self.keep_proposing(150, faulty, until);
+        self.watch_faulty_node(faulty, id, until);
         self.at(until, Self::end_trial);
     }
 
@@ -77,10 +77,10 @@ impl World {
     }
 
     /// Gives the node with the fault a chance to lead. It still votes, so the others keep their majority.
-    fn change_leader(&mut self, bad: usize, id: NodeId, how: u64) {
-        match (self.leader.filter(|leader| *leader != bad), how) {
+    fn change_leader(&mut self, faulty: usize, id: NodeId, how: u64) {
+        match (self.leader.filter(|leader| *leader != faulty), how) {
             // A node that waits for a snapshot acknowledges nothing.
-            (Some(_), _) if self.hosts[bad].throttled_until > self.queue.now() => {}
+            (Some(_), _) if self.hosts[faulty].throttled_until > self.queue.now() => {}
             (Some(leader), 0) => self.crash(leader),
             (Some(leader), 1) => self.shut_down(leader),
             (Some(leader), 2) => {
@@ -92,13 +92,15 @@ impl World {
     }
 
     /// Proposes a command that must succeed before `deadline`. Retries with a new command after `Busy`.
-    fn must_succeed(&mut self, at: usize, deadline: Duration) {
+    fn propose_expecting_success(&mut self, at: usize, deadline: Duration) {
         let (command, message) = self.command(Duration::ZERO);
         let left = deadline.saturating_sub(self.queue.now());
         let message = (message.timeout(left), left);
         self.propose(at, command, message, move |world, result| match result {
             Err(ProposeError::Busy) if !left.is_zero() => {
-                world.after(50, move |world| world.must_succeed(at, deadline));
+                world.after(50, move |world| {
+                    world.propose_expecting_success(at, deadline)
+                });
             }
             Err(error) if world.is_up(at) => {
                 world.fail(format!("progress: a proposal on n{at} has failed: {error}"));
@@ -108,21 +110,21 @@ impl World {
     }
 
     /// Checks until `until` that the faulty node is not ready, healthy or elected while it is stale.
-    fn watch(&mut self, bad: usize, id: NodeId, until: Duration) {
+    fn watch_faulty_node(&mut self, faulty: usize, id: NodeId, until: Duration) {
         let (mut commits, mut term) = (VecDeque::new(), self.term);
         let mut was_stale = false;
         self.every(50, move |world| {
             let now = world.queue.now();
             commits.push_back((now, world.commit));
-            while commits.get(1).is_some_and(|(at, _)| *at + STALE <= now) {
+            while commits.get(1).is_some_and(|(at, _)| *at + MAX_APPLY_LAG <= now) {
                 commits.pop_front();
             }
             let is_elected = std::mem::replace(&mut term, world.term) != term;
-            let (Some(node), (at, commit)) = (&world.hosts[bad].node, commits[0]) else {
+            let (Some(node), (at, commit)) = (&world.hosts[faulty].node, commits[0]) else {
                 return now < until;
             };
             let applied = node.status().applied;
-            let is_stale = at + STALE <= now && applied < commit;
+            let is_stale = at + MAX_APPLY_LAG <= now && applied < commit;
             let leader = world.leader.and_then(|at| world.hosts[at].node.as_ref());
             let is_healthy = || {
                 let mut members = leader.into_iter().flat_map(|node| node.status().members);
@@ -130,7 +132,7 @@ impl World {
             };
             let wrong = match is_stale {
                 true if node.health().ready => Some("not-ready: it calls itself ready"),
-                true if was_stale && is_elected && world.leader == Some(bad) => {
+                true if was_stale && is_elected && world.leader == Some(faulty) => {
                     Some("not-elected: it was elected")
                 }
                 true if is_healthy() => Some("not-healthy: the leader calls it healthy"),
@@ -138,11 +140,11 @@ impl World {
             };
             if let Some(wrong) = wrong {
                 world.fail(format!(
-                    "{wrong}, but n{bad} has applied {applied}, and {commit} was committed {STALE:?} ago"
+                    "{wrong}, but n{faulty} has applied {applied}, and {commit} was committed {MAX_APPLY_LAG:?} ago"
                 ));
             }
             if is_stale && !was_stale {
-                world.counts.add(Event::CannotServe);
+                world.counts.add(Event::FaultyNodeStale);
             }
             was_stale = is_stale;
             now < until
@@ -150,41 +152,45 @@ impl World {
     }
 
     /// The node is offline until the log is compacted, and then waits for a throttled snapshot.
-    fn miss_log(&mut self, bad: usize) {
+    fn force_throttled_snapshot(&mut self, faulty: usize) {
         let now = self.queue.now();
-        self.hosts[bad].throttled_until = now + Duration::from_millis(LASTS);
-        self.hosts[bad].down_until = now + Duration::from_secs(2);
-        self.crash(bad);
-        self.keep_proposing(10, bad, self.hosts[bad].down_until);
+        self.hosts[faulty].throttled_until = now + Duration::from_millis(TRIAL_DURATION_MS);
+        self.hosts[faulty].down_until = now + Duration::from_secs(2);
+        self.crash(faulty);
+        self.keep_proposing(10, faulty, self.hosts[faulty].down_until);
     }
 
-    /// Proposes a command every `ms` milliseconds on a random node other than `bad`. Each must succeed.
-    fn keep_proposing(&mut self, ms: u64, bad: usize, until: Duration) {
+    /// Proposes a command every `ms` milliseconds on a random node other than `faulty`. Each must succeed.
+    fn keep_proposing(&mut self, ms: u64, faulty: usize, until: Duration) {
         self.every(ms, move |world| {
-            let at = world.any();
-            if at != bad && world.hosts[at].waiting.len() < 8 {
-                world.must_succeed(at, world.queue.now() + BOUND);
+            let at = world.random_host();
+            if at != faulty && world.hosts[at].waiting.len() < 8 {
+                world.propose_expecting_success(at, world.queue.now() + PROPOSAL_TIMEOUT);
             }
             world.queue.now() < until
         });
     }
 
     /// The node has a priority, and is paused for 2 s of every 5 s. Returns how long that lasts.
-    fn pause_repeatedly(&mut self, bad: usize, id: NodeId) -> u64 {
+    fn pause_repeatedly(&mut self, faulty: usize, id: NodeId) -> u64 {
         const ROUNDS: u64 = 4;
         let change = ChangeMembership::new().priority(id, 5);
-        self.change(bad, change, Event::Prioritised, |_| true);
+        self.change(faulty, change, Event::Prioritised, |_| true);
         for round in 0..ROUNDS {
-            self.after(1_500 + round * 5_000, move |world| world.pause(bad, 2_000));
+            self.after(1_500 + round * 5_000, move |world| {
+                world.pause(faulty, 2_000)
+            });
         }
         self.after(1_500, move |world| {
-            let before = world.have_led.len();
+            let before = world.past_leaders.len();
             world.after(ROUNDS * 5_000 - 100, move |world| {
-                let elected = world.have_led[before..].iter().filter(|led| **led == id);
+                let elected = world.past_leaders[before..]
+                    .iter()
+                    .filter(|led| **led == id);
                 let count = elected.count();
                 if count > 1 {
                     world.fail(format!(
-                        "stable: n{bad} was elected {count} times between {ROUNDS} pauses"
+                        "stable: n{faulty} was elected {count} times between {ROUNDS} pauses"
                     ));
                 }
             });
@@ -193,18 +199,18 @@ impl World {
     }
 
     /// A follower restarts without the last entry that it has acknowledged.
-    fn lose_entries(&mut self, bad: usize) {
-        let status = self.hosts[bad].node.as_ref().map(|node| node.status());
+    fn lose_entries(&mut self, faulty: usize) {
+        let status = self.hosts[faulty].node.as_ref().map(|node| node.status());
         let Some(status) = status.filter(|status| status.snapshot < status.durable) else {
             return;
         };
-        self.crash(bad);
-        self.hosts[bad].disk.lose_from(status.durable);
-        self.hosts[bad].has_lost_entries = true;
+        self.crash(faulty);
+        self.hosts[faulty].disk.lose_from(status.durable);
+        self.hosts[faulty].has_lost_entries = true;
         self.after(3_000, move |world| {
-            if world.hosts[bad].has_lost_entries {
+            if world.hosts[faulty].has_lost_entries {
                 world.fail(format!(
-                    "loss-noticed: n{bad} takes part without entry {}",
+                    "loss-noticed: n{faulty} takes part without entry {}",
                     status.durable
                 ));
             }
@@ -214,13 +220,13 @@ impl World {
     /// One command takes long on every node, while others wait behind it.
     fn slow_command(&mut self, at: usize) {
         let (term, takes) = (self.term, self.random.between(2_500, 6_000));
-        let timeout = Duration::from_millis(takes) + BOUND;
+        let timeout = Duration::from_millis(takes) + PROPOSAL_TIMEOUT;
         let (command, message) = self.command(Duration::from_millis(takes));
         self.propose(at, command, (message.timeout(timeout), timeout), |_, _| {});
         for delay in [0, 1, 1_000, takes - 100] {
             self.after(delay, move |world| {
-                let at = world.any();
-                world.must_succeed(at, world.queue.now() + timeout);
+                let at = world.random_host();
+                world.propose_expecting_success(at, world.queue.now() + timeout);
             });
         }
         self.after(takes + 1_500, move |world| {
@@ -235,8 +241,8 @@ impl World {
 
     /// Nothing is written for a while, in which a node may restart. Then the leader ends, and the next command shows
     /// how much log time was lost.
-    fn idle(&mut self, at: usize) {
-        self.must_succeed(at, self.queue.now() + BOUND);
+    fn idle_cluster_trial(&mut self, at: usize) {
+        self.propose_expecting_success(at, self.queue.now() + PROPOSAL_TIMEOUT);
         if self.random.permille(500) {
             self.after(2_000, move |world| world.crash(at));
         }

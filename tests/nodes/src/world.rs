@@ -1,7 +1,8 @@
 //! One run of the simulation: a cluster of whole nodes, and the events that happen to it.
 //!
-//! The nodes form a cluster, and there are random faults until [`FAULTS`]. Then all faults are healed, and the cluster
-//! must recover. A trial follows, in which one node has a lasting fault, and at the end the cluster must recover again.
+//! The nodes form a cluster, and there are random faults until [`FAULT_PHASE_MS`]. Then all faults are healed, and the
+//! cluster must recover. A trial follows, in which one node has a lasting fault, and at the end the cluster must
+//! recover again.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -12,16 +13,16 @@ use raft_net::Frame;
 use sim::Random;
 
 use crate::events::{Counts, Event};
-use crate::history::{Command, Shared};
+use crate::history::{Command, SharedHistory};
 use crate::hosts::Host;
-use crate::links::{Link, Way};
+use crate::links::{Link, LinkId};
 use crate::queue::Queue;
 
 /// The time from the start of the run until all faults are healed, in milliseconds.
-const FAULTS: u64 = 8_000;
+const FAULT_PHASE_MS: u64 = 8_000;
 /// The timeout of most requests.
 pub(crate) const TIMEOUT: Duration = Duration::from_millis(1_500);
-const HOSTS: usize = 6;
+const HOST_COUNT: usize = 6;
 
 /// The options for running one seed.
 #[derive(Clone, Debug, Default)]
@@ -38,7 +39,7 @@ pub struct Options {
 #[derive(Clone, Debug)]
 pub struct Outcome {
     /// A violation, if there was one.
-    pub broken: Option<String>,
+    pub violation: Option<String>,
     /// How often each event happened.
     pub counts: Counts,
     /// A digest of the run. Each run of the same seed has the same digest.
@@ -48,10 +49,22 @@ pub struct Outcome {
 }
 
 /// A planned event. An event for a process has no effect after that process has ended.
-pub(crate) enum Happening {
-    Tick { at: usize, run: u64, count: u64 },
-    Work { at: usize, run: u64, work: Work },
-    Arrive { way: Way, number: u64, frame: Frame },
+pub(crate) enum ScheduledEvent {
+    Tick {
+        at: usize,
+        run: u64,
+        count: u64,
+    },
+    Work {
+        at: usize,
+        run: u64,
+        work: Work,
+    },
+    FrameArrives {
+        link_id: LinkId,
+        number: u64,
+        frame: Frame,
+    },
     Other(Box<dyn FnOnce(&mut World)>),
 }
 
@@ -59,9 +72,9 @@ pub(crate) enum Happening {
 pub(crate) struct World {
     pub(crate) random: Random,
     pub(crate) base: Instant,
-    pub(crate) queue: Queue<Happening>,
+    pub(crate) queue: Queue<ScheduledEvent>,
     pub(crate) hosts: Vec<Host>,
-    pub(crate) links: BTreeMap<Way, Link>,
+    pub(crate) links: BTreeMap<LinkId, Link>,
     /// The host that is cut off from all others.
     pub(crate) isolated: Option<usize>,
     /// The last number that was assigned to a connection, a series of dial attempts or a disk.
@@ -69,10 +82,10 @@ pub(crate) struct World {
 
     // Parameters drawn from the seed.
     /// The number of nodes in the list of peers, or 0 if one node has created the cluster.
-    pub(crate) listed: usize,
+    pub(crate) initial_peer_count: usize,
     pub(crate) has_leases: bool,
     /// Whether members are demoted and removed. Otherwise, a disk may be lost.
-    pub(crate) shrinks: bool,
+    pub(crate) removes_voters: bool,
     /// The version of the state machine in the older program. The newer one supports the next.
     pub(crate) old_version: u32,
     pub(crate) is_upgrade_automatic: bool,
@@ -80,29 +93,29 @@ pub(crate) struct World {
     pub(crate) trace: bool,
 
     // The observed state of the cluster.
-    pub(crate) history: Shared,
+    pub(crate) history: SharedHistory,
     pub(crate) leader: Option<usize>,
     /// The highest term that had a leader, and the leaders so far.
     pub(crate) term: u64,
-    pub(crate) have_led: Vec<NodeId>,
+    pub(crate) past_leaders: Vec<NodeId>,
     /// The highest commit index of any node. `members` is the configuration at that index.
     pub(crate) commit: LogIndex,
     pub(crate) members: Configuration,
     /// The member that has lost its disk.
-    pub(crate) lost: Option<NodeId>,
+    pub(crate) lost_member: Option<NodeId>,
     /// The version of the state machine at the last check.
     pub(crate) version: u32,
     pub(crate) is_upgrade_allowed: bool,
-    pub(crate) is_first_checked: bool,
+    pub(crate) is_first_version_checked: bool,
 
     // The state of the callers.
-    pub(crate) calls_until: Duration,
+    pub(crate) callers_stop_at: Duration,
     /// The number of clients with a session that have not finished.
     pub(crate) clients: usize,
     /// The number of commands that a caller knows to be applied. Every later read must see them.
-    pub(crate) known: u64,
+    pub(crate) min_read_count: u64,
     /// Commands whose outcome is unknown to their callers.
-    pub(crate) unknown: Vec<Command>,
+    pub(crate) unknown_outcomes: Vec<Command>,
 
     pub(crate) counts: Counts,
     pub(crate) digest: u64,
@@ -125,16 +138,16 @@ pub fn run(seed: u64, options: &Options) -> Outcome {
     let _entered = runtime.enter();
     let mut world = World::new(seed, options.bug, options.trace);
     world.history.get().skipped.clone_from(&options.skip);
-    world.begin();
-    world.go();
+    world.schedule_run();
+    world.run_events();
     let history = world.history.get();
-    for command in &world.unknown {
-        if history.place_of(*command).is_some() {
+    for command in &world.unknown_outcomes {
+        if history.position_of(*command).is_some() {
             world.counts.add(Event::UnknownApplied);
         }
     }
     Outcome {
-        broken: history.broken().map(str::to_owned),
+        violation: history.violation().map(str::to_owned),
         counts: world.counts.clone(),
         digest: world.digest ^ history.digest(),
         steps: world.steps,
@@ -156,7 +169,7 @@ pub(crate) fn address_of(at: usize) -> String {
 }
 
 pub(crate) fn host_at(address: &str) -> usize {
-    let found = (0..HOSTS).find(|at| address_of(*at) == address);
+    let found = (0..HOST_COUNT).find(|at| address_of(*at) == address);
     found.expect("nodes know only the addresses of hosts")
 }
 
@@ -165,34 +178,34 @@ impl World {
         let mut random = Random::new(seed);
         let is_upgrade_automatic = random.permille(850);
         Self {
-            listed: random.pick(&[3, 3, 3, 3, 5, 2, 0, 0]),
+            initial_peer_count: random.pick(&[3, 3, 3, 3, 5, 2, 0, 0]),
             has_leases: random.permille(300),
-            shrinks: random.permille(600),
+            removes_voters: random.permille(600),
             old_version: random.pick(&[0, 1]),
-            calls_until: Duration::from_millis(FAULTS + random.below(1_000)),
+            callers_stop_at: Duration::from_millis(FAULT_PHASE_MS + random.below(1_000)),
             is_upgrade_automatic,
             is_upgrade_allowed: is_upgrade_automatic,
             random,
             base: Instant::now(),
             queue: Queue::new(),
-            hosts: (0..HOSTS).map(|_| Host::default()).collect(),
+            hosts: (0..HOST_COUNT).map(|_| Host::default()).collect(),
             links: BTreeMap::new(),
             isolated: None,
             numbers: seed << 20,
             bug,
             trace,
-            history: Shared::default(),
+            history: SharedHistory::default(),
             leader: None,
             term: 0,
-            have_led: Vec::new(),
+            past_leaders: Vec::new(),
             commit: LogIndex::ZERO,
             members: Configuration::default(),
-            lost: None,
+            lost_member: None,
             version: 0,
-            is_first_checked: false,
+            is_first_version_checked: false,
             clients: 2,
-            known: 0,
-            unknown: Vec::new(),
+            min_read_count: 0,
+            unknown_outcomes: Vec::new(),
             counts: Counts::default(),
             digest: seed,
             steps: 0,
@@ -202,19 +215,19 @@ impl World {
     }
 
     /// Schedules the start of the nodes, the callers, the faults and the recovery.
-    fn begin(&mut self) {
-        for at in 0..HOSTS {
+    fn schedule_run(&mut self) {
+        for at in 0..HOST_COUNT {
             self.wipe(at);
         }
-        for at in 0..self.listed.max(1) {
+        for at in 0..self.initial_peer_count.max(1) {
             let host = &mut self.hosts[at];
-            (host.is_used, host.is_listed) = (true, self.listed > 0);
+            (host.is_used, host.is_initial_peer) = (true, self.initial_peer_count > 0);
             host.id = Some(NodeId(at as u64 + 1));
             host.version = self.old_version + u32::from(at > 0 && self.random.permille(500));
             let delay = self.random.below(300);
             self.after(delay, move |world| world.start(at));
         }
-        if self.listed == 0 {
+        if self.initial_peer_count == 0 {
             let host = &self.hosts[0];
             if let Err(error) = joining::lead(&self.config(0), &host.disk, host.folder()) {
                 self.fail(format!("starts: n0 cannot lead: {error}"));
@@ -228,42 +241,46 @@ impl World {
             self.open_session();
         }
         let first = self.random.between(300, 1_500);
-        self.after(first, Self::keep_failing);
-        self.after(FAULTS, |world| world.heal(Self::trial));
+        self.after(first, Self::keep_injecting_faults);
+        self.after(FAULT_PHASE_MS, |world| world.heal(Self::run_trial));
     }
 
     fn keep_calling(&mut self) {
-        if self.queue.now() < self.calls_until {
-            self.call();
+        if self.queue.now() < self.callers_stop_at {
+            self.propose_or_read();
             let pause = Duration::from_micros(self.random.between(200, 40_000));
             self.at(self.queue.now() + pause, Self::keep_calling);
         }
     }
 
-    fn keep_failing(&mut self) {
+    fn keep_injecting_faults(&mut self) {
         if !self.is_healed {
-            self.fault();
+            self.inject_fault();
             let pause = self.random.between(10, 700);
-            self.after(pause, Self::keep_failing);
+            self.after(pause, Self::keep_injecting_faults);
         }
     }
 
-    fn go(&mut self) {
+    fn run_events(&mut self) {
         while let Some(happening) = self.queue.next() {
-            if self.is_over || self.history.get().broken().is_some() {
+            if self.is_over || self.history.get().violation().is_some() {
                 return trace!(self, "=== the run ends");
             }
             match happening {
-                Happening::Tick { at, run, count } => self.tick(at, run, count),
-                Happening::Work { at, run, work } => self.work(at, run, work),
-                Happening::Arrive { way, number, frame } => self.arrive(way, number, frame),
-                Happening::Other(happen) => happen(self),
+                ScheduledEvent::Tick { at, run, count } => self.tick(at, run, count),
+                ScheduledEvent::Work { at, run, work } => self.work(at, run, work),
+                ScheduledEvent::FrameArrives {
+                    link_id,
+                    number,
+                    frame,
+                } => self.arrive(link_id, number, frame),
+                ScheduledEvent::Other(happen) => happen(self),
             }
         }
     }
 
     pub(crate) fn at(&mut self, due: Duration, happen: impl FnOnce(&mut Self) + 'static) {
-        self.queue.at(due, Happening::Other(Box::new(happen)));
+        self.queue.at(due, ScheduledEvent::Other(Box::new(happen)));
     }
 
     pub(crate) fn after(&mut self, ms: u64, happen: impl FnOnce(&mut Self) + 'static) {
@@ -281,18 +298,18 @@ impl World {
 
     /// Records a violation, which ends the run.
     pub(crate) fn fail(&self, what: String) {
-        self.history.get().break_off(what);
+        self.history.get().record_violation(what);
     }
 
     /// The hosts that have a node.
-    pub(crate) fn used(&self) -> impl Iterator<Item = usize> {
-        (0..HOSTS).filter(|at| self.hosts[*at].is_used)
+    pub(crate) fn used_hosts(&self) -> impl Iterator<Item = usize> {
+        (0..HOST_COUNT).filter(|at| self.hosts[*at].is_used)
     }
 
     /// Returns a random host that has a node.
-    pub(crate) fn any(&mut self) -> usize {
-        let number = self.random.below(self.used().count().max(1) as u64);
-        self.used().nth(number as usize).unwrap_or_default()
+    pub(crate) fn random_host(&mut self) -> usize {
+        let number = self.random.below(self.used_hosts().count().max(1) as u64);
+        self.used_hosts().nth(number as usize).unwrap_or_default()
     }
 
     pub(crate) fn host_of(&self, id: NodeId) -> Option<usize> {

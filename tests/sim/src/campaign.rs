@@ -10,12 +10,12 @@ use std::time::Instant;
 
 use anyhow::{Context as _, Result, bail};
 
-use crate::broken::Broken;
 use crate::events::{Counts, Event};
 use crate::run::{Outcome, run};
+use crate::violation::InvariantViolation;
 
 /// The number of seeds in one chunk. Each finished chunk is one line of the state file.
-const CHUNK: u64 = 25;
+const SEEDS_PER_CHUNK: u64 = 25;
 
 /// A range of seeds to run, with the options for running them.
 #[derive(Clone, Debug)]
@@ -44,15 +44,15 @@ pub struct Report {
     /// The total number of steps of those seeds.
     pub steps: u64,
     /// The lowest number of steps of any seed without a violation.
-    pub steps_min: u64,
+    pub min_steps: u64,
     /// The number of steps since this process started.
-    pub fresh_steps: u64,
+    pub steps_since_start: u64,
     /// The time that this process spent on the campaign, in seconds.
     pub seconds: f64,
     /// How often each event happened, summed over all seeds.
     pub counts: Counts,
     /// The first violation of each failed seed.
-    pub violations: BTreeMap<u64, Broken>,
+    pub violations: BTreeMap<u64, InvariantViolation>,
 }
 
 impl Campaign {
@@ -63,12 +63,12 @@ impl Campaign {
     pub fn run(&self) -> Result<Report> {
         let begun = Instant::now();
         let mut report = Report {
-            steps_min: u64::MAX,
+            min_steps: u64::MAX,
             ..Report::default()
         };
         let (mut file, done) = self.open_state(&mut report)?;
         let end = self.from + self.seeds;
-        let starts = (self.from..end).step_by(CHUNK as usize);
+        let starts = (self.from..end).step_by(SEEDS_PER_CHUNK as usize);
         let starts: Vec<u64> = starts.filter(|start| !done.contains(start)).collect();
         let (next, stop) = (AtomicU64::new(0), AtomicBool::new(false));
         let (gathered, failure) = (Mutex::new((&mut report, &mut file)), Mutex::new(None));
@@ -80,12 +80,14 @@ impl Campaign {
                         let Some(start) = starts.get(at).copied() else {
                             break;
                         };
-                        let Some(chunk) = self.run_chunk(start, end.min(start + CHUNK), &stop)
+                        let Some(chunk) =
+                            self.run_chunk(start, end.min(start + SEEDS_PER_CHUNK), &stop)
                         else {
                             break;
                         };
                         if let Ok(mut gathered) = gathered.lock()
-                            && let Err(error) = self.gather(&mut gathered, start, chunk, begun)
+                            && let Err(error) =
+                                self.record_chunk(&mut gathered, start, chunk, begun)
                             && let Ok(mut failure) = failure.lock()
                         {
                             *failure = Some(error);
@@ -105,7 +107,7 @@ impl Campaign {
     /// Runs the seeds `start..end`. Returns `None` if another thread stopped the campaign first.
     fn run_chunk(&self, start: u64, end: u64, stop: &AtomicBool) -> Option<Report> {
         let mut chunk = Report {
-            steps_min: u64::MAX,
+            min_steps: u64::MAX,
             ..Report::default()
         };
         for seed in start..end {
@@ -116,10 +118,10 @@ impl Campaign {
             chunk.seeds += 1;
             chunk.steps += outcome.steps;
             chunk.counts.merge(&outcome.counts);
-            match outcome.broken {
-                None => chunk.steps_min = chunk.steps_min.min(outcome.steps),
-                Some(broken) => {
-                    chunk.violations.insert(seed, broken);
+            match outcome.violation {
+                None => chunk.min_steps = chunk.min_steps.min(outcome.steps),
+                Some(violation) => {
+                    chunk.violations.insert(seed, violation);
                     if self.stop_at_first {
                         stop.store(true, Ordering::Relaxed);
                         break;
@@ -133,18 +135,18 @@ impl Campaign {
     fn run_seed(&self, seed: u64) -> Outcome {
         let mut outcome = run(seed);
         if self.twice {
-            let again = run(seed);
-            if outcome.digest != again.digest {
-                outcome.broken = Some(Broken {
+            let second = run(seed);
+            if outcome.digest != second.digest {
+                outcome.violation = Some(InvariantViolation {
                     invariant: "same-seed-same-run",
-                    detail: format!("digests {:016x} and {:016x}", outcome.digest, again.digest),
+                    detail: format!("digests {:016x} and {:016x}", outcome.digest, second.digest),
                 });
             }
         }
         outcome
     }
 
-    fn gather(
+    fn record_chunk(
         &self,
         (report, file): &mut (&mut Report, &mut Option<File>),
         start: u64,
@@ -154,9 +156,9 @@ impl Campaign {
         if let Some(file) = file
             && chunk.violations.is_empty()
         {
-            writeln!(file, "{}", line(start, &chunk)).context("cannot write the state")?;
+            writeln!(file, "{}", format_chunk(start, &chunk)).context("cannot write the state")?;
         }
-        report.fresh_steps += chunk.steps;
+        report.steps_since_start += chunk.steps;
         let seconds = begun.elapsed().as_secs_f64();
         report.merge(chunk);
         if self.progress {
@@ -165,7 +167,7 @@ impl Campaign {
                 report.seeds,
                 self.seeds,
                 report.violations.len(),
-                report.fresh_steps as f64 / seconds.max(0.001)
+                report.steps_since_start as f64 / seconds.max(0.001)
             );
         }
         Ok(())
@@ -180,7 +182,7 @@ impl Campaign {
             .with_context(|| format!("cannot create {}", folder.display()))?;
         let path = folder.join(format!("seeds-{}-{}.txt", self.from, self.seeds));
         for text in read_lines(&path)? {
-            let Some((start, chunk)) = parse(&text) else {
+            let Some((start, chunk)) = parse_chunk(&text) else {
                 bail!(
                     "{}: this line is from a different simulation: {text}",
                     path.display()
@@ -200,7 +202,7 @@ impl Report {
     fn merge(&mut self, chunk: Self) {
         self.seeds += chunk.seeds;
         self.steps += chunk.steps;
-        self.steps_min = self.steps_min.min(chunk.steps_min);
+        self.min_steps = self.min_steps.min(chunk.min_steps);
         self.counts.merge(&chunk.counts);
         self.violations.extend(chunk.violations);
     }
@@ -208,7 +210,7 @@ impl Report {
     /// Returns the throughput of all threads together.
     #[must_use]
     pub fn steps_per_second(&self) -> u64 {
-        (self.fresh_steps as f64 / self.seconds.max(0.001)) as u64
+        (self.steps_since_start as f64 / self.seconds.max(0.001)) as u64
     }
 }
 
@@ -226,19 +228,19 @@ fn read_lines(path: &Path) -> Result<Vec<String>> {
 }
 
 /// Formats a chunk for the state file: version, first seed, seeds, total steps, fewest steps and event counts.
-fn line(start: u64, chunk: &Report) -> String {
+fn format_chunk(start: u64, chunk: &Report) -> String {
     let counts = chunk.counts.0.map(|count| count.to_string());
-    let (seeds, steps, least) = (chunk.seeds, chunk.steps, chunk.steps_min);
+    let (seeds, steps, least) = (chunk.seeds, chunk.steps, chunk.min_steps);
     format!(
         "{} {start} {seeds} {steps} {least} {}",
-        version(),
+        event_table_hash(),
         counts.join(" ")
     )
 }
 
-fn parse(text: &str) -> Option<(u64, Report)> {
+fn parse_chunk(text: &str) -> Option<(u64, Report)> {
     let (head, rest) = text.split_once(' ')?;
-    if head != version() {
+    if head != event_table_hash() {
         return None;
     }
     let numbers: Result<Vec<u64>, _> = rest.split(' ').map(str::parse).collect();
@@ -247,7 +249,7 @@ fn parse(text: &str) -> Option<(u64, Report)> {
     let chunk = Report {
         seeds: numbers[1],
         steps: numbers[2],
-        steps_min: numbers[3],
+        min_steps: numbers[3],
         counts,
         ..Report::default()
     };
@@ -255,8 +257,8 @@ fn parse(text: &str) -> Option<(u64, Report)> {
 }
 
 /// Returns a hash of the table of events, so that a state file with other events is rejected.
-fn version() -> String {
-    let words = Event::ALL.iter().map(|event| event.words());
+fn event_table_hash() -> String {
+    let words = Event::ALL.iter().map(|event| event.description());
     let bytes = words.flat_map(str::bytes);
     let sum = bytes.fold(7, |sum, byte| crate::machine::chain(sum, u64::from(byte)));
     format!("{:08x}", sum as u32)
@@ -267,16 +269,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_line_of_the_state_is_read_as_it_was_written() {
+    fn a_state_file_line_round_trips() {
         let mut chunk = Report {
             seeds: 25,
             steps: 7,
             ..Report::default()
         };
         chunk.counts.add(Event::VoteSplit);
-        let (start, read) = parse(&line(50, &chunk)).unwrap();
+        let (start, read) = parse_chunk(&format_chunk(50, &chunk)).unwrap();
         assert_eq!((start, read.seeds, read.steps), (50, 25, 7));
         assert_eq!(read.counts, chunk.counts);
-        assert!(parse("00000000 1 2 3 4").is_none());
+        assert!(parse_chunk("00000000 1 2 3 4").is_none());
     }
 }

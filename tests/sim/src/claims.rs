@@ -6,9 +6,9 @@
 
 use raft_core::{AppendOutcome, DurableMessage, LogId, LogIndex, NodeId, VoteResponse};
 
-use crate::broken::{Check, hold};
 use crate::disk::Disk;
 use crate::history::History;
+use crate::violation::{Check, ensure};
 
 /// Checks a `message` that `node` is about to send to `to` against the node's `disk`.
 pub(crate) fn check_release(
@@ -19,7 +19,7 @@ pub(crate) fn check_release(
     message: &DurableMessage,
 ) -> Check {
     let (term, durable) = (message.term(), disk.hard_state);
-    hold!(
+    ensure!(
         term <= durable.term,
         "claimed-before-durable",
         "node {node} reports term {term}, but {durable:?} is on its disk"
@@ -27,7 +27,7 @@ pub(crate) fn check_release(
     let vote = match message {
         DurableMessage::RequestVote(request) => {
             // The entry need not be the last one, because more may have been written since the request was created.
-            hold!(
+            ensure!(
                 disk.holds(request.last),
                 "claimed-before-durable",
                 "node {node} asks for votes with {}, but its disk ends at {}",
@@ -43,7 +43,7 @@ pub(crate) fn check_release(
                 && matched > LogIndex::ZERO
             {
                 let theirs = history.entry_of_leader(term, matched);
-                hold!(
+                ensure!(
                     theirs.is_some_and(|id: LogId| disk.holds(id)),
                     "claimed-before-durable",
                     "node {node} acknowledges {matched} in term {term}, where its leader has {theirs:?}, but \
@@ -56,12 +56,12 @@ pub(crate) fn check_release(
     };
     if let Some(candidate) = vote {
         let on_disk = durable.term > term || durable.voted_for == Some(candidate);
-        hold!(
+        ensure!(
             on_disk,
             "claimed-before-durable",
             "node {node} votes for {candidate} in term {term}, but {durable:?} is on its disk"
         );
-        history.voted(node, term, candidate)?;
+        history.record_vote(node, term, candidate)?;
     }
     Ok(())
 }

@@ -10,13 +10,13 @@
 
 use raft_core::{Entry, Input, LogIndex, ReadId, ReadReady, Rejection, Term};
 
-use crate::broken::{Broken, Check, fail, hold};
 use crate::events::Event;
-use crate::fate::TICK;
-use crate::machine::{Command, KEYS, Response, SESSIONS};
-use crate::node::{Proposal, Reading, Ready};
-use crate::step::{About, Context};
-use crate::time::Happening;
+use crate::machine::{Command, KEY_COUNT, Response, SESSION_COUNT};
+use crate::node::{PendingRead, PendingWrite, ReadyRead};
+use crate::params::TICK;
+use crate::step::{RequestContext, StepInfo};
+use crate::time::ScheduledEvent;
+use crate::violation::{Check, InvariantViolation, ensure, fail};
 use crate::world::World;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -57,15 +57,15 @@ impl Client {
 
 impl World {
     /// Starts the client's next operation, or retries the current one after a timeout.
-    pub(crate) fn client_wakes(&mut self, c: usize, attempt: u64) -> Check {
+    pub(crate) fn on_client_timer(&mut self, c: usize, attempt: u64) -> Check {
         if self.clients[c].attempt != attempt {
             return Ok(());
         }
         if self.clients[c].operation.is_none() {
-            if !self.rough {
+            if !self.in_fault_phase {
                 return Ok(());
             }
-            self.begin(c);
+            self.start_operation(c);
         }
         let up: Vec<usize> = (0..self.nodes.len())
             .filter(|n| self.nodes[*n].is_up())
@@ -81,9 +81,12 @@ impl World {
         Ok(())
     }
 
-    fn begin(&mut self, c: usize) {
-        let reads = self.random.permille(self.fate.reads);
-        let (key, delta) = (self.random.below(KEYS as u64), self.random.between(1, 9));
+    fn start_operation(&mut self, c: usize) {
+        let reads = self.random.permille(self.params.reads);
+        let (key, delta) = (
+            self.random.below(KEY_COUNT as u64),
+            self.random.between(1, 9),
+        );
         let client = &mut self.clients[c];
         client.sent = 0;
         client.operation = Some(match reads {
@@ -102,7 +105,7 @@ impl World {
 
     fn send_request(&mut self, c: usize, node: usize) {
         let delay = self.random.between(100, TICK);
-        let (least, most) = match (self.rough, self.fate.hunts) {
+        let (least, most) = match (self.in_fault_phase, self.params.provokes_stale_reads) {
             (true, true) => (2, 6),
             (true, false) => (10, 40),
             (false, _) => (10, 15),
@@ -121,17 +124,17 @@ impl World {
             self.counts.add(event);
         }
         let client = c;
-        self.plan.at(
+        self.queue.at(
             self.now + delay,
-            Happening::Request {
+            ScheduledEvent::Request {
                 node,
                 client,
                 attempt,
             },
         );
-        self.plan.at(
+        self.queue.at(
             self.now + patience,
-            Happening::ClientWakes { client, attempt },
+            ScheduledEvent::ClientTimer { client, attempt },
         );
     }
 
@@ -149,26 +152,26 @@ impl World {
             Some(Operation::Write(command)) => {
                 let padding = self.padding();
                 let commands = vec![command.encode(padding)];
-                let context = Context::Write { client: c, attempt };
+                let context = RequestContext::Write { client: c, attempt };
                 self.step(n, Input::Propose(commands), context)
             }
             Some(Operation::Read) => {
                 run.next_read += 1;
                 let read = ReadId(run.next_read);
-                run.reads.push(Reading {
+                run.reads.push(PendingRead {
                     read,
                     client: c,
                     attempt,
-                    floor: self.history.visible,
-                    asked_tick: run.ticks,
+                    min_index: self.history.highest_observed,
+                    start_tick: run.ticks,
                 });
-                self.say(n, Input::ReadIndex(read))
+                self.step_without_context(n, Input::ReadIndex(read))
             }
         }
     }
 
     fn padding(&mut self) -> usize {
-        match self.random.permille(self.fate.padded) {
+        match self.random.permille(self.params.padded_permille) {
             true => 300,
             false => 0,
         }
@@ -180,8 +183,8 @@ impl World {
         let mut commands = Vec::new();
         for _ in 0..count {
             let padding = self.padding();
-            let key = self.random.below(KEYS as u64) as u8;
-            let (session, sequence, delta) = (SESSIONS as u8, 0, 1);
+            let key = self.random.below(KEY_COUNT as u64) as u8;
+            let (session, sequence, delta) = (SESSION_COUNT as u8, 0, 1);
             let command = Command {
                 session,
                 sequence,
@@ -190,16 +193,16 @@ impl World {
             };
             commands.push(command.encode(padding));
         }
-        self.step(n, Input::Propose(commands), Context::Bulk)
+        self.step(n, Input::Propose(commands), RequestContext::Bulk)
     }
 
     /// Records the index at which a leader has appended a client's write.
-    pub(crate) fn appended(&mut self, n: usize, about: &About, index: LogIndex, term: Term) {
-        let Context::Write { client, attempt } = about.context else {
+    pub(crate) fn appended(&mut self, n: usize, info: &StepInfo, index: LogIndex, term: Term) {
+        let RequestContext::Write { client, attempt } = info.context else {
             return;
         };
         let run = self.nodes[n].run.as_mut().unwrap();
-        run.proposals.push(Proposal {
+        run.proposals.push(PendingWrite {
             client,
             attempt,
             index,
@@ -230,7 +233,7 @@ impl World {
                 continue;
             }
             self.check_answer(n, entry, response)?;
-            self.history.visible = self.history.visible.max(index);
+            self.history.highest_observed = self.history.highest_observed.max(index);
             self.finish(client, attempt);
         }
         Ok(())
@@ -239,7 +242,7 @@ impl World {
     fn check_answer(&self, n: usize, entry: &Entry, response: Option<Response>) -> Check {
         let command = Command::decode(&entry.data);
         let first = command.and_then(|c| self.history.answer(c.session, c.sequence));
-        hold!(
+        ensure!(
             first.is_some() && first == response.map(|response| response.value),
             "answered-before-committed",
             "node {} answers {command:?} at {} with {response:?}, but its first execution returned {first:?}",
@@ -257,13 +260,19 @@ impl World {
         client.operation = None;
         client.attempt += 1;
         let attempt = client.attempt;
-        let at = self.now + self.random.below(self.fate.think * TICK) + 1;
-        self.plan
-            .at(at, Happening::ClientWakes { client: c, attempt });
+        let at = self.now + self.random.below(self.params.max_think_ticks * TICK) + 1;
+        self.queue
+            .at(at, ScheduledEvent::ClientTimer { client: c, attempt });
     }
 
     /// Retries a rejected operation: at once if the rejection names a leader, otherwise later on any node.
-    pub(crate) fn refused(&mut self, c: usize, attempt: u64, n: usize, rejection: Rejection) {
+    pub(crate) fn retry_after_rejection(
+        &mut self,
+        c: usize,
+        attempt: u64,
+        n: usize,
+        rejection: Rejection,
+    ) {
         let leader = match rejection {
             Rejection::NotLeader {
                 leader: Some(leader),
@@ -284,11 +293,15 @@ impl World {
         client.attempt += 1;
         let attempt = client.attempt;
         let at = self.now + self.random.between(1, 6) * TICK;
-        self.plan
-            .at(at, Happening::ClientWakes { client: c, attempt });
+        self.queue
+            .at(at, ScheduledEvent::ClientTimer { client: c, attempt });
     }
 
-    fn take_reading(&mut self, n: usize, read: ReadId) -> Result<Reading, Broken> {
+    fn take_pending_read(
+        &mut self,
+        n: usize,
+        read: ReadId,
+    ) -> Result<PendingRead, InvariantViolation> {
         let (id, run) = (self.nodes[n].id, self.nodes[n].run.as_mut().unwrap());
         match run.reads.iter().position(|reading| reading.read == read) {
             Some(at) => Ok(run.reads.swap_remove(at)),
@@ -301,10 +314,10 @@ impl World {
 
     pub(crate) fn reads_ready(&mut self, n: usize, ready: &ReadReady, on_leader: bool) -> Check {
         for read in &ready.reads {
-            let reading = self.take_reading(n, *read)?;
+            let reading = self.take_pending_read(n, *read)?;
             let (index, lease_until) = (ready.index, ready.lease_until_ticks);
             let run = self.nodes[n].run.as_mut().unwrap();
-            run.ready.push(Ready {
+            run.ready.push(ReadyRead {
                 reading,
                 index,
                 lease_until,
@@ -317,19 +330,19 @@ impl World {
 
     pub(crate) fn reads_failed(&mut self, n: usize, reads: &[ReadId], reason: Rejection) -> Check {
         for read in reads {
-            let reading = self.take_reading(n, *read)?;
+            let reading = self.take_pending_read(n, *read)?;
             match reason {
                 Rejection::ReadTimedOut => self.count(Event::ReadTimedOut),
-                Rejection::Transferring { .. } => self.count(Event::ReadFenced),
+                Rejection::Transferring { .. } => self.count(Event::ReadRefusedInTransfer),
                 _ => {}
             }
-            self.refused(reading.client, reading.attempt, n, reason);
+            self.retry_after_rejection(reading.client, reading.attempt, n, reason);
         }
         Ok(())
     }
 
     /// Answers a read from the current state, unless its lease has expired on the node's clock.
-    pub(crate) fn answer_read(&mut self, n: usize, ready: Ready) -> Check {
+    pub(crate) fn answer_read(&mut self, n: usize, ready: ReadyRead) -> Check {
         let node = &self.nodes[n];
         let (clock, run) = (node.clock(self.now), node.run.as_ref().unwrap());
         let (id, applied, reading) = (node.id, run.machine.applied, ready.reading);
@@ -338,16 +351,16 @@ impl World {
             self.retry_soon(reading.client, reading.attempt, None);
             return Ok(());
         }
-        hold!(
-            applied >= ready.index && applied >= reading.floor,
+        ensure!(
+            applied >= ready.index && applied >= reading.min_index,
             "linearizable-reads",
             "node {id} answers a read at {applied} (read index {}, lease until {:?}, clock {clock}), but {} \
              had been seen when the read started",
             ready.index,
             ready.lease_until,
-            reading.floor
+            reading.min_index
         );
-        self.history.visible = self.history.visible.max(applied);
+        self.history.highest_observed = self.history.highest_observed.max(applied);
         self.count(match (ready.lease_until, ready.on_leader) {
             (Some(_), _) => Event::ReadByLease,
             (None, true) => Event::ReadByQuorum,

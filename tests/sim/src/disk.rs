@@ -13,12 +13,12 @@ use raft_core::{
     SnapshotWrite, Term, WriteId,
 };
 
-use crate::broken::{Broken, Check, hold};
 use crate::log::{Log, drop_outdated_messages};
+use crate::violation::{Check, InvariantViolation, ensure};
 
 /// The result of one sync.
 #[derive(Debug)]
-pub(crate) struct Synced {
+pub(crate) struct SyncResult {
     pub(crate) through: WriteId,
     pub(crate) released: Vec<(NodeId, DurableMessage)>,
     /// The number of messages that were dropped because the same batch removed the entries they report.
@@ -46,7 +46,7 @@ impl Disk {
     }
 
     /// Makes the first `count` of the pending writes durable as one batch.
-    pub(crate) fn sync(&mut self, count: usize) -> Result<Option<Synced>, Broken> {
+    pub(crate) fn sync(&mut self, count: usize) -> Result<Option<SyncResult>, InvariantViolation> {
         let mut batch = self.take(count);
         let Some(through) = batch.last().map(|persist| persist.write) else {
             return Ok(None);
@@ -59,7 +59,7 @@ impl Disk {
             self.apply(persist)?;
         }
         let released = batch.into_iter().flat_map(|p| p.then.release()).collect();
-        Ok(Some(Synced {
+        Ok(Some(SyncResult {
             through,
             released,
             dropped,
@@ -120,14 +120,14 @@ impl Disk {
             let kept = old.term < new.term
                 || old.term == new.term
                     && (old.voted_for.is_none() || old.voted_for == new.voted_for);
-            hold!(kept, "vote-once", "{old:?} on disk becomes {new:?}");
+            ensure!(kept, "vote-once", "{old:?} on disk becomes {new:?}");
         }
         if let Some(write) = &persist.snapshot {
             self.replace_start(write)?;
         }
         if let Some(from) = persist.truncate_from {
             let start = self.log.start.index;
-            hold!(
+            ensure!(
                 from > start,
                 "log-without-gaps",
                 "truncation from {from} in a log that starts after {start}"
@@ -137,7 +137,7 @@ impl Disk {
         for entry in persist.append.iter() {
             let last = self.last();
             let fits = entry.id.index == last.index.next() && entry.id.term >= last.term;
-            hold!(
+            ensure!(
                 fits,
                 "log-without-gaps",
                 "entry {} follows {last}",
@@ -155,13 +155,13 @@ impl Disk {
             replaces_log,
         } = write;
         let before = self.snapshot_index();
-        hold!(
+        ensure!(
             snapshot.last.index >= before && log_start.index <= snapshot.last.index,
             "snapshot-never-back",
             "the snapshot moves from {before} to {}, and the log starts after {log_start}",
             snapshot.last
         );
-        hold!(
+        ensure!(
             *replaces_log || self.holds(*log_start) && self.holds(snapshot.last),
             "snapshot-of-own-log",
             "the log starts after {log_start} and ends at {}",

@@ -5,45 +5,45 @@
 
 use raft_core::{NodeId, Role};
 
-use crate::broken::Check;
 use crate::events::Event;
-use crate::fate::TICK;
 use crate::machine::Machine;
-use crate::node::Life;
-use crate::time::Happening;
+use crate::node::Lifecycle;
+use crate::params::TICK;
+use crate::time::ScheduledEvent;
+use crate::violation::Check;
 use crate::world::World;
 
 impl World {
     /// Injects the random faults and operator requests of one tick.
-    pub(crate) fn strike(&mut self) -> Check {
-        if !self.rough {
-            return self.tend();
+    pub(crate) fn inject_faults(&mut self) -> Check {
+        if !self.in_fault_phase {
+            return self.repair_cluster();
         }
         for n in 0..self.nodes.len() {
             if self.nodes[n].is_up() {
-                self.strike_node(n)?;
+                self.inject_node_faults(n)?;
             }
         }
-        self.strike_network()?;
-        self.operate()
+        self.inject_network_faults()?;
+        self.send_operator_requests()
     }
 
-    fn strike_node(&mut self, n: usize) -> Check {
-        let timeout = u64::from(self.fate.timeout.0) * TICK;
+    fn inject_node_faults(&mut self, n: usize) -> Check {
+        let timeout = u64::from(self.params.timeout.0) * TICK;
         let run = self.nodes[n].run.as_ref().unwrap();
         // Faults are more likely where they do most harm: during snapshot installs and joint configurations, and on
         // leaders.
         let joint = run.raft.configuration().is_joint();
         let weight = match run.raft.role() {
-            _ if run.installing.is_some() => 50,
+            _ if run.snapshot_install_write.is_some() => 50,
             _ if joint => 6,
             Role::Leader => 3,
             _ => 1,
         };
-        if self.random.rarely(self.fate.crash * weight) {
+        if self.random.per_100k(self.params.crash * weight) {
             return self.crash(n);
         }
-        if self.random.rarely(self.fate.pause * weight) {
+        if self.random.per_100k(self.params.pause * weight) {
             let until = self.now
                 + self
                     .random
@@ -51,22 +51,22 @@ impl World {
                     .min(self.random.between(timeout, 20 * timeout));
             self.pause(n, until);
         }
-        if self.random.rarely(self.fate.stall * weight) {
+        if self.random.per_100k(self.params.disk_stall_rate * weight) {
             self.count(Event::DiskStalled);
             self.nodes[n].stalled_until = self.now + self.random.between(timeout, 10 * timeout);
         }
-        self.nodes[n].fsync_fails |= self.random.rarely(self.fate.fsync_failure);
-        self.nodes[n].is_full |= self.random.rarely(self.fate.full);
-        if self.random.rarely(self.fate.wipe) {
+        self.nodes[n].fsync_fails |= self.random.per_100k(self.params.fsync_failure);
+        self.nodes[n].is_full |= self.random.per_100k(self.params.disk_full_rate);
+        if self.random.per_100k(self.params.wipe) {
             return self.wipe(n);
         }
-        if self.random.rarely(self.fate.reset) {
+        if self.random.per_100k(self.params.reset) {
             self.reset_link(n);
         }
-        if self.random.rarely(self.fate.snapshot) {
+        if self.random.per_100k(self.params.snapshot) {
             self.take_snapshot(n)?;
         }
-        if self.random.rarely(self.fate.bulk) {
+        if self.random.per_100k(self.params.bulk_proposal_rate) {
             self.propose_bulk(n)?;
         }
         Ok(())
@@ -74,29 +74,32 @@ impl World {
 
     /// Whether the node may crash between two effects. In the final phase it may not.
     pub(crate) fn may_crash(&self, n: usize) -> bool {
-        self.rough && self.nodes[n].is_up()
+        self.in_fault_phase && self.nodes[n].is_up()
     }
 
     /// Crashes a node and schedules its restart. Its memory and some of its pending writes are lost.
     pub(crate) fn crash(&mut self, n: usize) -> Check {
         self.end_process(n)?;
-        let timeout = u64::from(self.fate.timeout.0) * TICK;
+        let timeout = u64::from(self.params.timeout.0) * TICK;
         let longest = self.random.pick(&[TICK, timeout, 5 * timeout]);
         let at = self.now + self.random.between(TICK / 10, longest);
-        self.plan.at(at, Happening::Start { node: n });
+        self.queue.at(at, ScheduledEvent::Start { node: n });
         Ok(())
     }
 
     fn end_process(&mut self, n: usize) -> Check {
         let node = &self.nodes[n];
         let (id, run) = (node.id, node.run.as_ref().unwrap());
-        self.tell(format_args!("n{id} CRASHES"));
+        self.trace_line(format_args!("n{id} CRASHES"));
         let joint = run.raft.configuration().is_joint();
-        let (leads, installs) = (run.raft.role() == Role::Leader, run.installing.is_some());
+        let (leads, installs) = (
+            run.raft.role() == Role::Leader,
+            run.snapshot_install_write.is_some(),
+        );
         let pending = node.disk.pending().len();
         let keep = self.random.below(pending as u64 + 1) as usize;
         let tear = keep < pending && self.random.permille(400);
-        let loses = self.random.permille(self.fate.machine_loss);
+        let loses = self.random.permille(self.params.machine_loss_permille);
         let node = &mut self.nodes[n];
         node.run = None;
         node.paused_until = None;
@@ -108,26 +111,29 @@ impl World {
         let files = node.files.len();
         node.files.retain(|file| file.durable);
         let torn = node.files.len() < files;
-        let lost = loses && node.own_disk.is_some_and(|own| own != Machine::default());
+        let lost = loses
+            && node
+                .machine_disk
+                .is_some_and(|own| own != Machine::default());
         if lost {
-            node.own_disk = Some(Machine::default());
+            node.machine_disk = Some(Machine::default());
         }
         // Snapshot transfers to this node fail, and their senders are notified.
         for what in waiting {
-            if let Happening::SnapshotArrives(transfer) | Happening::SnapshotStored(transfer) =
-                &what
+            if let ScheduledEvent::SnapshotArrives(transfer)
+            | ScheduledEvent::SnapshotStored(transfer) = &what
             {
                 self.count(Event::SnapshotFailed);
-                self.tell_sent(transfer, false);
+                self.report_snapshot_result(transfer, false);
             }
         }
-        self.remember_vote(n)?;
+        self.record_durable_vote(n)?;
         for (happened, event) in [
-            (joint, Event::CrashJoint),
-            (leads, Event::CrashLeader),
-            (installs, Event::CrashInstall),
-            (keep < pending, Event::CrashLost),
-            (keep > 0, Event::CrashKept),
+            (joint, Event::CrashInJointConfiguration),
+            (leads, Event::LeaderCrashed),
+            (installs, Event::CrashDuringInstall),
+            (keep < pending, Event::CrashLostWrites),
+            (keep > 0, Event::CrashKeptWrites),
             (torn, Event::SnapshotTorn),
             (lost, Event::MachineLost),
         ] {
@@ -135,12 +141,12 @@ impl World {
                 self.count(event);
             }
         }
-        self.tell_peers(n);
+        self.notify_peers_of_crash(n);
         Ok(())
     }
 
     /// Notifies most running peers of a crashed node that their connection to it was reset.
-    fn tell_peers(&mut self, n: usize) {
+    fn notify_peers_of_crash(&mut self, n: usize) {
         let peer = self.nodes[n].id;
         for other in 0..self.nodes.len() {
             if other == n || !self.nodes[other].is_up() || self.random.permille(300) {
@@ -155,13 +161,13 @@ impl World {
 
     /// Wipes a node's disk permanently, unless that would destroy a quorum. Its id is never used again.
     fn wipe(&mut self, n: usize) -> Check {
-        let mut rest = self.electorate();
+        let mut rest = self.available_nodes();
         rest.remove(self.nodes[n].id);
-        if !self.is_tolerable(rest) {
+        if !self.keeps_quorum(rest) {
             return Ok(());
         }
         self.end_process(n)?;
-        self.nodes[n].life = Life::Wiped;
+        self.nodes[n].lifecycle = Lifecycle::Wiped;
         self.count(Event::DiskWiped);
         Ok(())
     }
@@ -189,7 +195,7 @@ impl World {
         }
     }
 
-    fn strike_network(&mut self) -> Check {
+    fn inject_network_faults(&mut self) -> Check {
         let ids: Vec<NodeId> = self
             .nodes
             .iter()
@@ -199,35 +205,35 @@ impl World {
         if ids.len() < 2 {
             return Ok(());
         }
-        if self.random.rarely(self.fate.cut) {
+        if self.random.per_100k(self.params.cut) {
             let (one, two) = (self.random.pick(&ids), self.random.pick(&ids));
             if one != two {
                 self.count(Event::OneWayCut);
                 self.network.cut(one, two);
             }
         }
-        if self.random.rarely(self.fate.partition) {
+        if self.random.per_100k(self.params.partition) {
             self.partition(&ids)?;
         }
-        if self.random.rarely(self.fate.heal) {
+        if self.random.per_100k(self.params.heal) {
             self.network.heal();
         }
         Ok(())
     }
 
     fn partition(&mut self, ids: &[NodeId]) -> Check {
-        let kind = match self.fate.hunts && self.random.permille(800) {
+        let kind = match self.params.provokes_stale_reads && self.random.permille(800) {
             true => 4,
             false => self.random.below(5),
         };
         match kind {
             0 => {
-                self.count(Event::Bridge);
+                self.count(Event::BridgePartition);
                 let bridge = self.random.pick(ids);
                 self.split(ids, Some(bridge));
             }
             1 => {
-                self.count(Event::Ring);
+                self.count(Event::RingPartition);
                 let count = ids.len();
                 for (i, one) in ids.iter().enumerate() {
                     for (j, two) in ids.iter().enumerate() {
@@ -262,14 +268,14 @@ impl World {
         if leaders.is_empty() {
             return Ok(());
         }
-        self.count(Event::Isolated);
+        self.count(Event::LeaderIsolated);
         let leader = self.random.pick(&leaders);
         for id in ids {
             self.network.cut_both(leader, *id);
         }
         let n = leader.0 as usize - 1;
         self.propose_bulk(n)?;
-        if self.random.rarely(self.fate.change * 20) {
+        if self.random.per_100k(self.params.change * 20) {
             self.change_members(n)?;
         }
         Ok(())

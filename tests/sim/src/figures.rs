@@ -35,8 +35,8 @@ impl Figures {
     }
 
     fn add(&mut self, name: &str, value: u64, unit: &str, limit: u64, ok: bool) {
-        let (area, verdict) = (self.area, if ok { "ok" } else { "missed" });
-        let line = format!("FIGURE {area}.{name} {value} {unit} {limit} {verdict}\n");
+        let (area, vote_result) = (self.area, if ok { "ok" } else { "missed" });
+        let line = format!("FIGURE {area}.{name} {value} {unit} {limit} {vote_result}\n");
         print!("{line}");
         self.lines += &line;
         self.all_ok &= ok;

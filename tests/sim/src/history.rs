@@ -8,7 +8,7 @@
 //! - `commit-quorum`: a leader commits only entries that are durable on a quorum of its configuration, and counts only
 //!   entries of its own term (§5.4.2).
 //! - `committed-never-changes`: the committed sequence only grows.
-//! - `quorums-meet`: the quorums of consecutive committed configurations intersect.
+//! - `quorums-intersects`: the quorums of consecutive committed configurations intersect.
 //! - `ids-grow`: the highest assigned id never decreases, so no id is assigned twice.
 //! - `one-change-at-a-time`: a leader's log has at most one uncommitted configuration from its own term.
 //! - `sessions-once`: a command with a session has one result, however often it is committed.
@@ -16,15 +16,15 @@
 use raft_core::membership::Configuration;
 use raft_core::{Entry, EntryKind, LogId, LogIndex, NodeId, SnapshotMeta, Term};
 
-use crate::broken::{Broken, Check, fail, hold};
+use crate::hasher::FastMap;
 use crate::machine::{Command, Machine, entry_hash};
-use crate::mix::Map;
-use crate::sets::{Quorums, Set};
-use crate::shadow::Shadow;
+use crate::sets::{NodeSet, Quorums};
+use crate::shadow::ShadowLog;
+use crate::violation::{Check, InvariantViolation, ensure, fail};
 
 /// One entry of the committed sequence.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Committed {
+pub(crate) struct CommittedEntry {
     pub(crate) id: LogId,
     pub(crate) hash: u64,
     /// The digest of all entries up to and including this one.
@@ -32,18 +32,18 @@ pub(crate) struct Committed {
     /// A hash of the state machine after this entry.
     pub(crate) fingerprint: u64,
     /// The term whose leader committed it.
-    by: Term,
+    committed_in: Term,
 }
 
 /// An entry that some node has appended, with the id of the entry before it.
-struct Known {
+struct AppendedEntry {
     before: LogId,
     hash: u64,
     entry: Entry,
 }
 
 /// The log of the leader of one term.
-struct Reign {
+struct LeaderLog {
     node: NodeId,
     /// Up to this index, the log equals the committed sequence. `terms` describes the entries after it.
     base: u64,
@@ -54,42 +54,42 @@ struct Reign {
 
 /// The candidates and the result of the election in one term.
 #[derive(Clone, Copy, Default)]
-struct Poll {
-    candidates: Set,
+struct Election {
+    candidates: NodeSet,
     elected: bool,
     split: bool,
 }
 
 /// The entries, votes, leaders and commits of a run so far.
 pub(crate) struct History {
-    entries: Map<LogId, Known>,
-    reigns: Map<Term, Reign>,
-    votes: Map<(NodeId, Term), NodeId>,
-    polls: Map<Term, Poll>,
-    chain: Vec<Committed>,
+    entries: FastMap<LogId, AppendedEntry>,
+    leader_logs: FastMap<Term, LeaderLog>,
+    votes: FastMap<(NodeId, Term), NodeId>,
+    elections: FastMap<Term, Election>,
+    chain: Vec<CommittedEntry>,
     machine: Machine,
-    answers: Map<(u8, u32), u64>,
+    answers: FastMap<(u8, u32), u64>,
     /// The committed configurations with their positions, the initial one first.
     configurations: Vec<(LogIndex, Configuration)>,
     /// The configurations that some node has appended and that may still be committed.
     open_configurations: Vec<(LogId, Configuration)>,
     /// The highest index whose effect any client has observed.
-    pub(crate) visible: LogIndex,
+    pub(crate) highest_observed: LogIndex,
 }
 
 impl History {
     pub(crate) fn new(initial: Configuration) -> Self {
         Self {
-            entries: Map::default(),
-            reigns: Map::default(),
-            votes: Map::default(),
-            polls: Map::default(),
+            entries: FastMap::default(),
+            leader_logs: FastMap::default(),
+            votes: FastMap::default(),
+            elections: FastMap::default(),
             chain: Vec::new(),
             machine: Machine::default(),
-            answers: Map::default(),
+            answers: FastMap::default(),
             configurations: vec![(LogIndex::ZERO, initial)],
             open_configurations: Vec::new(),
-            visible: LogIndex::ZERO,
+            highest_observed: LogIndex::ZERO,
         }
     }
 
@@ -98,7 +98,7 @@ impl History {
         LogIndex(self.chain.len() as u64)
     }
 
-    pub(crate) fn at(&self, index: LogIndex) -> Option<&Committed> {
+    pub(crate) fn at(&self, index: LogIndex) -> Option<&CommittedEntry> {
         self.chain.get(index.0.checked_sub(1)? as usize)
     }
 
@@ -116,13 +116,13 @@ impl History {
     /// Whether the leader of `term`, or an earlier one, has committed the entry.
     pub(crate) fn is_committed_by(&self, id: LogId, term: Term) -> bool {
         self.at(id.index)
-            .is_some_and(|committed| committed.id == id && committed.by <= term)
+            .is_some_and(|committed| committed.id == id && committed.committed_in <= term)
     }
 
-    pub(crate) fn leads(&self, node: NodeId, term: Term) -> bool {
-        self.reigns
+    pub(crate) fn is_leader_of(&self, node: NodeId, term: Term) -> bool {
+        self.leader_logs
             .get(&term)
-            .is_some_and(|reign| reign.node == node)
+            .is_some_and(|leader_log| leader_log.node == node)
     }
 
     /// The configuration that was in effect at a committed position.
@@ -143,7 +143,7 @@ impl History {
     pub(crate) fn appended(&mut self, node: NodeId, before: LogId, entry: &Entry) -> Check {
         let hash = entry_hash(entry);
         if let Some(known) = self.entries.get(&entry.id) {
-            hold!(
+            ensure!(
                 known.before == before && known.hash == hash,
                 "log-matching",
                 "node {node} has entry {} after {before}, but another node has it after {} or with other data",
@@ -152,26 +152,27 @@ impl History {
             );
             return Ok(());
         }
-        let known = Known {
+        let known = AppendedEntry {
             before,
             hash,
             entry: entry.clone(),
         };
         self.entries.insert(entry.id, known);
         if entry.kind == EntryKind::Configuration {
-            let configuration = Configuration::decode(&entry.data).map_err(|error| Broken {
-                invariant: "configuration-in-effect",
-                detail: format!("entry {} of node {node}: {error}", entry.id),
-            })?;
+            let configuration =
+                Configuration::decode(&entry.data).map_err(|error| InvariantViolation {
+                    invariant: "configuration-in-effect",
+                    detail: format!("entry {} of node {node}: {error}", entry.id),
+                })?;
             self.open_configurations.push((entry.id, configuration));
         }
         Ok(())
     }
 
     /// Records a vote, and checks that `node` has not voted for another candidate in `term`.
-    pub(crate) fn voted(&mut self, node: NodeId, term: Term, candidate: NodeId) -> Check {
+    pub(crate) fn record_vote(&mut self, node: NodeId, term: Term, candidate: NodeId) -> Check {
         let before = *self.votes.entry((node, term)).or_insert(candidate);
-        hold!(
+        ensure!(
             before == candidate,
             "vote-once",
             "node {node} votes for {before} and for {candidate} in term {term}"
@@ -180,11 +181,17 @@ impl History {
     }
 
     /// Records that `node` is a candidate in `term`. Returns `true`, once, if the previous term had a split vote.
-    pub(crate) fn stood(&mut self, node: NodeId, term: Term) -> bool {
-        self.polls.entry(term).or_default().candidates.insert(node);
-        match self.polls.get_mut(&Term(term.0 - 1)) {
-            Some(poll) if poll.candidates.len() > 1 && !poll.elected && !poll.split => {
-                poll.split = true;
+    pub(crate) fn record_candidate(&mut self, node: NodeId, term: Term) -> bool {
+        self.elections
+            .entry(term)
+            .or_default()
+            .candidates
+            .insert(node);
+        match self.elections.get_mut(&Term(term.0 - 1)) {
+            Some(election)
+                if election.candidates.len() > 1 && !election.elected && !election.split =>
+            {
+                election.split = true;
                 true
             }
             _ => false,
@@ -192,9 +199,9 @@ impl History {
     }
 
     /// Records and checks the election of `node`. `log` does not yet contain an entry of `term`.
-    pub(crate) fn elected(&mut self, node: NodeId, term: Term, log: &Shadow) -> Check {
-        if let Some(reign) = self.reigns.get(&term) {
-            let other = reign.node;
+    pub(crate) fn record_election(&mut self, node: NodeId, term: Term, log: &ShadowLog) -> Check {
+        if let Some(leader_log) = self.leader_logs.get(&term) {
+            let other = leader_log.node;
             fail!(
                 "election-safety",
                 "nodes {other} and {node} lead term {term}"
@@ -203,74 +210,78 @@ impl History {
         let granted = |id: NodeId| self.votes.get(&(id, term)) == Some(&node);
         let quorums = Quorums::of(log.configuration());
         let voters: Vec<NodeId> = quorums.voters().ids().filter(|id| granted(*id)).collect();
-        hold!(
-            quorums.decide(Set::of(&voters)),
+        ensure!(
+            quorums.is_quorum(NodeSet::of(&voters)),
             "election-quorum",
             "node {node} leads term {term} by the votes of {voters:?} among {}",
             log.configuration()
         );
-        let base = self.chain.partition_point(|committed| committed.by < term) as u64;
+        let base = self
+            .chain
+            .partition_point(|committed| committed.committed_in < term) as u64;
         let held =
             log.start().index.0 > base || log.id(LogIndex(base)) == self.id_at(LogIndex(base));
-        hold!(
+        ensure!(
             held && log.last().index.0 >= base,
             "leader-completeness",
             "node {node} leads term {term} with a log that ends at {} and lacks committed entry {base}",
             log.last()
         );
         let ids = (base + 1..=log.last().index.0).map(|i| log.id(LogIndex(i)));
-        let reign = Reign {
+        let leader_log = LeaderLog {
             node,
             base,
             terms: ids.map(|id| id.map_or(Term(0), |id| id.term)).collect(),
             changes: Vec::new(),
         };
-        self.reigns.insert(term, reign);
-        self.polls.entry(term).or_default().elected = true;
+        self.leader_logs.insert(term, leader_log);
+        self.elections.entry(term).or_default().elected = true;
         Ok(())
     }
 
     /// Records an entry that the leader of `term` appends to its own log.
-    pub(crate) fn led(&mut self, term: Term, entry: &Entry) -> Check {
-        let Some(reign) = self.reigns.get_mut(&term) else {
+    pub(crate) fn record_leader_append(&mut self, term: Term, entry: &Entry) -> Check {
+        let Some(leader_log) = self.leader_logs.get_mut(&term) else {
             return Ok(());
         };
-        let next = reign.base + reign.terms.len() as u64 + 1;
-        hold!(
+        let next = leader_log.base + leader_log.terms.len() as u64 + 1;
+        ensure!(
             entry.id == LogId::new(term, LogIndex(next)),
             "leader-append-only",
             "the leader of term {term} appends {} where entry {next} should be",
             entry.id
         );
-        reign.terms.push(term);
+        leader_log.terms.push(term);
         if entry.kind == EntryKind::Configuration {
-            reign.changes.push(entry.id.index);
+            leader_log.changes.push(entry.id.index);
         }
         Ok(())
     }
 
     /// Checks that the leader of `term` has appended at most one configuration beyond its commit index.
     pub(crate) fn check_changes(&mut self, term: Term, commit: LogIndex) -> Check {
-        let Some(reign) = self.reigns.get_mut(&term) else {
+        let Some(leader_log) = self.leader_logs.get_mut(&term) else {
             return Ok(());
         };
-        reign.changes.retain(|at| *at > commit);
-        hold!(
-            reign.changes.len() <= 1,
+        leader_log.changes.retain(|at| *at > commit);
+        ensure!(
+            leader_log.changes.len() <= 1,
             "one-change-at-a-time",
             "the leader of term {term} has uncommitted changes at {:?}",
-            reign.changes
+            leader_log.changes
         );
         Ok(())
     }
 
     /// The entry at `index` in the log of the leader of `term`.
     pub(crate) fn entry_of_leader(&self, term: Term, index: LogIndex) -> Option<LogId> {
-        let reign = self.reigns.get(&term)?;
-        if index.0 <= reign.base {
+        let leader_log = self.leader_logs.get(&term)?;
+        if index.0 <= leader_log.base {
             return self.id_at(index);
         }
-        let term = reign.terms.get((index.0 - reign.base - 1) as usize)?;
+        let term = leader_log
+            .terms
+            .get((index.0 - leader_log.base - 1) as usize)?;
         Some(LogId::new(*term, index))
     }
 
@@ -282,8 +293,8 @@ impl History {
         term: Term,
         through: LogIndex,
         configurations: &[Quorums],
-        holders: impl Fn(LogId) -> Set,
-    ) -> Result<bool, Broken> {
+        holders: impl Fn(LogId) -> NodeSet,
+    ) -> Result<bool, InvariantViolation> {
         let Some(last) = self.entry_of_leader(term, through) else {
             fail!(
                 "commit-quorum",
@@ -291,8 +302,8 @@ impl History {
             );
         };
         let have = holders(last);
-        hold!(
-            last.term == term && configurations.iter().any(|q| q.decide(have)),
+        ensure!(
+            last.term == term && configurations.iter().any(|q| q.is_quorum(have)),
             "commit-quorum",
             "the leader of term {term} commits {last}, durable on {:?}, with {configurations:?}",
             have.ids().collect::<Vec<_>>()
@@ -304,7 +315,7 @@ impl History {
             earlier |= id.term < term;
             self.extend(id, term)?;
         }
-        hold!(
+        ensure!(
             self.is_committed(last),
             "committed-never-changes",
             "the leader of term {term} commits {last}, but {:?} is committed there",
@@ -313,34 +324,34 @@ impl History {
         Ok(earlier)
     }
 
-    fn extend(&mut self, id: LogId, by: Term) -> Check {
+    fn extend(&mut self, id: LogId, committed_in: Term) -> Check {
         let Some(known) = self.entries.get(&id) else {
             fail!(
                 "log-matching",
-                "{id} is committed in term {by}, but no node appended it"
+                "{id} is committed in term {committed_in}, but no node appended it"
             );
         };
         let last = self
             .chain
             .last()
             .map_or(LogId::ZERO, |committed| committed.id);
-        hold!(
+        ensure!(
             known.before == last,
             "committed-never-changes",
-            "{id}, committed in term {by}, follows {}, but {last} is committed there",
+            "{id}, committed in term {committed_in}, follows {}, but {last} is committed there",
             known.before
         );
         let (hash, entry) = (known.hash, known.entry.clone());
         self.apply(&entry, hash)?;
-        self.chain.push(Committed {
+        self.chain.push(CommittedEntry {
             id,
             hash,
             digest: self.machine.digest,
             fingerprint: self.machine.fingerprint(),
-            by,
+            committed_in,
         });
         if entry.kind == EntryKind::Configuration {
-            self.reconfigure(id)?;
+            self.commit_configuration(id)?;
         }
         Ok(())
     }
@@ -352,13 +363,13 @@ impl History {
         let Some(command) = Command::decode(&entry.data) else {
             return Ok(());
         };
-        if usize::from(command.session) >= crate::machine::SESSIONS {
+        if usize::from(command.session) >= crate::machine::SESSION_COUNT {
             return Ok(());
         }
         let key = (command.session, command.sequence);
         let first = self.answers.get(&key).copied();
-        hold!(
-            first.is_some() == response.again && first.is_none_or(|v| v == response.value),
+        ensure!(
+            first.is_some() == response.is_duplicate && first.is_none_or(|v| v == response.value),
             "sessions-once",
             "{command:?} was answered {first:?}, and now {response:?}"
         );
@@ -371,7 +382,7 @@ impl History {
         self.answers.get(&(session, sequence)).copied()
     }
 
-    fn reconfigure(&mut self, id: LogId) -> Check {
+    fn commit_configuration(&mut self, id: LogId) -> Check {
         let at = self
             .open_configurations
             .iter()
@@ -381,14 +392,14 @@ impl History {
         };
         let old = &self.configurations[self.configurations.len() - 1].1;
         // A configuration without voters has no quorums that could intersect.
-        let meet = old.voters.is_empty() || Quorums::of(old).meet(Quorums::of(&new));
-        hold!(
-            meet,
+        let intersects = old.voters.is_empty() || Quorums::of(old).intersects(Quorums::of(&new));
+        ensure!(
+            intersects,
             "quorums-meet",
             "entry {id} changes the configuration from {old} to {new}"
         );
         let (before, after) = (old.highest_id(), new.highest_id());
-        hold!(
+        ensure!(
             after >= before,
             "ids-grow",
             "the highest id is {after} from entry {id} on, but was {before}"
@@ -401,7 +412,7 @@ impl History {
 
     /// Checks that a snapshot ends at a committed entry and contains the configuration at that index.
     pub(crate) fn check_snapshot(&self, node: NodeId, snapshot: &SnapshotMeta) -> Check {
-        hold!(
+        ensure!(
             self.is_committed(snapshot.last),
             "snapshot-is-committed",
             "node {node} has a snapshot of {}, but {:?} is committed there",
@@ -409,7 +420,7 @@ impl History {
             self.id_at(snapshot.last.index)
         );
         let expected = self.configuration_at(snapshot.last.index);
-        hold!(
+        ensure!(
             *expected == *snapshot.configuration,
             "snapshot-configuration",
             "node {node} has a snapshot of {} with {}, but {expected} was in effect there",
@@ -425,7 +436,7 @@ impl History {
             LogIndex::ZERO => Some(Machine::default().fingerprint()),
             index => self.at(index).map(|committed| committed.fingerprint),
         };
-        hold!(
+        ensure!(
             expected == Some(machine.fingerprint()),
             "state-machine-safety",
             "node {node} has a different state at {}: expected digest {:?}, found {:x}",

@@ -20,31 +20,33 @@ fn noop(term: u64, index: u64) -> Entry {
     Entry::new(term, index, EntryKind::Noop, Bytes::new())
 }
 
-fn reconfigured(term: u64, index: u64, ids: &[u64]) -> Entry {
+fn configuration_entry(term: u64, index: u64, ids: &[u64]) -> Entry {
     let (term, index) = (Term(term), LogIndex(index));
     Entry::new(term, index, EntryKind::Configuration, voters(ids).encode())
 }
 
-fn set(ids: &[u64]) -> Set {
+fn set(ids: &[u64]) -> NodeSet {
     let ids: Vec<NodeId> = ids.iter().copied().map(NodeId).collect();
-    Set::of(&ids)
+    NodeSet::of(&ids)
 }
 
 /// Returns the name of the violated invariant, or "nothing".
-fn name<T>(result: Result<T, Broken>) -> &'static str {
-    result.err().map_or("nothing", |broken| broken.invariant)
+fn violated_invariant<T>(result: Result<T, InvariantViolation>) -> &'static str {
+    result
+        .err()
+        .map_or("nothing", |violation| violation.invariant)
 }
 
 /// A history and the logs of three voters.
-struct Stage {
+struct Fixture {
     history: History,
-    logs: Vec<Shadow>,
+    logs: Vec<ShadowLog>,
 }
 
-impl Stage {
+impl Fixture {
     fn new() -> Self {
         let initial = voters(&[1, 2, 3]);
-        let log = Shadow::of(&Disk::default(), &initial);
+        let log = ShadowLog::of(&Disk::default(), &initial);
         Self {
             history: History::new(initial),
             logs: vec![log; 3],
@@ -52,9 +54,9 @@ impl Stage {
     }
 
     fn vote(&mut self, node: u64, term: u64, candidate: u64) -> &'static str {
-        name(
+        violated_invariant(
             self.history
-                .voted(NodeId(node), Term(term), NodeId(candidate)),
+                .record_vote(NodeId(node), Term(term), NodeId(candidate)),
         )
     }
 
@@ -62,7 +64,7 @@ impl Stage {
         let log = &mut self.logs[node as usize - 1];
         let before = log.last();
         log.push(entry);
-        name(self.history.appended(NodeId(node), before, entry))
+        violated_invariant(self.history.appended(NodeId(node), before, entry))
     }
 
     fn elect(&mut self, node: u64, term: u64, votes: &[u64]) -> &'static str {
@@ -70,163 +72,168 @@ impl Stage {
             self.vote(*voter, term, node);
         }
         let log = &self.logs[node as usize - 1];
-        name(self.history.elected(NodeId(node), Term(term), log))
+        violated_invariant(self.history.record_election(NodeId(node), Term(term), log))
     }
 
     /// The leader of `term` appends to its own log.
-    fn lead(&mut self, node: u64, term: u64, entry: &Entry) -> &'static str {
+    fn append_as_leader(&mut self, node: u64, term: u64, entry: &Entry) -> &'static str {
         match self.append(node, entry) {
-            "nothing" => name(self.history.led(Term(term), entry)),
-            broken => broken,
+            "nothing" => violated_invariant(self.history.record_leader_append(Term(term), entry)),
+            violation => violation,
         }
     }
 
     fn commit(&mut self, term: u64, index: u64, durable_on: &[u64]) -> &'static str {
         let quorums = [Quorums::of(&voters(&[1, 2, 3]))];
         let holders = |_| set(durable_on);
-        name(
-            self.history
-                .leader_committed(Term(term), LogIndex(index), &quorums, holders),
-        )
+        violated_invariant(self.history.leader_committed(
+            Term(term),
+            LogIndex(index),
+            &quorums,
+            holders,
+        ))
     }
 }
 
 /// Node 1 leads term 1 and has committed its first entry, which node 2 has as well.
-fn first_term() -> Stage {
-    let mut stage = Stage::new();
-    assert_eq!(stage.elect(1, 1, &[1, 2]), "nothing");
-    assert_eq!(stage.lead(1, 1, &noop(1, 1)), "nothing");
-    assert_eq!(stage.append(2, &noop(1, 1)), "nothing");
-    assert_eq!(stage.commit(1, 1, &[1, 2]), "nothing");
-    stage
+fn with_first_commit() -> Fixture {
+    let mut fixture = Fixture::new();
+    assert_eq!(fixture.elect(1, 1, &[1, 2]), "nothing");
+    assert_eq!(fixture.append_as_leader(1, 1, &noop(1, 1)), "nothing");
+    assert_eq!(fixture.append(2, &noop(1, 1)), "nothing");
+    assert_eq!(fixture.commit(1, 1, &[1, 2]), "nothing");
+    fixture
 }
 
 #[test]
-fn a_double_vote_is_seen_across_restarts() {
-    let mut stage = Stage::new();
-    assert_eq!(stage.vote(3, 5, 1), "nothing");
-    assert_eq!(stage.vote(3, 5, 1), "nothing");
-    assert_eq!(stage.vote(3, 5, 2), "vote-once");
+fn a_double_vote_is_detected_across_restarts() {
+    let mut fixture = Fixture::new();
+    assert_eq!(fixture.vote(3, 5, 1), "nothing");
+    assert_eq!(fixture.vote(3, 5, 1), "nothing");
+    assert_eq!(fixture.vote(3, 5, 2), "vote-once");
 }
 
 #[test]
-fn two_leaders_of_a_term_are_seen() {
-    let mut stage = first_term();
-    assert_eq!(stage.elect(2, 1, &[]), "election-safety");
+fn two_leaders_of_a_term_are_detected() {
+    let mut fixture = with_first_commit();
+    assert_eq!(fixture.elect(2, 1, &[]), "election-safety");
 }
 
 #[test]
-fn a_leader_by_too_few_votes_is_seen() {
-    assert_eq!(Stage::new().elect(1, 1, &[1]), "election-quorum");
+fn a_leader_by_too_few_votes_is_detected() {
+    assert_eq!(Fixture::new().elect(1, 1, &[1]), "election-quorum");
 }
 
 #[test]
-fn a_learner_or_a_stranger_does_not_count_for_an_election() {
-    assert_eq!(Stage::new().elect(1, 1, &[1, 9]), "election-quorum");
+fn votes_of_non_voters_do_not_count() {
+    assert_eq!(Fixture::new().elect(1, 1, &[1, 9]), "election-quorum");
 }
 
 #[test]
-fn a_leader_without_a_committed_entry_is_seen() {
-    let mut stage = first_term();
-    assert_eq!(stage.elect(3, 2, &[2, 3]), "leader-completeness");
+fn a_leader_without_a_committed_entry_is_detected() {
+    let mut fixture = with_first_commit();
+    assert_eq!(fixture.elect(3, 2, &[2, 3]), "leader-completeness");
 }
 
 #[test]
 fn a_late_leader_of_an_older_term_need_not_have_what_a_newer_one_committed() {
-    let mut stage = Stage::new();
-    assert_eq!(stage.elect(1, 2, &[1, 2]), "nothing");
-    stage.lead(1, 2, &noop(2, 1));
-    assert_eq!(stage.commit(2, 1, &[1, 2]), "nothing");
-    assert_eq!(stage.elect(3, 1, &[2, 3]), "nothing");
+    let mut fixture = Fixture::new();
+    assert_eq!(fixture.elect(1, 2, &[1, 2]), "nothing");
+    fixture.append_as_leader(1, 2, &noop(2, 1));
+    assert_eq!(fixture.commit(2, 1, &[1, 2]), "nothing");
+    assert_eq!(fixture.elect(3, 1, &[2, 3]), "nothing");
 }
 
 #[test]
-fn a_leader_that_leaves_a_gap_is_seen() {
-    let mut stage = first_term();
+fn a_leader_that_leaves_a_gap_is_detected() {
+    let mut fixture = with_first_commit();
     let gap = noop(1, 3);
-    assert_eq!(name(stage.history.led(Term(1), &gap)), "leader-append-only");
+    assert_eq!(
+        violated_invariant(fixture.history.record_leader_append(Term(1), &gap)),
+        "leader-append-only"
+    );
 }
 
 #[test]
-fn the_same_entry_behind_another_is_seen() {
-    let mut stage = first_term();
-    stage.append(1, &noop(1, 2));
-    stage.append(2, &noop(2, 2));
-    stage.append(1, &noop(3, 3));
-    assert_eq!(stage.append(2, &noop(3, 3)), "log-matching");
+fn an_entry_with_two_different_predecessors_is_detected() {
+    let mut fixture = with_first_commit();
+    fixture.append(1, &noop(1, 2));
+    fixture.append(2, &noop(2, 2));
+    fixture.append(1, &noop(3, 3));
+    assert_eq!(fixture.append(2, &noop(3, 3)), "log-matching");
 }
 
 #[test]
-fn a_commit_without_a_quorum_of_disks_is_seen() {
-    let mut stage = first_term();
-    stage.lead(1, 1, &noop(1, 2));
-    assert_eq!(stage.commit(1, 2, &[1]), "commit-quorum");
+fn a_commit_without_a_quorum_of_disks_is_detected() {
+    let mut fixture = with_first_commit();
+    fixture.append_as_leader(1, 1, &noop(1, 2));
+    assert_eq!(fixture.commit(1, 2, &[1]), "commit-quorum");
 }
 
 #[test]
-fn a_commit_of_an_old_term_by_counting_is_seen() {
-    let mut stage = first_term();
-    stage.append(1, &noop(1, 2));
-    assert_eq!(stage.elect(1, 3, &[1, 3]), "nothing");
-    assert_eq!(stage.commit(3, 2, &[1, 2, 3]), "commit-quorum");
+fn a_commit_of_an_old_term_by_counting_is_detected() {
+    let mut fixture = with_first_commit();
+    fixture.append(1, &noop(1, 2));
+    assert_eq!(fixture.elect(1, 3, &[1, 3]), "nothing");
+    assert_eq!(fixture.commit(3, 2, &[1, 2, 3]), "commit-quorum");
 }
 
 #[test]
-fn another_entry_where_one_is_committed_is_seen() {
-    let mut stage = first_term();
-    let reign = Reign {
+fn replacing_a_committed_entry_is_detected() {
+    let mut fixture = with_first_commit();
+    let leader_log = LeaderLog {
         node: NodeId(3),
         base: 0,
         terms: vec![Term(2)],
         changes: Vec::new(),
     };
-    stage.append(3, &noop(2, 1));
-    stage.history.reigns.insert(Term(2), reign);
-    assert_eq!(stage.commit(2, 1, &[2, 3]), "committed-never-changes");
+    fixture.append(3, &noop(2, 1));
+    fixture.history.leader_logs.insert(Term(2), leader_log);
+    assert_eq!(fixture.commit(2, 1, &[2, 3]), "committed-never-changes");
 }
 
 #[test]
-fn two_changes_at_once_are_seen() {
-    let mut stage = first_term();
-    stage.lead(1, 1, &reconfigured(1, 2, &[1, 2]));
+fn two_uncommitted_membership_changes_are_detected() {
+    let mut fixture = with_first_commit();
+    fixture.append_as_leader(1, 1, &configuration_entry(1, 2, &[1, 2]));
     assert_eq!(
-        name(stage.history.check_changes(Term(1), LogIndex(1))),
+        violated_invariant(fixture.history.check_changes(Term(1), LogIndex(1))),
         "nothing"
     );
-    stage.lead(1, 1, &reconfigured(1, 3, &[1]));
+    fixture.append_as_leader(1, 1, &configuration_entry(1, 3, &[1]));
     assert_eq!(
-        name(stage.history.check_changes(Term(1), LogIndex(2))),
+        violated_invariant(fixture.history.check_changes(Term(1), LogIndex(2))),
         "nothing"
     );
-    stage.lead(1, 1, &reconfigured(1, 4, &[1, 2]));
+    fixture.append_as_leader(1, 1, &configuration_entry(1, 4, &[1, 2]));
     assert_eq!(
-        name(stage.history.check_changes(Term(1), LogIndex(2))),
+        violated_invariant(fixture.history.check_changes(Term(1), LogIndex(2))),
         "one-change-at-a-time"
     );
 }
 
 #[test]
-fn configurations_whose_quorums_do_not_meet_are_seen() {
-    let mut stage = first_term();
-    stage.lead(1, 1, &reconfigured(1, 2, &[4, 5, 6]));
-    assert_eq!(stage.commit(1, 2, &[1, 2]), "quorums-meet");
+fn configurations_with_disjoint_quorums_are_detected() {
+    let mut fixture = with_first_commit();
+    fixture.append_as_leader(1, 1, &configuration_entry(1, 2, &[4, 5, 6]));
+    assert_eq!(fixture.commit(1, 2, &[1, 2]), "quorums-meet");
 }
 
 #[test]
-fn an_id_that_was_forgotten_is_seen() {
-    let mut stage = first_term();
-    stage.lead(1, 1, &reconfigured(1, 2, &[1, 2]));
-    assert_eq!(stage.commit(1, 2, &[1, 2]), "ids-grow");
+fn a_decreasing_highest_node_id_is_detected() {
+    let mut fixture = with_first_commit();
+    fixture.append_as_leader(1, 1, &configuration_entry(1, 2, &[1, 2]));
+    assert_eq!(fixture.commit(1, 2, &[1, 2]), "ids-grow");
 }
 
 #[test]
-fn a_snapshot_of_what_is_not_committed_is_seen() {
-    let stage = first_term();
+fn a_snapshot_of_what_is_not_committed_is_detected() {
+    let fixture = with_first_commit();
     let snapshot = |id, ids| SnapshotMeta {
         last: id,
         configuration: voters(ids).into(),
     };
-    let check = |meta| name(stage.history.check_snapshot(NodeId(2), &meta));
+    let check = |meta| violated_invariant(fixture.history.check_snapshot(NodeId(2), &meta));
     let (committed, other) = (
         LogId::new(Term(1), LogIndex(1)),
         LogId::new(Term(2), LogIndex(1)),
@@ -240,25 +247,25 @@ fn a_snapshot_of_what_is_not_committed_is_seen() {
 }
 
 #[test]
-fn another_state_is_seen() {
-    let stage = first_term();
+fn a_diverged_state_machine_is_detected() {
+    let fixture = with_first_commit();
     let mut machine = Machine::default();
     machine.apply(&noop(1, 1), entry_hash(&noop(1, 1)));
     assert_eq!(
-        name(stage.history.check_machine(NodeId(2), &machine)),
+        violated_invariant(fixture.history.check_machine(NodeId(2), &machine)),
         "nothing"
     );
     let mut other = Machine::default();
     other.apply(&noop(2, 1), entry_hash(&noop(2, 1)));
     assert_eq!(
-        name(stage.history.check_machine(NodeId(2), &other)),
+        violated_invariant(fixture.history.check_machine(NodeId(2), &other)),
         "state-machine-safety"
     );
 }
 
 #[test]
-fn a_claim_that_is_not_on_the_disk_is_seen() {
-    let mut stage = first_term();
+fn a_message_that_reports_unsynced_state_is_detected() {
+    let mut fixture = with_first_commit();
     let vote: DurableMessage = DurableMessage::VoteResponse(VoteResponse {
         term: Term(2),
         granted: true,
@@ -271,8 +278,8 @@ fn a_claim_that_is_not_on_the_disk_is_seen() {
     });
     let mut disk = Disk::default();
     let mut check = |disk: &Disk, message: &DurableMessage| {
-        name(check_release(
-            &mut stage.history,
+        violated_invariant(check_release(
+            &mut fixture.history,
             NodeId(2),
             disk,
             NodeId(3),
@@ -294,9 +301,9 @@ fn a_claim_that_is_not_on_the_disk_is_seen() {
 
 #[test]
 fn a_term_with_several_candidates_and_no_leader_is_a_split_vote() {
-    let mut stage = Stage::new();
-    assert!(!stage.history.stood(NodeId(1), Term(1)));
-    assert!(!stage.history.stood(NodeId(2), Term(1)));
-    assert!(stage.history.stood(NodeId(1), Term(2)));
-    assert!(!stage.history.stood(NodeId(2), Term(2)));
+    let mut fixture = Fixture::new();
+    assert!(!fixture.history.record_candidate(NodeId(1), Term(1)));
+    assert!(!fixture.history.record_candidate(NodeId(2), Term(1)));
+    assert!(fixture.history.record_candidate(NodeId(1), Term(2)));
+    assert!(!fixture.history.record_candidate(NodeId(2), Term(2)));
 }

@@ -19,20 +19,20 @@
 
 use raft_core::{Effect, LogIndex, OpenMessage, PeerState, Role};
 
-use crate::broken::{Check, fail, hold};
-use crate::node::Seen;
-use crate::sets::{Quorums, Set};
-use crate::step::{About, Kind};
+use crate::node::CoreState;
+use crate::sets::{NodeSet, Quorums};
+use crate::step::{InputKind, StepInfo};
+use crate::violation::{Check, ensure, fail};
 use crate::world::World;
 
 impl World {
-    pub(crate) fn inspect(&mut self, n: usize, about: &About, effects: &[Effect]) -> Check {
+    pub(crate) fn check_node(&mut self, n: usize, info: &StepInfo, effects: &[Effect]) -> Check {
         let node = &self.nodes[n];
         let (id, run) = (node.id, node.run.as_ref().unwrap());
         if let Err(violation) = run.raft.invariants() {
             fail!("core-invariants", "node {id}: {violation}");
         }
-        self.check_order(n, about)?;
+        self.check_order(n, info)?;
         let wrote = effects
             .iter()
             .any(|effect| matches!(effect, Effect::Persist(_)));
@@ -40,26 +40,26 @@ impl World {
             self.check_log(n)?;
         }
         self.check_durable(n)?;
-        hold!(
-            about.kind != Kind::Persisted || about.awaits_disk || effects.is_empty(),
+        ensure!(
+            info.kind != InputKind::Persisted || info.awaits_disk || effects.is_empty(),
             "disk-is-awaited",
             "node {id} did not wait for its disk, which led to {effects:?}"
         );
-        self.check_pre_vote(n, about, wrote)?;
-        self.check_leader_kept(n, about, effects)?;
+        self.check_pre_vote(n, info, wrote)?;
+        self.check_leader_kept(n, info, effects)?;
         if self.nodes[n].is_leader() {
-            self.check_leader(n, about)?;
+            self.check_leader(n, info)?;
         }
-        if about.kind == Kind::Tick {
-            self.check_patience(n)?;
+        if info.kind == InputKind::Tick {
+            self.check_request_timeouts(n)?;
         }
         Ok(())
     }
 
-    fn check_order(&self, n: usize, about: &About) -> Check {
+    fn check_order(&self, n: usize, info: &StepInfo) -> Check {
         let (id, run) = (self.nodes[n].id, self.nodes[n].run.as_ref().unwrap());
-        let (old, new) = (about.before, Seen::of(&run.raft));
-        hold!(
+        let (old, new) = (info.before, CoreState::of(&run.raft));
+        ensure!(
             new.term >= old.term
                 && new.commit >= old.commit
                 && new.handed_out >= old.handed_out
@@ -69,11 +69,11 @@ impl World {
             "node {id} goes from {old:?} to {new:?}"
         );
         let last = run.raft.last().index;
-        hold!(
+        ensure!(
             new.log_start <= new.snapshot
                 && (new.snapshot <= new.handed_out
-                    || run.installing.is_some()
-                    || about.kind == Kind::Persisted)
+                    || run.snapshot_install_write.is_some()
+                    || info.kind == InputKind::Persisted)
                 && new.handed_out <= new.commit
                 && new.commit <= last
                 && run.machine.applied <= new.handed_out,
@@ -87,7 +87,7 @@ impl World {
     fn check_log(&self, n: usize) -> Check {
         let (id, run) = (self.nodes[n].id, self.nodes[n].run.as_ref().unwrap());
         let (raft, shadow) = (&run.raft, &run.shadow);
-        hold!(
+        ensure!(
             raft.last() == shadow.last() && raft.log_start() == shadow.start(),
             "log-as-written",
             "node {id} reports a log from {} to {}, but wrote one from {} to {}",
@@ -96,7 +96,7 @@ impl World {
             shadow.start(),
             shadow.last()
         );
-        hold!(
+        ensure!(
             raft.configuration() == shadow.configuration(),
             "configuration-in-effect",
             "node {id} uses configuration {}, but the last one in its log is {}",
@@ -111,7 +111,7 @@ impl World {
         let run = node.run.as_ref().unwrap();
         let durable = run.raft.durable();
         let entry = run.shadow.id(durable);
-        hold!(
+        ensure!(
             durable <= node.disk.last().index.max(run.shadow.start().index)
                 && entry.is_none_or(|entry| node.disk.holds(entry) || entry == run.shadow.start()),
             "durable-is-durable",
@@ -122,19 +122,22 @@ impl World {
         Ok(())
     }
 
-    fn check_pre_vote(&self, n: usize, about: &About, wrote: bool) -> Check {
+    fn check_pre_vote(&self, n: usize, info: &StepInfo, wrote: bool) -> Check {
         let (id, run) = (self.nodes[n].id, self.nodes[n].run.as_ref().unwrap());
-        let same = run.raft.term() == about.before.term && !wrote;
-        let asked = matches!(about.kind, Kind::PreVote { .. })
-            || about.kind == Kind::PreVoteGranted && about.before.role != Role::PreCandidate;
-        hold!(
-            same || !asked,
+        let same = run.raft.term() == info.before.term && !wrote;
+        let requested = matches!(info.kind, InputKind::PreVote { .. })
+            || info.kind == InputKind::PreVoteGranted && info.before.role != Role::PreCandidate;
+        ensure!(
+            same || !requested,
             "pre-vote-leaves-no-mark",
             "node {id} writes or changes its term when it answers a pre-vote"
         );
-        let asks = run.raft.role() == Role::PreCandidate && about.before.role != Role::PreCandidate;
-        let alone = matches!(about.kind, Kind::Tick | Kind::Campaign | Kind::Gone);
-        hold!(
+        let asks = run.raft.role() == Role::PreCandidate && info.before.role != Role::PreCandidate;
+        let alone = matches!(
+            info.kind,
+            InputKind::Tick | InputKind::Campaign | InputKind::Gone
+        );
+        ensure!(
             same || !(asks && alone),
             "pre-vote-leaves-no-mark",
             "node {id} writes or changes its term when it requests pre-votes"
@@ -142,53 +145,59 @@ impl World {
         Ok(())
     }
 
-    fn check_leader_kept(&mut self, n: usize, about: &About, effects: &[Effect]) -> Check {
+    fn check_leader_kept(&mut self, n: usize, info: &StepInfo, effects: &[Effect]) -> Check {
         let node = &mut self.nodes[n];
         let (id, run) = (node.id, node.run.as_mut().unwrap());
-        let (before, leader) = (about.before, run.raft.leader());
+        let (before, leader) = (info.before, run.raft.leader());
         let same_term = run.raft.term() == before.term;
-        if about.is_from_leader() && leader.is_some() && about.message_term == Some(run.raft.term())
-        {
-            run.followed = run.ticks;
+        if info.is_from_leader() && leader.is_some() && info.message_term == Some(run.raft.term()) {
+            run.leader_contact = run.ticks;
         }
-        let Some(followed) = about.leader.filter(|leader| same_term && *leader != id) else {
+        let Some(leader_contact) = info.leader.filter(|leader| same_term && *leader != id) else {
             return Ok(());
         };
-        let silent = run.ticks - run.followed;
-        let waits = silent < u64::from(self.fate.timeout.0);
+        let silent = run.ticks - run.leader_contact;
+        let waits = silent < u64::from(self.params.timeout.0);
         let forgets = leader.is_none();
         // A follower that was told to campaign is a pre-candidate while it still knows its leader.
         let stands = before.role == Role::PreCandidate;
-        let told = stands || about.kind == Kind::Campaign || about.gone == Some(followed);
-        hold!(
+        let told =
+            stands || info.kind == InputKind::Campaign || info.gone_peer == Some(leader_contact);
+        ensure!(
             !(forgets && waits && !told),
             "leader-kept",
-            "node {id} forgets its leader {followed} after {silent} ticks, on {:?}",
-            about.kind
+            "node {id} forgets its leader {leader_contact} after {silent} ticks, on {:?}",
+            info.kind
         );
-        let granted = |effect: &Effect| matches!(effect, Effect::Send { message: OpenMessage::PreVoteResponse(m), .. } if m.granted);
-        let binds = about.kind == Kind::PreVote { transfer: false };
+        let granted = |effect: &Effect| match effect {
+            Effect::Send {
+                message: OpenMessage::PreVoteResponse(m),
+                ..
+            } => m.granted,
+            _ => false,
+        };
+        let binds = info.kind == InputKind::PreVote { transfer: false };
         let to_leader =
-            |effect: &Effect| matches!(effect, Effect::Send { to, .. } if *to == followed);
+            |effect: &Effect| matches!(effect, Effect::Send { to, .. } if *to == leader_contact);
         let grants = effects.iter().any(|e| granted(e) && !to_leader(e));
-        hold!(
+        ensure!(
             !(binds && grants && waits),
             "leader-kept",
-            "node {id} grants a pre-vote {silent} ticks after it heard from its leader {followed}"
+            "node {id} grants a pre-vote {silent} ticks after it heard from its leader {leader_contact}"
         );
         Ok(())
     }
 
-    fn check_leader(&mut self, n: usize, about: &About) -> Check {
+    fn check_leader(&mut self, n: usize, info: &StepInfo) -> Check {
         let (id, run) = (self.nodes[n].id, self.nodes[n].run.as_ref().unwrap());
         let (term, commit) = (run.raft.term(), run.raft.commit());
         self.history.check_changes(term, commit)?;
         for peer in &run.raft.status().peers {
             let most = match peer.state {
                 PeerState::Probe => 1,
-                PeerState::Replicate | PeerState::Snapshot => self.fate.sizes.inflight,
+                PeerState::Replicate | PeerState::Snapshot => self.params.limits.inflight,
             };
-            hold!(
+            ensure!(
                 peer.inflight <= most,
                 "limits",
                 "leader {id} has {} messages in flight to {} in {:?}",
@@ -200,7 +209,7 @@ impl World {
                 self.check_match(n, peer.id, peer.matched)?;
             }
         }
-        if about.kind == Kind::Tick {
+        if info.kind == InputKind::Tick {
             self.check_isolation(n)?;
             self.check_disk(n)?;
         }
@@ -211,14 +220,14 @@ impl World {
         let (id, run) = (self.nodes[n].id, self.nodes[n].run.as_ref().unwrap());
         let (term, disk) = (run.raft.term(), &self.nodes[peer.0 as usize - 1].disk);
         let peer_term = disk.hard_state.term;
-        hold!(
+        ensure!(
             peer_term >= term,
             "match-is-durable",
             "leader {id} of term {term} considers {matched} matched on {peer}, whose disk has term {peer_term}"
         );
         if peer_term == term {
             let entry = run.shadow.id(matched);
-            hold!(
+            ensure!(
                 entry.is_none_or(|entry| disk.holds(entry)) && disk.last().index >= matched,
                 "match-is-durable",
                 "leader {id} of term {term} considers {entry:?} matched on {peer}, whose disk ends at {}",
@@ -230,35 +239,35 @@ impl World {
 
     fn check_isolation(&self, n: usize) -> Check {
         let (id, run) = (self.nodes[n].id, self.nodes[n].run.as_ref().unwrap());
-        let patience = 2 * u64::from(self.fate.timeout.0) + 1;
-        if run.ticks < run.settled + patience {
+        let patience = 2 * u64::from(self.params.timeout.0) + 1;
+        if run.ticks < run.leader_since + patience {
             return Ok(());
         }
         let quorums = Quorums::of(run.raft.configuration());
-        let mut heard = Set::default();
-        for (other, at) in self.nodes.iter().zip(&run.heard) {
+        let mut response_ticks = NodeSet::default();
+        for (other, at) in self.nodes.iter().zip(&run.response_ticks) {
             if *at > 0 && at + patience > run.ticks {
-                heard.insert(other.id);
+                response_ticks.insert(other.id);
             }
         }
-        heard.insert(id);
-        hold!(
-            quorums.decide(heard),
+        response_ticks.insert(id);
+        ensure!(
+            quorums.is_quorum(response_ticks),
             "isolated-leader",
             "node {id} still leads, but has heard only from {:?} in {patience} ticks",
-            heard.ids().collect::<Vec<_>>()
+            response_ticks.ids().collect::<Vec<_>>()
         );
         Ok(())
     }
 
     fn check_disk(&self, n: usize) -> Check {
         let (id, run) = (self.nodes[n].id, self.nodes[n].run.as_ref().unwrap());
-        let patience = u64::from(self.fate.timeout.0) + 1;
+        let patience = u64::from(self.params.timeout.0) + 1;
         let oldest = run
-            .unfinished
+            .unconfirmed_writes
             .front()
-            .filter(|(_, since)| run.finished.max(*since) + patience < run.ticks);
-        hold!(
+            .filter(|(_, since)| run.last_confirmed_tick.max(*since) + patience < run.ticks);
+        ensure!(
             oldest.is_none(),
             "stuck-disk",
             "node {id} still leads at tick {}, but its write {oldest:?} is not done",
@@ -267,12 +276,14 @@ impl World {
         Ok(())
     }
 
-    fn check_patience(&self, n: usize) -> Check {
+    fn check_request_timeouts(&self, n: usize) -> Check {
         let (id, run) = (self.nodes[n].id, self.nodes[n].run.as_ref().unwrap());
-        let longest = u64::from(self.fate.timeout.1);
-        let late = |asked: &&crate::node::Reading| asked.asked_tick + 2 * longest + 2 < run.ticks;
+        let longest = u64::from(self.params.timeout.1);
+        let late = |requested: &&crate::node::PendingRead| {
+            requested.start_tick + 2 * longest + 2 < run.ticks
+        };
         let late = run.reads.iter().find(late);
-        hold!(
+        ensure!(
             late.is_none(),
             "read-is-answered",
             "node {id} never answers {late:?}, at tick {}",
@@ -281,7 +292,7 @@ impl World {
         let late = run
             .transfer
             .filter(|(_, since, _)| since + longest + 1 < run.ticks);
-        hold!(
+        ensure!(
             late.is_none(),
             "transfer-ends",
             "node {id} is still transferring leadership: {late:?}, at tick {}",

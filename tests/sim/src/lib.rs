@@ -3,38 +3,37 @@
 //! between two effects, operators make risky changes, and clients retry. One seed determines everything, so a failure
 //! can be replayed step by step.
 //!
-//! After every step of every node, all invariants are checked over the whole history ([`Broken`] names the violated
-//! one). The table of [`Event`]s shows that the situations under test did occur.
+//! After every step of every node, all invariants are checked over the whole history ([`InvariantViolation`] names the
+//! violated one). The table of [`Event`]s shows that the situations under test did occur.
 //!
-//! Read the modules in this order: `fate` (the parameters of a seed), `time` (the schedule), `world` (the main loop),
+//! Read the modules in this order: `params` (the parameters of a seed), `time` (the schedule), `world` (the main loop),
 //! `node`, `disk`, `network`, `machine` (the simulated components), `process`, `faults`, `operator`, `client`,
-//! `snapshots` (their behaviour), `step`, `carry` (one step of a core), `shadow`, `observe`, `inspect`, `claims`,
-//! `history` (the checks), `ending` (the final checks), `campaign` (many seeds). `liar` is separate: it tests one node
-//! against arbitrary messages from a fuzzer.
+//! `snapshots` (their behaviour), `step`, `effects` (one step of a core), `shadow`, `observe`, `inspect`, `claims`,
+//! `history` (the checks), `final_phase` (the final checks), `campaign` (many seeds). `byzantine` is separate: it tests
+//! one node against arbitrary messages from a fuzzer.
 #![allow(clippy::unwrap_used)]
 
-mod broken;
+mod byzantine;
 mod campaign;
-mod carry;
 mod claims;
 mod client;
 mod digest;
 mod disk;
-mod ending;
+mod effects;
 mod events;
-mod fate;
 mod faults;
 mod figures;
+mod final_phase;
+mod hasher;
 mod history;
 mod inspect;
-mod liar;
 mod log;
 mod machine;
-mod mix;
 mod network;
 mod node;
 mod observe;
 mod operator;
+mod params;
 mod process;
 mod random;
 mod run;
@@ -44,14 +43,15 @@ mod snapshots;
 mod step;
 mod text;
 mod time;
+mod violation;
 mod world;
 
-pub use broken::Broken;
+pub use byzantine::liar;
 pub use campaign::{Campaign, Report};
 pub use events::{Counts, Event};
 pub use figures::Figures;
-pub use liar::liar;
 pub use log::{Log, drop_outdated_messages};
 pub use random::Random;
 pub use run::{Outcome, run, run_traced};
 pub use text::format_message;
+pub use violation::InvariantViolation;

@@ -8,13 +8,13 @@
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use raft_core::{Entry, EntryKind, LogIndex};
 
-pub(crate) const KEYS: usize = 4;
-pub(crate) const SESSIONS: usize = 6;
+pub(crate) const KEY_COUNT: usize = 4;
+pub(crate) const SESSION_COUNT: usize = 6;
 
 /// Adds `delta` to `key`, once for each (session, sequence).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Command {
-    /// The client's session. A value of `SESSIONS` or more means no session, and so no deduplication.
+    /// The client's session. A value of `SESSION_COUNT` or more means no session, and so no deduplication.
     pub(crate) session: u8,
     pub(crate) sequence: u32,
     pub(crate) key: u8,
@@ -49,7 +49,7 @@ pub(crate) struct Response {
     /// The value of the counter after the command's first execution.
     pub(crate) value: u64,
     /// Whether the command was a duplicate, and so was not executed again.
-    pub(crate) again: bool,
+    pub(crate) is_duplicate: bool,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -63,8 +63,8 @@ struct Session {
 pub(crate) struct Machine {
     pub(crate) applied: LogIndex,
     pub(crate) digest: u64,
-    counters: [u64; KEYS],
-    sessions: [Session; SESSIONS],
+    counters: [u64; KEY_COUNT],
+    sessions: [Session; SESSION_COUNT],
 }
 
 impl Machine {
@@ -81,9 +81,12 @@ impl Machine {
             && command.sequence <= session.sequence
         {
             let value = session.value;
-            return Some(Response { value, again: true });
+            return Some(Response {
+                value,
+                is_duplicate: true,
+            });
         }
-        let counter = &mut self.counters[usize::from(command.key) % KEYS];
+        let counter = &mut self.counters[usize::from(command.key) % KEY_COUNT];
         *counter += u64::from(command.delta);
         let value = *counter;
         if let Some(session) = session {
@@ -92,7 +95,7 @@ impl Machine {
         }
         Some(Response {
             value,
-            again: false,
+            is_duplicate: false,
         })
     }
 
@@ -131,7 +134,7 @@ mod tests {
     use raft_core::Term;
 
     #[test]
-    fn a_command_that_comes_again_runs_once() {
+    fn a_duplicate_command_runs_once() {
         let command = Command {
             session: 1,
             sequence: 1,
@@ -144,8 +147,8 @@ mod tests {
         };
         let mut machine = Machine::default();
         let first = machine.apply(&entry(1), 1);
-        let again = machine.apply(&entry(2), 2);
-        assert_eq!(first.map(|r| (r.value, r.again)), Some((5, false)));
-        assert_eq!(again.map(|r| (r.value, r.again)), Some((5, true)));
+        let second = machine.apply(&entry(2), 2);
+        assert_eq!(first.map(|r| (r.value, r.is_duplicate)), Some((5, false)));
+        assert_eq!(second.map(|r| (r.value, r.is_duplicate)), Some((5, true)));
     }
 }

@@ -41,7 +41,7 @@ struct Arguments {
 }
 
 /// The number of seeds with `--quick`.
-const QUICK: u64 = 120;
+const QUICK_SEEDS: u64 = 120;
 
 fn main() -> Result<ExitCode> {
     let arguments = Arguments::parse();
@@ -52,7 +52,7 @@ fn main() -> Result<ExitCode> {
         from: arguments.from,
         seeds: match (arguments.quick, arguments.twice) {
             (_, Some(seeds)) => seeds,
-            (true, None) => QUICK,
+            (true, None) => QUICK_SEEDS,
             (false, None) => arguments.seeds,
         },
         threads: arguments.threads,
@@ -64,7 +64,7 @@ fn main() -> Result<ExitCode> {
     let report = campaign.run()?;
     let stopped = arguments.stop_at_first && !report.violations.is_empty();
     if campaign.twice && !stopped {
-        print_twice(&report)?;
+        report_determinism(&report)?;
     }
     let least = match arguments.quick {
         true => 1,
@@ -74,8 +74,8 @@ fn main() -> Result<ExitCode> {
         true => report.violations.is_empty(),
         false => print_report(&campaign, &report, least)?,
     };
-    for (seed, broken) in &report.violations {
-        println!("VIOLATION seed={seed} {broken}");
+    for (seed, violation) in &report.violations {
+        println!("VIOLATION seed={seed} {violation}");
     }
     Ok(match well {
         true => ExitCode::SUCCESS,
@@ -87,17 +87,17 @@ fn run_one(seed: u64) -> ExitCode {
     let outcome = sim::run_traced(seed);
     println!("{} steps, digest {:016x}", outcome.steps, outcome.digest);
     outcome.counts.print(0);
-    match outcome.broken {
+    match outcome.violation {
         None => ExitCode::SUCCESS,
-        Some(broken) => {
-            println!("VIOLATION seed={seed} {broken}");
+        Some(violation) => {
+            println!("VIOLATION seed={seed} {violation}");
             ExitCode::FAILURE
         }
     }
 }
 
 /// Reports how many seeds gave the same digest in both runs.
-fn print_twice(report: &Report) -> Result<bool> {
+fn report_determinism(report: &Report) -> Result<bool> {
     let mut figures = Figures::new("sim");
     let same = report.seeds - report.violations.len() as u64;
     figures.at_least("same_twice", same, "seeds", report.seeds);
@@ -110,7 +110,7 @@ fn print_report(campaign: &Campaign, report: &Report, least: u64) -> Result<bool
     let mut figures = Figures::new("sim");
     figures.at_most("violations", report.violations.len() as u64, "count", 0);
     figures.at_least("seeds", report.seeds, "count", campaign.seeds);
-    figures.at_least("steps_per_seed_min", report.steps_min, "count", 20_000);
+    figures.at_least("steps_per_seed_min", report.min_steps, "count", 20_000);
     figures.at_least("steps", report.steps, "count", 0);
     figures.at_least("steps_per_second", report.steps_per_second(), "1/s", 0);
     figures.at_least("events_covered", all - rare, "count", all);

@@ -2,7 +2,7 @@
 
 use raft_core::NodeId;
 
-use crate::sets::{IDS_MAX, Set};
+use crate::sets::{MAX_IDS, NodeSet};
 
 /// The state of one direction of a link.
 #[derive(Clone, Copy, Default)]
@@ -13,25 +13,25 @@ pub(crate) struct Link {
     /// The highest message number that has arrived.
     pub(crate) arrived: u64,
     /// On an ordered link, the next message arrives no earlier than this time.
-    pub(crate) busy_until: u64,
+    pub(crate) last_arrival: u64,
 }
 
 pub(crate) struct Network {
     links: Vec<Link>,
     /// For each sender, the nodes that it cannot reach.
-    cuts: [Set; IDS_MAX],
+    cuts: [NodeSet; MAX_IDS],
 }
 
 impl Network {
     pub(crate) fn new() -> Self {
         Self {
-            links: vec![Link::default(); IDS_MAX * IDS_MAX],
-            cuts: [Set::default(); IDS_MAX],
+            links: vec![Link::default(); MAX_IDS * MAX_IDS],
+            cuts: [NodeSet::default(); MAX_IDS],
         }
     }
 
     pub(crate) fn link(&mut self, from: NodeId, to: NodeId) -> &mut Link {
-        &mut self.links[(from.0 as usize - 1) * IDS_MAX + to.0 as usize - 1]
+        &mut self.links[(from.0 as usize - 1) * MAX_IDS + to.0 as usize - 1]
     }
 
     pub(crate) fn is_cut(&self, from: NodeId, to: NodeId) -> bool {
@@ -50,6 +50,6 @@ impl Network {
     }
 
     pub(crate) fn heal(&mut self) {
-        self.cuts = [Set::default(); IDS_MAX];
+        self.cuts = [NodeSet::default(); MAX_IDS];
     }
 }

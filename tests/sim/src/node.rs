@@ -6,13 +6,13 @@ use raft_core::{Config, Entry, LogIndex, NodeId, Raft, ReadId, Role, SnapshotMet
 
 use crate::disk::Disk;
 use crate::machine::Machine;
-use crate::sets::Set;
-use crate::shadow::Shadow;
-use crate::time::Happening;
+use crate::sets::NodeSet;
+use crate::shadow::ShadowLog;
+use crate::time::ScheduledEvent;
 
 /// Whether a node is still in use.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Life {
+pub(crate) enum Lifecycle {
     /// The node is running, or will be restarted.
     Alive,
     /// It was removed, and an operator has shut it down; its disk is kept.
@@ -23,7 +23,7 @@ pub(crate) enum Life {
 
 /// A snapshot file with the state that it contains.
 #[derive(Clone, Debug)]
-pub(crate) struct File {
+pub(crate) struct SnapshotFile {
     pub(crate) meta: SnapshotMeta,
     pub(crate) machine: Machine,
     /// Whether the file is complete and synced, so that it survives a crash.
@@ -34,12 +34,12 @@ pub(crate) struct File {
 pub(crate) struct Node {
     pub(crate) id: NodeId,
     pub(crate) config: Config,
-    pub(crate) life: Life,
+    pub(crate) lifecycle: Lifecycle,
     pub(crate) disk: Disk,
-    pub(crate) files: Vec<File>,
+    pub(crate) files: Vec<SnapshotFile>,
     /// What the state machine's own disk holds, if it has one.
-    pub(crate) own_disk: Option<Machine>,
-    pub(crate) run: Option<Run>,
+    pub(crate) machine_disk: Option<Machine>,
+    pub(crate) run: Option<Process>,
     /// The clock's rate, in ticks per 1,000 ticks of an accurate clock.
     pub(crate) rate: u64,
     /// The disk completes no sync until this time.
@@ -49,23 +49,23 @@ pub(crate) struct Node {
     pub(crate) is_full: bool,
     /// The process is paused until this time. Its events queue up in `waiting`.
     pub(crate) paused_until: Option<u64>,
-    pub(crate) waiting: VecDeque<Happening>,
+    pub(crate) waiting: VecDeque<ScheduledEvent>,
     /// The highest term in any message that the node has sent after a sync.
-    pub(crate) claimed_term: Term,
+    pub(crate) highest_sent_term: Term,
     /// Whether the node was a member and has been removed.
     pub(crate) was_removed: bool,
 }
 
 /// A task in the queue of the state machine.
 #[derive(Clone, Debug)]
-pub(crate) enum Work {
+pub(crate) enum ApplyTask {
     Apply(Entry),
     Restore(SnapshotMeta),
 }
 
 /// A client's write that this process has in its log.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Proposal {
+pub(crate) struct PendingWrite {
     pub(crate) client: usize,
     pub(crate) attempt: u64,
     pub(crate) index: LogIndex,
@@ -74,69 +74,69 @@ pub(crate) struct Proposal {
 
 /// A client's read that waits for its read index.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Reading {
+pub(crate) struct PendingRead {
     pub(crate) read: ReadId,
     pub(crate) client: usize,
     pub(crate) attempt: u64,
     /// The highest index that any client had observed when the read started.
-    pub(crate) floor: LogIndex,
-    pub(crate) asked_tick: u64,
+    pub(crate) min_index: LogIndex,
+    pub(crate) start_tick: u64,
 }
 
 /// A read that has its read index, and waits until that index is applied.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Ready {
-    pub(crate) reading: Reading,
+pub(crate) struct ReadyRead {
+    pub(crate) reading: PendingRead,
     pub(crate) index: LogIndex,
     pub(crate) lease_until: Option<u64>,
     pub(crate) on_leader: bool,
 }
 
 /// The volatile state of a node, from a start until the next crash.
-pub(crate) struct Run {
+pub(crate) struct Process {
     pub(crate) raft: Raft,
     /// The virtual time of its start, from which its clock counts.
-    pub(crate) began: u64,
+    pub(crate) started_at: u64,
     /// The ticks that have been reported to the core, including those during pauses.
     pub(crate) clock: u64,
     /// The number of `Input::Tick`s, which excludes pauses.
     pub(crate) ticks: u64,
-    pub(crate) shadow: Shadow,
+    pub(crate) shadow: ShadowLog,
     pub(crate) last_write: WriteId,
     /// The writes that the core does not know to be durable, each with the value of `ticks` when it began.
-    pub(crate) unfinished: VecDeque<(WriteId, u64)>,
+    pub(crate) unconfirmed_writes: VecDeque<(WriteId, u64)>,
     /// The value of `ticks` when the core was last notified of a durable write.
-    pub(crate) finished: u64,
-    pub(crate) sync_due: bool,
+    pub(crate) last_confirmed_tick: u64,
+    pub(crate) is_sync_scheduled: bool,
     /// The followers with a snapshot transfer in progress.
-    pub(crate) sending: Set,
+    pub(crate) snapshot_receivers: NodeSet,
     /// The pending write that installs a received snapshot.
-    pub(crate) installing: Option<WriteId>,
+    pub(crate) snapshot_install_write: Option<WriteId>,
 
     pub(crate) machine: Machine,
-    pub(crate) work: VecDeque<Work>,
-    pub(crate) apply_due: bool,
-    pub(crate) proposals: Vec<Proposal>,
-    pub(crate) reads: Vec<Reading>,
-    pub(crate) ready: Vec<Ready>,
+    pub(crate) work: VecDeque<ApplyTask>,
+    pub(crate) is_apply_scheduled: bool,
+    pub(crate) proposals: Vec<PendingWrite>,
+    pub(crate) reads: Vec<PendingRead>,
+    pub(crate) ready: Vec<ReadyRead>,
     pub(crate) next_read: u64,
 
     /// When each peer last responded, in `ticks`. Used to check that an isolated leader steps down.
-    pub(crate) heard: Vec<u64>,
+    pub(crate) response_ticks: Vec<u64>,
     /// When this node began to lead, or its configuration changed, in `ticks`.
-    pub(crate) settled: u64,
+    pub(crate) leader_since: u64,
     /// The leadership transfer in progress: its target, its start in `ticks`, and whether an operator requested it.
     pub(crate) transfer: Option<(NodeId, u64, bool)>,
     /// When the node was notified that its leader's process is gone, in `ticks`.
-    pub(crate) gone_at: Option<u64>,
+    pub(crate) leader_gone_tick: Option<u64>,
     /// When the node last received a message from its leader, in `ticks`.
-    pub(crate) followed: u64,
-    pub(crate) seen: Seen,
+    pub(crate) leader_contact: u64,
+    pub(crate) last_state: CoreState,
 }
 
 /// The state that the core reported after its last step. The term and the indexes must never decrease.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Seen {
+pub(crate) struct CoreState {
     pub(crate) term: Term,
     pub(crate) role: Role,
     pub(crate) commit: LogIndex,
@@ -145,7 +145,7 @@ pub(crate) struct Seen {
     pub(crate) log_start: LogIndex,
 }
 
-impl Seen {
+impl CoreState {
     pub(crate) fn of(raft: &Raft) -> Self {
         Self {
             term: raft.term(),
@@ -158,33 +158,33 @@ impl Seen {
     }
 }
 
-impl Run {
-    pub(crate) fn new(raft: Raft, began: u64, shadow: Shadow, machine: Machine) -> Self {
+impl Process {
+    pub(crate) fn new(raft: Raft, started_at: u64, shadow: ShadowLog, machine: Machine) -> Self {
         Self {
-            seen: Seen::of(&raft),
+            last_state: CoreState::of(&raft),
             raft,
-            began,
+            started_at,
             clock: 0,
             ticks: 0,
             shadow,
             last_write: WriteId(0),
-            unfinished: VecDeque::new(),
-            finished: 0,
-            sync_due: false,
-            sending: Set::default(),
-            installing: None,
+            unconfirmed_writes: VecDeque::new(),
+            last_confirmed_tick: 0,
+            is_sync_scheduled: false,
+            snapshot_receivers: NodeSet::default(),
+            snapshot_install_write: None,
             machine,
             work: VecDeque::new(),
-            apply_due: false,
+            is_apply_scheduled: false,
             proposals: Vec::new(),
             reads: Vec::new(),
             ready: Vec::new(),
             next_read: 0,
-            heard: Vec::new(),
-            settled: 0,
+            response_ticks: Vec::new(),
+            leader_since: 0,
             transfer: None,
-            gone_at: None,
-            followed: 0,
+            leader_gone_tick: None,
+            leader_contact: 0,
         }
     }
 }
@@ -192,14 +192,14 @@ impl Run {
 impl Node {
     /// Returns the ticks on the node's clock at `now`. They include pauses, as leases require.
     pub(crate) fn clock(&self, now: u64) -> u64 {
-        let began = self.run.as_ref().map_or(now, |run| run.began);
-        (now - began) * self.rate / 1_000 / crate::fate::TICK
+        let started_at = self.run.as_ref().map_or(now, |run| run.started_at);
+        (now - started_at) * self.rate / 1_000 / crate::params::TICK
     }
 
     /// Returns the virtual time at which the node's clock reaches `ticks`.
-    pub(crate) fn time_of(&self, ticks: u64) -> u64 {
-        let began = self.run.as_ref().map_or(0, |run| run.began);
-        began + (ticks * 1_000 * crate::fate::TICK).div_ceil(self.rate)
+    pub(crate) fn time_of_tick(&self, ticks: u64) -> u64 {
+        let started_at = self.run.as_ref().map_or(0, |run| run.started_at);
+        started_at + (ticks * 1_000 * crate::params::TICK).div_ceil(self.rate)
     }
 
     pub(crate) fn is_up(&self) -> bool {
@@ -212,16 +212,16 @@ impl Node {
         run.is_some_and(|run| run.raft.role() == Role::Leader)
     }
 
-    pub(crate) fn file(&self, meta: &SnapshotMeta) -> Option<&File> {
+    pub(crate) fn file(&self, meta: &SnapshotMeta) -> Option<&SnapshotFile> {
         self.files.iter().find(|file| file.meta == *meta)
     }
 
     /// Removes snapshot files that are older than the durable snapshot, unless a pending restore needs them.
-    pub(crate) fn collect_files(&mut self) {
+    pub(crate) fn remove_old_snapshots(&mut self) {
         let pointer = self.disk.snapshot_index();
         let work = self.run.as_ref().map(|run| &run.work);
         let wanted = |meta: &SnapshotMeta| {
-            let restores = |work: &Work| matches!(work, Work::Restore(m) if m == meta);
+            let restores = |work: &ApplyTask| matches!(work, ApplyTask::Restore(m) if m == meta);
             meta.last.index >= pointer || work.is_some_and(|work| work.iter().any(restores))
         };
         self.files.retain(|file| wanted(&file.meta));

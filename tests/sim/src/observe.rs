@@ -9,20 +9,20 @@
 
 use raft_core::{Commit, Effect, EntryKind, LogIndex, OpenMessage, Persist, Role, SnapshotMeta};
 
-use crate::broken::{Check, fail, hold};
 use crate::events::Event;
 use crate::machine::entry_hash;
-use crate::sets::{Quorums, Set};
-use crate::step::{About, Kind};
+use crate::sets::{NodeSet, Quorums};
+use crate::step::{InputKind, StepInfo};
+use crate::violation::{Check, ensure, fail};
 use crate::world::World;
 
 impl World {
-    pub(crate) fn observe(&mut self, n: usize, about: &About, effects: &[Effect]) -> Check {
+    pub(crate) fn record_step(&mut self, n: usize, info: &StepInfo, effects: &[Effect]) -> Check {
         self.check_bounds(n, effects)?;
-        self.observe_election(n, about)?;
+        self.observe_election(n, info)?;
         for effect in effects {
             match effect {
-                Effect::Persist(persist) => self.observe_write(n, about, persist)?,
+                Effect::Persist(persist) => self.observe_write(n, info, persist)?,
                 Effect::SendSnapshot { message, .. } => {
                     let id = self.nodes[n].id;
                     self.history.check_snapshot(id, &message.snapshot)?;
@@ -33,8 +33,8 @@ impl World {
                 _ => {}
             }
         }
-        self.observe_commit(n, about)?;
-        let mut handed_out = about.before.handed_out;
+        self.observe_commit(n, info)?;
+        let mut handed_out = info.before.handed_out;
         for effect in effects {
             match effect {
                 Effect::Commit(commit) => {
@@ -53,10 +53,10 @@ impl World {
 
     fn check_bounds(&self, n: usize, effects: &[Effect]) -> Check {
         let node = &self.nodes[n];
-        let sizes = &self.fate.sizes;
-        let bound = 24 + crate::world::NODES_MAX * 2 * (sizes.inflight + 4);
+        let limits = &self.params.limits;
+        let bound = 24 + crate::world::MAX_NODES * 2 * (limits.inflight + 4);
         let (id, count) = (node.id, effects.len());
-        hold!(
+        ensure!(
             count <= bound,
             "bounded-work",
             "node {id} answers one input with {count} effects"
@@ -71,9 +71,9 @@ impl World {
             };
             let bytes: usize = m.entries.iter().map(|entry| entry.size_bytes()).sum();
             let last = m.entries.last().map_or(0, |entry| entry.size_bytes());
-            hold!(
-                m.entries.len() <= sizes.append_entries
-                    && (bytes - last < sizes.append_bytes || bytes == last),
+            ensure!(
+                m.entries.len() <= limits.append_entries
+                    && (bytes - last < limits.append_bytes || bytes == last),
                 "bounded-work",
                 "node {id} sends {} entries of {bytes} bytes in one message to {to}",
                 m.entries.len()
@@ -82,40 +82,42 @@ impl World {
         Ok(())
     }
 
-    fn observe_election(&mut self, n: usize, about: &About) -> Check {
+    fn observe_election(&mut self, n: usize, info: &StepInfo) -> Check {
         let node = &self.nodes[n];
         let (id, run) = (node.id, node.run.as_ref().unwrap());
         let (role, term) = (run.raft.role(), run.raft.term());
-        let before = about.before;
+        let before = info.before;
         if role == before.role && term == before.term {
             return Ok(());
         }
         match role {
             Role::Leader => {
-                self.history.elected(id, term, &run.shadow)?;
+                self.history.record_election(id, term, &run.shadow)?;
                 let alone = run.shadow.configuration().members().len() == 1;
                 let rivals = self.leaders().len() > 1;
                 self.count(Event::Elected);
                 if alone {
-                    self.count(Event::AloneElected);
+                    self.count(Event::SingleVoterElected);
                 }
                 if rivals {
                     self.count(Event::TwoLeaders);
                 }
                 let run = self.nodes[n].run.as_mut().unwrap();
-                run.settled = run.ticks;
+                run.leader_since = run.ticks;
             }
-            Role::Candidate if self.history.stood(id, term) => self.count(Event::VoteSplit),
+            Role::Candidate if self.history.record_candidate(id, term) => {
+                self.count(Event::VoteSplit)
+            }
             _ => {}
         }
         Ok(())
     }
 
-    fn observe_write(&mut self, n: usize, about: &About, persist: &Persist) -> Check {
+    fn observe_write(&mut self, n: usize, info: &StepInfo, persist: &Persist) -> Check {
         let node = &mut self.nodes[n];
         let (id, run) = (node.id, node.run.as_mut().unwrap());
         let in_order = persist.write.0 == run.last_write.0 + 1;
-        hold!(
+        ensure!(
             in_order,
             "writes-in-order",
             "node {id} writes #{} after #{}",
@@ -123,12 +125,12 @@ impl World {
             run.last_write
         );
         run.last_write = persist.write;
-        run.unfinished.push_back((persist.write, run.ticks));
+        run.unconfirmed_writes.push_back((persist.write, run.ticks));
         let (term, commit) = (run.raft.term(), run.raft.commit());
-        let leads = self.history.leads(id, term)
-            && (run.raft.role() == Role::Leader || about.before.role == Role::Leader);
+        let leads = self.history.is_leader_of(id, term)
+            && (run.raft.role() == Role::Leader || info.before.role == Role::Leader);
         if let Some(write) = &persist.snapshot {
-            hold!(
+            ensure!(
                 !(leads && write.replaces_log),
                 "leader-append-only",
                 "leader {id} replaces its log"
@@ -139,11 +141,11 @@ impl World {
             }
             run.shadow.install(write);
             if write.replaces_log {
-                run.installing = Some(persist.write);
+                run.snapshot_install_write = Some(persist.write);
             }
         }
         if let Some(from) = persist.truncate_from {
-            hold!(
+            ensure!(
                 !leads,
                 "leader-append-only",
                 "leader {id} truncates its log from {from}"
@@ -154,8 +156,8 @@ impl World {
                 .shadow
                 .id(from)
                 .filter(|id| self.history.is_committed_by(*id, term));
-            hold!(
-                lost.is_none() && from > commit.min(about.before.commit),
+            ensure!(
+                lost.is_none() && from > commit.min(info.before.commit),
                 "committed-never-changes",
                 "node {id} truncates its log from {from}, where {lost:?} is committed"
             );
@@ -168,7 +170,7 @@ impl World {
         for entry in persist.append.iter() {
             let before = run.shadow.last();
             let gap = before.index.next() != entry.id.index;
-            hold!(
+            ensure!(
                 !gap,
                 "log-without-gaps",
                 "node {id} appends {} after {before}",
@@ -177,35 +179,39 @@ impl World {
             self.history.appended(id, before, entry)?;
             run.shadow.push(entry);
             if leads {
-                self.history.led(term, entry)?;
+                self.history.record_leader_append(term, entry)?;
                 if entry.kind == EntryKind::Configuration {
-                    run.settled = run.ticks;
+                    run.leader_since = run.ticks;
                 }
             }
         }
         if leads && !persist.append.is_empty() {
-            self.observe_changes(n, about, persist);
+            self.observe_changes(n, info, persist);
         }
         Ok(())
     }
 
     /// Counts the events for the configurations that a leader appends.
-    fn observe_changes(&mut self, n: usize, about: &About, persist: &Persist) {
+    fn observe_changes(&mut self, n: usize, info: &StepInfo, persist: &Persist) {
         for entry in persist.append.iter() {
             if entry.kind != EntryKind::Configuration {
                 continue;
             }
             let run = self.nodes[n].run.as_ref().unwrap();
             let joint = run.raft.configuration().is_joint();
-            match (joint, about.kind) {
-                (true, Kind::Change) => self.count(Event::JointEntered),
+            match (joint, info.kind) {
+                (true, InputKind::Change) => self.count(Event::JointEntered),
                 (true, _) => {
                     self.count(Event::JointEntered);
                     self.count(Event::LearnerPromoted);
                 }
-                (false, Kind::Change) => {}
-                (false, _) if about.quorums.is_some_and(|q| q.outgoing != Set::default()) => {
-                    self.count(Event::JointLeftByItself);
+                (false, InputKind::Change) => {}
+                (false, _)
+                    if info
+                        .quorums
+                        .is_some_and(|q| q.outgoing != NodeSet::default()) =>
+                {
+                    self.count(Event::JointLeftAutomatically);
                 }
                 (false, _) => self.count(Event::LearnerPromoted),
             }
@@ -213,20 +219,20 @@ impl World {
     }
 
     /// Checks an increased commit index: a leader needs a quorum, and other nodes must not be ahead of the history.
-    fn observe_commit(&mut self, n: usize, about: &About) -> Check {
+    fn observe_commit(&mut self, n: usize, info: &StepInfo) -> Check {
         let node = &self.nodes[n];
         let (id, run) = (node.id, node.run.as_ref().unwrap());
         let (term, commit) = (run.raft.term(), run.raft.commit());
-        if commit <= about.before.commit {
+        if commit <= info.before.commit {
             return Ok(());
         }
-        if self.history.leads(id, term) {
+        if self.history.is_leader_of(id, term) {
             let now = Quorums::of(run.raft.configuration());
-            let configurations = [about.quorums.unwrap_or(now), now];
+            let configurations = [info.quorums.unwrap_or(now), now];
             let disks = &self.nodes;
             let holders = |entry| {
                 let has = disks.iter().filter(|node| node.disk.holds(entry));
-                Set::of(has.map(|node| &node.id))
+                NodeSet::of(has.map(|node| &node.id))
             };
             let earlier = self
                 .history
@@ -238,7 +244,7 @@ impl World {
         }
         let committed = self.history.at(commit).map(|committed| committed.id);
         let own = run.shadow.id(commit);
-        hold!(
+        ensure!(
             committed.is_some() && (own.is_none() || own == committed),
             "committed-never-changes",
             "node {id} considers {own:?} committed, but the committed entry is {committed:?}",
@@ -249,21 +255,22 @@ impl World {
     fn check_handed_out(&self, n: usize, after: LogIndex, commit: &Commit) -> Check {
         let node = &self.nodes[n];
         let (id, through) = (node.id, commit.through);
-        hold!(
+        ensure!(
             through > after,
             "handed-out",
             "node {id} delivers {through} after {after}"
         );
         let in_memory = commit.entries.len() as u64;
-        hold!(
+        ensure!(
             in_memory <= through.0 - after.0,
             "handed-out",
             "node {id} delivers entries again"
         );
         for (entry, index) in commit.entries.iter().zip(through.0 - in_memory + 1..) {
-            let same =
-                |c: &crate::history::Committed| c.id == entry.id && c.hash == entry_hash(entry);
-            hold!(
+            let same = |c: &crate::history::CommittedEntry| {
+                c.id == entry.id && c.hash == entry_hash(entry)
+            };
+            ensure!(
                 entry.id.index.0 == index && self.history.at(LogIndex(index)).is_some_and(same),
                 "handed-out",
                 "node {id} delivers {}, but {:?} is committed there",
@@ -274,7 +281,7 @@ impl World {
         // By log matching, checking both ends of the range covers the entries between them.
         for index in [LogIndex(after.0 + 1), through] {
             let committed = self.history.at(index).map(|c| c.id);
-            hold!(
+            ensure!(
                 committed.is_some_and(|entry| node.disk.holds(entry)),
                 "handed-out",
                 "node {id} delivers {index} ({committed:?}), but its disk has term {:?} there",
@@ -288,7 +295,7 @@ impl World {
         let node = &self.nodes[n];
         let durable = node.disk.snapshot.as_ref();
         let on_disk = durable.is_some_and(|durable| durable.last.index >= meta.last.index);
-        hold!(
+        ensure!(
             on_disk && meta.last.index > after,
             "handed-out",
             "node {} restores {} after {after}, and {:?} is on its disk",

@@ -5,32 +5,32 @@
 use raft_core::membership::{Change, Configuration, MemberChange, apply};
 use raft_core::{Input, LogId, NodeId};
 
-use crate::broken::Check;
 use crate::events::Event;
-use crate::node::Life;
-use crate::sets::{IDS_MAX, futures};
-use crate::step::Context;
+use crate::node::Lifecycle;
+use crate::sets::{MAX_IDS, possible_quorums};
+use crate::step::RequestContext;
+use crate::violation::Check;
 use crate::world::World;
 
 impl World {
     /// Sends the random operator requests of one tick.
-    pub(crate) fn operate(&mut self) -> Check {
+    pub(crate) fn send_operator_requests(&mut self) -> Check {
         let leaders = self.leaders();
         let anybody = self.random.below(self.nodes.len() as u64) as usize;
         let n = match leaders.is_empty() || self.random.permille(50) {
             true => anybody,
             false => self.random.pick(&leaders),
         };
-        if self.random.rarely(self.fate.change) {
+        if self.random.per_100k(self.params.change) {
             self.change_members(n)?;
         }
-        if self.random.rarely(self.fate.transfer) {
-            self.hand_over(n)?;
+        if self.random.per_100k(self.params.transfer) {
+            self.request_transfer(n)?;
         }
-        if self.random.rarely(self.fate.campaign) {
-            self.say(anybody, Input::Campaign)?;
+        if self.random.per_100k(self.params.campaign) {
+            self.step_without_context(anybody, Input::Campaign)?;
         }
-        if self.fate.change > 0 && self.random.permille(20) {
+        if self.params.change > 0 && self.random.permille(20) {
             self.retire_removed()?;
         }
         Ok(())
@@ -42,13 +42,17 @@ impl World {
         (0..self.nodes.len()).filter(leads).collect()
     }
 
-    fn hand_over(&mut self, n: usize) -> Check {
+    fn request_transfer(&mut self, n: usize) -> Check {
         let count = self.nodes.len() as u64;
         let to = match self.random.below(3) {
             0 => None,
             _ => Some(NodeId(1 + self.random.below(count))),
         };
-        self.step(n, Input::TransferLeadership { to }, Context::Transfer)
+        self.step(
+            n,
+            Input::TransferLeadership { to },
+            RequestContext::Transfer,
+        )
     }
 
     /// Requests a random membership change on a node.
@@ -60,13 +64,13 @@ impl World {
         let change = self.draw_change(n, &configuration);
         // Invalid changes are sent too, but not those that would lose the quorum permanently.
         if let Ok(next) = apply(&configuration, &change)
-            && !self.is_wise(&next)
+            && !self.is_safe_configuration(&next)
         {
             return Ok(());
         }
         let leads = self.nodes[n].is_leader();
         if leads {
-            self.prepare(&change)?;
+            self.start_added_nodes(&change)?;
         }
         let removes_itself = steps(&change).contains(&MemberChange::Remove(self.nodes[n].id));
         if leads && removes_itself && configuration.votes(self.nodes[n].id) {
@@ -74,7 +78,7 @@ impl World {
         }
         let joint = configuration.is_joint();
         let leaves = change == Change::LeaveJoint;
-        self.step(n, Input::ChangeMembership(change), Context::Change)?;
+        self.step(n, Input::ChangeMembership(change), RequestContext::Change)?;
         let left = self.nodes[n]
             .run
             .as_ref()
@@ -86,10 +90,12 @@ impl World {
     }
 
     /// Whether the nodes with intact disks form a quorum in `next` and in every configuration that may follow it.
-    fn is_wise(&self, next: &Configuration) -> bool {
-        let mut present = self.electorate();
+    fn is_safe_configuration(&self, next: &Configuration) -> bool {
+        let mut present = self.available_nodes();
         present.insert(NodeId(self.nodes.len() as u64 + 1));
-        futures(next).iter().all(|quorums| quorums.decide(present))
+        possible_quorums(next)
+            .iter()
+            .all(|quorums| quorums.is_quorum(present))
     }
 
     fn draw_change(&mut self, n: usize, configuration: &Configuration) -> Change {
@@ -116,7 +122,7 @@ impl World {
 
     fn draw_step(&mut self, n: usize, configuration: &Configuration) -> MemberChange {
         let members: Vec<NodeId> = configuration.members().into_iter().collect();
-        let wiped = |id: &NodeId| self.nodes[id.0 as usize - 1].life == Life::Wiped;
+        let wiped = |id: &NodeId| self.nodes[id.0 as usize - 1].lifecycle == Lifecycle::Wiped;
         if let Some(gone) = members.iter().copied().find(wiped)
             && self.random.permille(600)
         {
@@ -134,14 +140,14 @@ impl World {
             5..8 => MemberChange::Join(member),
             8 => MemberChange::SetPriority(member, self.random.below(3) as u32),
             9 => MemberChange::AddVoter(member),
-            _ => self.draw_newcomer(configuration),
+            _ => self.draw_new_member(configuration),
         }
     }
 
     /// Returns a step that adds a non-member: a removed node, or a new one with an empty disk.
-    fn draw_newcomer(&mut self, configuration: &Configuration) -> MemberChange {
+    fn draw_new_member(&mut self, configuration: &Configuration) -> MemberChange {
         let outside = |node: &&crate::node::Node| {
-            node.life != Life::Wiped && !configuration.contains(node.id)
+            node.lifecycle != Lifecycle::Wiped && !configuration.contains(node.id)
         };
         let known: Vec<NodeId> = self.nodes.iter().filter(outside).map(|n| n.id).collect();
         let id = match known.is_empty() || self.random.permille(400) && self.may_add_node() {
@@ -157,7 +163,7 @@ impl World {
     }
 
     /// Starts the nodes that a change adds, if they are new or were shut down.
-    fn prepare(&mut self, change: &Change) -> Check {
+    fn start_added_nodes(&mut self, change: &Change) -> Check {
         for step in steps(change) {
             let (MemberChange::AddVoter(id)
             | MemberChange::AddLearner(id)
@@ -166,19 +172,19 @@ impl World {
                 continue;
             };
             let n = id.0 as usize - 1;
-            if n == self.nodes.len() && n < IDS_MAX {
+            if n == self.nodes.len() && n < MAX_IDS {
                 self.add_node(Configuration::default());
                 self.count(Event::FreshNodeAdded);
                 self.start(n)?;
             } else if let Some(node) = self.nodes.get_mut(n) {
                 let back = node.was_removed;
                 node.was_removed = false;
-                if node.life == Life::Retired {
-                    node.life = Life::Alive;
+                if node.lifecycle == Lifecycle::Retired {
+                    node.lifecycle = Lifecycle::Alive;
                     self.start(n)?;
                 }
                 if back {
-                    self.count(Event::RemovedNodeBack);
+                    self.count(Event::RemovedNodeAddedAgain);
                 }
             }
         }
@@ -193,12 +199,12 @@ impl World {
                 .history
                 .relevant_configurations()
                 .any(|c| c.contains(id));
-            if named || self.nodes[n].life != Life::Alive || !self.nodes[n].is_up() {
+            if named || self.nodes[n].lifecycle != Lifecycle::Alive || !self.nodes[n].is_up() {
                 continue;
             }
             self.nodes[n].was_removed = self.nodes[n].disk.last() != LogId::ZERO;
             if self.random.permille(300) {
-                self.nodes[n].life = Life::Retired;
+                self.nodes[n].lifecycle = Lifecycle::Retired;
                 return self.crash(n);
             }
         }

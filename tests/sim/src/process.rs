@@ -5,21 +5,21 @@ use raft_core::{
     RequestId, WriteId,
 };
 
-use crate::broken::{Broken, Check, fail, hold};
 use crate::claims::check_release;
 use crate::events::Event;
-use crate::fate::TICK;
 use crate::machine::{Machine, entry_hash};
-use crate::node::{Life, Run, Work};
-use crate::shadow::Shadow;
-use crate::time::Happening;
+use crate::node::{ApplyTask, Lifecycle, Process};
+use crate::params::TICK;
+use crate::shadow::ShadowLog;
+use crate::time::ScheduledEvent;
+use crate::violation::{Check, InvariantViolation, ensure, fail};
 use crate::world::World;
 
 impl World {
     /// Starts a node from what its disks hold.
     pub(crate) fn start(&mut self, n: usize) -> Check {
-        let held_down = self.down_for_good.contains(self.nodes[n].id);
-        if self.nodes[n].is_up() || self.nodes[n].life != Life::Alive || held_down {
+        let held_down = self.permanently_down.contains(self.nodes[n].id);
+        if self.nodes[n].is_up() || self.nodes[n].lifecycle != Lifecycle::Alive || held_down {
             return Ok(());
         }
         let tail = self.random.pick(&[0, 3, usize::MAX]);
@@ -28,26 +28,26 @@ impl World {
         node.config.seed = node.config.seed.wrapping_add(0x9e37_79b9);
         let torn = node.disk.drop_torn_record();
         let (machine, behind) = self.restore_machine(n)?;
-        self.remove_orphans(n);
+        self.remove_orphaned_snapshots(n);
         let node = &mut self.nodes[n];
         let recovered = node.disk.recover(machine.applied, tail);
-        let shadow = Shadow::of(&node.disk, &node.config.initial);
+        let shadow = ShadowLog::of(&node.disk, &node.config.initial);
         let raft = match Raft::new(node.config.clone(), recovered) {
             Ok(raft) => raft,
             Err(error) => fail!("restart", "node {} does not start: {error}", node.id),
         };
-        hold!(
-            raft.term() >= node.claimed_term,
+        ensure!(
+            raft.term() >= node.highest_sent_term,
             "term-never-back",
             "node {} reported term {} but restarts in term {}",
             node.id,
-            node.claimed_term,
+            node.highest_sent_term,
             raft.term()
         );
-        node.run = Some(Run::new(raft, self.now, shadow, machine));
+        node.run = Some(Process::new(raft, self.now, shadow, machine));
         let (id, start) = (node.id, node.config.start);
-        self.plan_tick(n);
-        self.tell(format_args!("n{id} STARTS, run {start}"));
+        self.schedule_tick(n);
+        self.trace_line(format_args!("n{id} STARTS, run {start}"));
         if torn {
             self.count(Event::TornRecord);
         }
@@ -59,7 +59,7 @@ impl World {
 
     /// Restores the state machine from its own disk or from the snapshot, whichever is newer. Also returns whether a
     /// state machine with its own disk is behind the log.
-    fn restore_machine(&mut self, n: usize) -> Result<(Machine, bool), Broken> {
+    fn restore_machine(&mut self, n: usize) -> Result<(Machine, bool), InvariantViolation> {
         let (id, node) = (self.nodes[n].id, &self.nodes[n]);
         let of_snapshot = match &node.disk.snapshot {
             None => Machine::default(),
@@ -73,15 +73,15 @@ impl World {
             },
         };
         let own = node
-            .own_disk
+            .machine_disk
             .filter(|own| own.applied >= of_snapshot.applied);
         let machine = own.unwrap_or(of_snapshot);
-        let behind = node.own_disk.is_some() && machine.applied < node.disk.last().index;
+        let behind = node.machine_disk.is_some() && machine.applied < node.disk.last().index;
         self.history.check_machine(node.id, &machine)?;
         Ok((machine, behind))
     }
 
-    fn remove_orphans(&mut self, n: usize) {
+    fn remove_orphaned_snapshots(&mut self, n: usize) {
         let node = &mut self.nodes[n];
         let before = node.files.len();
         let pointer = node.disk.snapshot.clone();
@@ -93,12 +93,13 @@ impl World {
     }
 
     /// Schedules the next tick of a node's clock.
-    fn plan_tick(&mut self, n: usize) {
+    fn schedule_tick(&mut self, n: usize) {
         let node = &self.nodes[n];
         let clock = node.run.as_ref().map_or(0, |run| run.clock) + 1;
-        let (start, at) = (node.config.start, node.time_of(clock));
+        let (start, at) = (node.config.start, node.time_of_tick(clock));
         let node = n;
-        self.plan.at(at, Happening::Tick { node, start, clock });
+        self.queue
+            .at(at, ScheduledEvent::Tick { node, start, clock });
     }
 
     /// Passes a tick to the core, unless it was already reported as part of a pause.
@@ -109,8 +110,8 @@ impl World {
         }
         run.clock = clock;
         run.ticks += 1;
-        self.plan_tick(n);
-        self.say(n, Input::Tick)
+        self.schedule_tick(n);
+        self.step_without_context(n, Input::Tick)
     }
 
     /// Pauses a node's process. Its clock keeps running.
@@ -121,8 +122,9 @@ impl World {
         }
         node.paused_until = Some(until);
         let start = node.config.start;
-        self.plan.at(until, Happening::Resume { node: n, start });
-        self.tell(format_args!("n{} PAUSES", self.nodes[n].id));
+        self.queue
+            .at(until, ScheduledEvent::Resume { node: n, start });
+        self.trace_line(format_args!("n{} PAUSES", self.nodes[n].id));
     }
 
     /// Ends a pause. The node first handles the queued events, and only then learns how long it was paused.
@@ -139,27 +141,27 @@ impl World {
         });
         let waiting = std::mem::take(&mut self.nodes[n].waiting);
         for what in waiting {
-            self.happen(what)?;
+            self.handle_event(what)?;
         }
-        if !self.runs(n, start) {
+        if !self.is_same_process(n, start) {
             return Ok(());
         }
         let clock = self.nodes[n].clock(self.now);
         let run = self.nodes[n].run.as_mut().unwrap();
         let ticks = clock - run.clock;
         run.clock = clock;
-        self.plan_tick(n);
+        self.schedule_tick(n);
         match ticks {
             0 => Ok(()),
-            ticks => self.say(n, Input::Paused { ticks }),
+            ticks => self.step_without_context(n, Input::Paused { ticks }),
         }
     }
 
     pub(crate) fn receive(&mut self, n: usize, envelope: Envelope) -> Check {
         let run = self.nodes[n].run.as_mut().unwrap();
         let from = envelope.from.0 as usize - 1;
-        if run.heard.len() <= from {
-            run.heard.resize(from + 1, 0);
+        if run.response_ticks.len() <= from {
+            run.response_ticks.resize(from + 1, 0);
         }
         // Only a response in the leader's own term shows that a peer still follows it.
         let answers = matches!(
@@ -168,9 +170,9 @@ impl World {
                 | Message::Durable(DurableMessage::AppendResponse(_))
         );
         if answers && envelope.message.term() == run.raft.term() {
-            run.heard[from] = run.ticks + 1;
+            run.response_ticks[from] = run.ticks + 1;
         }
-        self.say(n, Input::Received(envelope))
+        self.step_without_context(n, Input::Received(envelope))
     }
 
     /// Notifies a node of a broken connection. The peer counts as gone if the redial is refused, either because its
@@ -179,27 +181,27 @@ impl World {
         let (id, other) = (self.nodes[n].id, peer.0 as usize - 1);
         let reachable = !self.network.is_cut(id, peer) && !self.network.is_cut(peer, id);
         let is_up = self.nodes[other].is_up();
-        let leads = |run: &Run| run.raft.leader() == Some(peer);
+        let leads = |run: &Process| run.raft.leader() == Some(peer);
         if is_up && refused && self.nodes[n].run.as_ref().is_some_and(leads) {
-            self.count(Event::FalselyGone);
+            self.count(Event::FalsePeerGone);
         }
         let input = match refused || reachable && !is_up {
             true => Input::PeerGone(peer),
             false => Input::PeerUnreachable(peer),
         };
-        self.say(n, input)
+        self.step_without_context(n, input)
     }
 
     /// Schedules the next sync, if writes are pending.
-    pub(crate) fn plan_sync(&mut self, n: usize) {
-        let (least, most) = self.fate.sync;
+    pub(crate) fn schedule_sync(&mut self, n: usize) {
+        let (least, most) = self.params.sync;
         let delay = self.random.between(least, most);
         let node = &mut self.nodes[n];
         let Some(run) = &mut node.run else { return };
-        if run.sync_due || node.disk.pending().is_empty() {
+        if run.is_sync_scheduled || node.disk.pending().is_empty() {
             return;
         }
-        run.sync_due = true;
+        run.is_sync_scheduled = true;
         let at = self.now.max(node.stalled_until) + delay;
         self.schedule(at, n, move |world| world.sync(n));
     }
@@ -207,9 +209,9 @@ impl World {
     /// Makes some pending writes durable and sends the messages that waited for them, unless the disk fails.
     pub(crate) fn sync(&mut self, n: usize) -> Check {
         let node = &mut self.nodes[n];
-        node.run.as_mut().unwrap().sync_due = false;
+        node.run.as_mut().unwrap().is_sync_scheduled = false;
         if node.stalled_until > self.now {
-            self.plan_sync(n);
+            self.schedule_sync(n);
             return Ok(());
         }
         if node.fsync_fails {
@@ -221,36 +223,36 @@ impl World {
             return Ok(());
         };
         if synced.dropped > 0 {
-            self.count(Event::ClaimDropped);
+            self.count(Event::OutdatedMessageDropped);
         }
-        self.remember_vote(n)?;
+        self.record_durable_vote(n)?;
         for (to, message) in synced.released {
             let node = &mut self.nodes[n];
             check_release(&mut self.history, node.id, &node.disk, to, &message)?;
-            node.claimed_term = node.claimed_term.max(message.term());
+            node.highest_sent_term = node.highest_sent_term.max(message.term());
             let from = node.id;
             let votes = node.run.as_ref().unwrap().raft.configuration().votes(from);
             if !votes && matches!(&message, DurableMessage::VoteResponse(m) if m.granted) {
                 self.count(Event::VoteByUnawareLearner);
             }
             if self.trace {
-                let words = crate::text::durable(&message);
-                self.tell(format_args!("n{from} releases ->{to} {words}"));
+                let words = crate::text::format_durable(&message);
+                self.trace_line(format_args!("n{from} releases ->{to} {words}"));
             }
             self.transmit(from, to, message.into());
         }
-        self.nodes[n].collect_files();
-        let at = self.now + self.random.below(self.fate.sync.0 + 1);
+        self.nodes[n].remove_old_snapshots();
+        let at = self.now + self.random.below(self.params.sync.0 + 1);
         self.schedule(at, n, move |world| world.persisted(n, synced.through));
-        self.plan_sync(n);
+        self.schedule_sync(n);
         Ok(())
     }
 
-    pub(crate) fn remember_vote(&mut self, n: usize) -> Check {
+    pub(crate) fn record_durable_vote(&mut self, n: usize) -> Check {
         let node = &self.nodes[n];
         let durable = node.disk.hard_state;
         match durable.voted_for {
-            Some(candidate) => self.history.voted(node.id, durable.term, candidate),
+            Some(candidate) => self.history.record_vote(node.id, durable.term, candidate),
             None => Ok(()),
         }
     }
@@ -258,17 +260,20 @@ impl World {
     pub(crate) fn persisted(&mut self, n: usize, through: WriteId) -> Check {
         let run = self.nodes[n].run.as_mut().unwrap();
         while run
-            .unfinished
+            .unconfirmed_writes
             .front()
             .is_some_and(|(write, _)| *write <= through)
         {
-            run.unfinished.pop_front();
-            run.finished = run.ticks;
+            run.unconfirmed_writes.pop_front();
+            run.last_confirmed_tick = run.ticks;
         }
-        if run.installing.is_some_and(|write| write <= through) {
-            run.installing = None;
+        if run
+            .snapshot_install_write
+            .is_some_and(|write| write <= through)
+        {
+            run.snapshot_install_write = None;
         }
-        self.say(n, Input::Persisted { through })
+        self.step_without_context(n, Input::Persisted { through })
     }
 
     pub(crate) fn entries_read(
@@ -278,21 +283,21 @@ impl World {
         result: Result<Vec<Entry>, ReadFailure>,
     ) -> Check {
         match &result {
-            Ok(_) => self.count(Event::FedFromDisk),
+            Ok(_) => self.count(Event::ReplicatedFromDisk),
             Err(ReadFailure::Compacted) => self.count(Event::ReadCompacted),
             Err(_) => {}
         }
-        self.say(n, Input::EntriesRead { request, result })
+        self.step_without_context(n, Input::EntriesRead { request, result })
     }
 
-    pub(crate) fn plan_apply(&mut self, n: usize) {
+    pub(crate) fn schedule_apply(&mut self, n: usize) {
         let delay = self.random.below(TICK);
         let node = &mut self.nodes[n];
         let Some(run) = &mut node.run else { return };
-        if run.apply_due || run.work.is_empty() {
+        if run.is_apply_scheduled || run.work.is_empty() {
             return;
         }
-        run.apply_due = true;
+        run.is_apply_scheduled = true;
         self.schedule(self.now + delay, n, move |world| world.apply(n));
     }
 
@@ -304,20 +309,20 @@ impl World {
             let run = self.nodes[n].run.as_mut().unwrap();
             match run.work.pop_front() {
                 None => break,
-                Some(Work::Apply(entry)) => self.apply_entry(n, &entry)?,
-                Some(Work::Restore(meta)) => self.restore(n, &meta)?,
+                Some(ApplyTask::Apply(entry)) => self.apply_entry(n, &entry)?,
+                Some(ApplyTask::Restore(meta)) => self.restore(n, &meta)?,
             }
         }
         let flushed = self.random.permille(200);
         let node = &mut self.nodes[n];
         let run = node.run.as_mut().unwrap();
-        run.apply_due = false;
+        run.is_apply_scheduled = false;
         self.history.check_machine(node.id, &run.machine)?;
-        if flushed && let Some(own) = &mut node.own_disk {
+        if flushed && let Some(own) = &mut node.machine_disk {
             *own = run.machine;
         }
-        node.collect_files();
-        self.plan_apply(n);
+        node.remove_old_snapshots();
+        self.schedule_apply(n);
         self.answer_ready_reads(n);
         Ok(())
     }
@@ -327,13 +332,13 @@ impl World {
         let run = node.run.as_mut().unwrap();
         let fits = run.machine.applied.next() == entry.id.index;
         let (id, applied) = (node.id, run.machine.applied);
-        hold!(
+        ensure!(
             fits,
             "applied-in-order",
             "node {id} applies {} after {applied}",
             entry.id
         );
-        hold!(
+        ensure!(
             node.disk.holds(entry.id) && self.history.is_committed(entry.id),
             "applied-is-durable",
             "node {id} applies {}, but its disk ends at {}",
@@ -341,7 +346,7 @@ impl World {
             node.disk.last()
         );
         let response = run.machine.apply(entry, entry_hash(entry));
-        if response.is_some_and(|response| response.again) {
+        if response.is_some_and(|response| response.is_duplicate) {
             self.counts.add(Event::DuplicateSuppressed);
         }
         self.answer_writes(n, entry, response)
@@ -358,7 +363,7 @@ impl World {
         };
         let run = node.run.as_mut().unwrap();
         let applied = run.machine.applied;
-        hold!(
+        ensure!(
             meta.last.index > applied,
             "applied-never-back",
             "node {} goes from {applied} back to {}",

@@ -37,7 +37,7 @@ impl Random {
     }
 
     /// Returns `true` with a probability of `n` in 100,000.
-    pub fn rarely(&mut self, n: u64) -> bool {
+    pub fn per_100k(&mut self, n: u64) -> bool {
         self.below(100_000) < n
     }
 

@@ -4,8 +4,8 @@ use std::cell::RefCell;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Once;
 
-use crate::broken::{Broken, Check, fail};
 use crate::events::Counts;
+use crate::violation::{Check, InvariantViolation, fail};
 use crate::world::World;
 
 /// The result of running one seed.
@@ -20,19 +20,19 @@ pub struct Outcome {
     /// How often each event happened.
     pub counts: Counts,
     /// The violation that ended the run, if there was one.
-    pub broken: Option<Broken>,
+    pub violation: Option<InvariantViolation>,
 }
 
 thread_local! {
-    static PANIC: RefCell<Option<String>> = const { RefCell::new(None) };
+    static PANIC_MESSAGE: RefCell<Option<String>> = const { RefCell::new(None) };
 }
 
 /// Installs a panic hook that stores the message for the report instead of printing it.
-fn keep_panics_quiet() {
+fn install_panic_hook() {
     static ONCE: Once = Once::new();
     ONCE.call_once(|| {
         std::panic::set_hook(Box::new(|info| {
-            PANIC.with(|panic| *panic.borrow_mut() = Some(info.to_string()));
+            PANIC_MESSAGE.with(|panic| *panic.borrow_mut() = Some(info.to_string()));
         }));
     });
 }
@@ -50,7 +50,7 @@ pub fn run_traced(seed: u64) -> Outcome {
 }
 
 fn run_one(seed: u64, trace: bool) -> Outcome {
-    keep_panics_quiet();
+    install_panic_hook();
     let mut outcome = Outcome {
         seed,
         ..Outcome::default()
@@ -58,19 +58,19 @@ fn run_one(seed: u64, trace: bool) -> Outcome {
     let result = catch_panic(|| {
         let mut world = World::new(seed, trace)?;
         // Catch a panic here too, so that the outcome includes the counts up to the panic.
-        let result = catch_panic(|| world.live());
+        let result = catch_panic(|| world.run_to_end());
         (outcome.steps, outcome.digest) = (world.steps, world.digest);
         outcome.counts = world.counts;
         result
     });
-    outcome.broken = result.err();
+    outcome.violation = result.err();
     outcome
 }
 
 /// Turns a panic into a violation of `no-panic`.
 fn catch_panic(check: impl FnOnce() -> Check) -> Check {
     catch_unwind(AssertUnwindSafe(check)).unwrap_or_else(|_| {
-        let message = PANIC.take().unwrap_or_default();
+        let message = PANIC_MESSAGE.take().unwrap_or_default();
         fail!("no-panic", "{}", message.replace('\n', " "))
     })
 }

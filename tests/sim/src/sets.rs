@@ -6,14 +6,14 @@ use std::collections::BTreeSet;
 use raft_core::NodeId;
 use raft_core::membership::Configuration;
 
-/// The maximum number of node ids in one run. Each id is one bit of a [`Set`].
-pub(crate) const IDS_MAX: usize = 60;
+/// The maximum number of node ids in one run. Each id is one bit of a [`NodeSet`].
+pub(crate) const MAX_IDS: usize = 60;
 
 /// A set of nodes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Set(pub(crate) u64);
+pub(crate) struct NodeSet(pub(crate) u64);
 
-impl Set {
+impl NodeSet {
     pub(crate) fn of<'a>(ids: impl IntoIterator<Item = &'a NodeId>) -> Self {
         let mut set = Self::default();
         for id in ids {
@@ -47,7 +47,7 @@ impl Set {
     }
 
     pub(crate) fn ids(self) -> impl Iterator<Item = NodeId> {
-        (1..=IDS_MAX as u64)
+        (1..=MAX_IDS as u64)
             .map(NodeId)
             .filter(move |id| self.contains(*id))
     }
@@ -56,34 +56,34 @@ impl Set {
 /// The incoming and outgoing voters of a configuration. A quorum needs a majority of each.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Quorums {
-    pub(crate) incoming: Set,
-    pub(crate) outgoing: Set,
+    pub(crate) incoming: NodeSet,
+    pub(crate) outgoing: NodeSet,
 }
 
 impl Quorums {
     pub(crate) fn of(configuration: &Configuration) -> Self {
         Self {
-            incoming: Set::of(&configuration.voters),
-            outgoing: Set::of(&configuration.voters_outgoing),
+            incoming: NodeSet::of(&configuration.voters),
+            outgoing: NodeSet::of(&configuration.voters_outgoing),
         }
     }
 
     /// Whether `set` is a quorum. A configuration without voters has none.
-    pub(crate) fn decide(self, set: Set) -> bool {
-        let most = |half: Set| 2 * Set(half.0 & set.0).len() > half.len();
-        most(self.incoming) && (self.outgoing == Set::default() || most(self.outgoing))
+    pub(crate) fn is_quorum(self, set: NodeSet) -> bool {
+        let most = |half: NodeSet| 2 * NodeSet(half.0 & set.0).len() > half.len();
+        most(self.incoming) && (self.outgoing == NodeSet::default() || most(self.outgoing))
     }
 
-    pub(crate) fn voters(self) -> Set {
-        Set(self.incoming.0 | self.outgoing.0)
+    pub(crate) fn voters(self) -> NodeSet {
+        NodeSet(self.incoming.0 | self.outgoing.0)
     }
 
     /// Whether every quorum of `self` intersects every quorum of `other`. Tries all subsets of the voters.
-    pub(crate) fn meet(self, other: Self) -> bool {
+    pub(crate) fn intersects(self, other: Self) -> bool {
         let all = self.voters().0 | other.voters().0;
         let mut subset = all;
         loop {
-            if self.decide(Set(subset)) && other.decide(Set(all & !subset)) {
+            if self.is_quorum(NodeSet(subset)) && other.is_quorum(NodeSet(all & !subset)) {
                 return false;
             }
             if subset == 0 {
@@ -96,11 +96,11 @@ impl Quorums {
 
 /// Returns the quorums that may follow `configuration` without an operator request: unchanged, after leaving the joint
 /// configuration, with joining learners promoted, or with one of them replacing a voter.
-pub(crate) fn futures(configuration: &Configuration) -> Vec<Quorums> {
+pub(crate) fn possible_quorums(configuration: &Configuration) -> Vec<Quorums> {
     let now = Quorums::of(configuration);
     let with = |joining: &BTreeSet<NodeId>| Quorums {
-        incoming: Set(now.incoming.0 | Set::of(joining).0),
-        outgoing: Set::default(),
+        incoming: NodeSet(now.incoming.0 | NodeSet::of(joining).0),
+        outgoing: NodeSet::default(),
     };
     let one = |id: &NodeId| with(&BTreeSet::from([*id]));
     let mut all = vec![now, with(&BTreeSet::new()), with(&configuration.joining)];
@@ -119,31 +119,34 @@ pub(crate) fn futures(configuration: &Configuration) -> Vec<Quorums> {
 mod tests {
     use super::*;
 
-    fn simple(ids: &[u64]) -> Quorums {
+    fn simple_quorums(ids: &[u64]) -> Quorums {
         let ids: Vec<NodeId> = ids.iter().copied().map(NodeId).collect();
         Quorums {
-            incoming: Set::of(&ids),
-            outgoing: Set::default(),
+            incoming: NodeSet::of(&ids),
+            outgoing: NodeSet::default(),
         }
     }
 
     #[test]
-    fn one_voter_at_a_time_meets_and_two_do_not() {
-        assert!(simple(&[1, 2, 3]).meet(simple(&[1, 2, 3, 4])));
-        assert!(simple(&[1, 2, 3, 4]).meet(simple(&[1, 2, 3])));
-        assert!(!simple(&[1, 2, 3]).meet(simple(&[1, 2, 3, 4, 5])));
-        assert!(!simple(&[1]).meet(simple(&[2])));
+    fn quorums_intersect_after_changing_one_voter_but_not_two() {
+        assert!(simple_quorums(&[1, 2, 3]).intersects(simple_quorums(&[1, 2, 3, 4])));
+        assert!(simple_quorums(&[1, 2, 3, 4]).intersects(simple_quorums(&[1, 2, 3])));
+        assert!(!simple_quorums(&[1, 2, 3]).intersects(simple_quorums(&[1, 2, 3, 4, 5])));
+        assert!(!simple_quorums(&[1]).intersects(simple_quorums(&[2])));
     }
 
     #[test]
-    fn a_joint_configuration_meets_both_its_halves() {
+    fn joint_quorums_intersect_those_of_both_voter_sets() {
         let joint = Quorums {
-            incoming: simple(&[4, 5, 6]).incoming,
-            outgoing: simple(&[1, 2, 3]).incoming,
+            incoming: simple_quorums(&[4, 5, 6]).incoming,
+            outgoing: simple_quorums(&[1, 2, 3]).incoming,
         };
-        assert!(joint.meet(simple(&[1, 2, 3])) && joint.meet(simple(&[4, 5, 6])));
-        assert!(!simple(&[1, 2, 3]).meet(simple(&[4, 5, 6])));
-        assert!(!joint.decide(simple(&[1, 2, 4]).incoming));
-        assert!(joint.decide(simple(&[1, 2, 4, 5]).incoming));
+        assert!(
+            joint.intersects(simple_quorums(&[1, 2, 3]))
+                && joint.intersects(simple_quorums(&[4, 5, 6]))
+        );
+        assert!(!simple_quorums(&[1, 2, 3]).intersects(simple_quorums(&[4, 5, 6])));
+        assert!(!joint.is_quorum(simple_quorums(&[1, 2, 4]).incoming));
+        assert!(joint.is_quorum(simple_quorums(&[1, 2, 4, 5]).incoming));
     }
 }

@@ -11,16 +11,16 @@ use raft_core::{Entry, EntryKind, LogId, LogIndex, SnapshotMeta, SnapshotWrite, 
 use crate::disk::Disk;
 
 #[derive(Clone, Debug)]
-pub(crate) struct Shadow {
+pub(crate) struct ShadowLog {
     start: LogId,
     terms: VecDeque<Term>,
-    sizes: VecDeque<usize>,
+    entry_sizes: VecDeque<usize>,
     /// The configuration of the snapshot (or the initial one) with its index. Truncation cannot remove it.
     base: (LogIndex, Configuration),
     configurations: Vec<(LogIndex, Configuration)>,
 }
 
-impl Shadow {
+impl ShadowLog {
     pub(crate) fn of(disk: &Disk, initial: &Configuration) -> Self {
         let base = match &disk.snapshot {
             Some(snapshot) => (
@@ -32,7 +32,7 @@ impl Shadow {
         let mut shadow = Self {
             start: disk.log.start,
             terms: VecDeque::new(),
-            sizes: VecDeque::new(),
+            entry_sizes: VecDeque::new(),
             base,
             configurations: Vec::new(),
         };
@@ -63,11 +63,15 @@ impl Shadow {
     }
 
     /// Returns the total size of the entries of `term` between `after` and `end`, both exclusive.
-    pub(crate) fn bytes_of(&self, term: Term, after: LogIndex, end: LogIndex) -> usize {
-        let at =
-            |index: u64| (index.saturating_sub(self.start.index.0) as usize).min(self.sizes.len());
+    pub(crate) fn bytes_in_term(&self, term: Term, after: LogIndex, end: LogIndex) -> usize {
+        let at = |index: u64| {
+            (index.saturating_sub(self.start.index.0) as usize).min(self.entry_sizes.len())
+        };
         let range = at(after.0)..at(end.0.saturating_sub(1)).max(at(after.0));
-        let entries = self.terms.range(range.clone()).zip(self.sizes.range(range));
+        let entries = self
+            .terms
+            .range(range.clone())
+            .zip(self.entry_sizes.range(range));
         entries
             .filter(|(of, _)| **of == term)
             .map(|(_, bytes)| bytes)
@@ -76,7 +80,7 @@ impl Shadow {
 
     pub(crate) fn push(&mut self, entry: &Entry) {
         self.terms.push_back(entry.id.term);
-        self.sizes.push_back(entry.size_bytes());
+        self.entry_sizes.push_back(entry.size_bytes());
         if entry.kind == EntryKind::Configuration && entry.id.index > self.base.0 {
             let configuration = Configuration::decode(&entry.data).unwrap();
             self.configurations.push((entry.id.index, configuration));
@@ -87,7 +91,7 @@ impl Shadow {
     pub(crate) fn truncate(&mut self, from: LogIndex) -> bool {
         let kept = from.0.saturating_sub(self.start.index.0 + 1) as usize;
         self.terms.truncate(kept);
-        self.sizes.truncate(kept);
+        self.entry_sizes.truncate(kept);
         let before = self.configurations.len();
         self.configurations.retain(|(at, _)| *at < from);
         self.configurations.len() < before
@@ -101,7 +105,7 @@ impl Shadow {
         } = write;
         if *replaces_log {
             self.terms.clear();
-            self.sizes.clear();
+            self.entry_sizes.clear();
             self.configurations.clear();
             self.start = *log_start;
         }
@@ -109,7 +113,7 @@ impl Shadow {
             let Some(term) = self.terms.pop_front() else {
                 break;
             };
-            self.sizes.pop_front();
+            self.entry_sizes.pop_front();
             self.start = LogId::new(term, self.start.index.next());
         }
         let SnapshotMeta {

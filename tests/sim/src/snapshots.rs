@@ -6,11 +6,11 @@
 
 use raft_core::{Input, InstallSnapshot, NodeId, SnapshotMeta};
 
-use crate::broken::{Check, fail, hold};
 use crate::events::Event;
-use crate::fate::TICK;
-use crate::node::File;
-use crate::time::{Happening, Transfer};
+use crate::node::SnapshotFile;
+use crate::params::TICK;
+use crate::time::{ScheduledEvent, Transfer};
+use crate::violation::{Check, ensure, fail};
 use crate::world::World;
 
 impl World {
@@ -27,7 +27,7 @@ impl World {
             return Ok(());
         }
         let durable = false;
-        node.files.push(File {
+        node.files.push(SnapshotFile {
             meta: meta.clone(),
             machine,
             durable,
@@ -43,13 +43,13 @@ impl World {
             return Ok(());
         };
         file.durable = true;
-        self.say(n, Input::SnapshotTaken(meta.clone()))?;
-        self.drop_unwanted(n, &meta);
+        self.step_without_context(n, Input::SnapshotTaken(meta.clone()))?;
+        self.remove_declined_snapshot(n, &meta);
         Ok(())
     }
 
     /// Deletes a snapshot file if the core has declined the snapshot.
-    fn drop_unwanted(&mut self, n: usize, meta: &SnapshotMeta) {
+    fn remove_declined_snapshot(&mut self, n: usize, meta: &SnapshotMeta) {
         let node = &mut self.nodes[n];
         let Some(run) = &node.run else { return };
         let current =
@@ -72,13 +72,13 @@ impl World {
         let node = &mut self.nodes[n];
         let run = node.run.as_mut().unwrap();
         let id = node.id;
-        let idle = !run.sending.contains(to);
-        hold!(
+        let idle = !run.snapshot_receivers.contains(to);
+        ensure!(
             idle,
             "one-transfer-at-a-time",
             "node {id} sends two snapshots to {to}"
         );
-        run.sending.insert(to);
+        run.snapshot_receivers.insert(to);
         let start = node.config.start;
         let file = node.file(&message.snapshot).filter(|file| file.durable);
         let Some(machine) = file.map(|file| file.machine) else {
@@ -98,39 +98,39 @@ impl World {
             machine,
         });
         let longest = self.random.pick(&[2, 10, 40]) * TICK;
-        let at = self.now + self.random.between(self.fate.delay.0, longest);
-        self.plan.at(at, Happening::SnapshotArrives(transfer));
+        let at = self.now + self.random.between(self.params.delay.0, longest);
+        self.queue.at(at, ScheduledEvent::SnapshotArrives(transfer));
         Ok(())
     }
 
     pub(crate) fn snapshot_arrives(&mut self, transfer: Box<Transfer>) -> Check {
         let (from, to) = (self.nodes[transfer.from].id, self.nodes[transfer.to].id);
-        let broken = self.network.is_cut(from, to)
-            || self.rough && self.random.permille(self.fate.transfer_failure)
-            || !self.runs(transfer.to, transfer.to_start)
-            || !self.runs(transfer.from, transfer.from_start);
-        if broken {
+        let violation = self.network.is_cut(from, to)
+            || self.in_fault_phase && self.random.permille(self.params.transfer_failure)
+            || !self.is_same_process(transfer.to, transfer.to_start)
+            || !self.is_same_process(transfer.from, transfer.from_start);
+        if violation {
             self.count(Event::SnapshotFailed);
-            self.tell_sent(&transfer, false);
+            self.report_snapshot_result(&transfer, false);
             return Ok(());
         }
         let node = &mut self.nodes[transfer.to];
         if node.file(&transfer.message.snapshot).is_none() {
-            node.files.push(File {
+            node.files.push(SnapshotFile {
                 meta: transfer.message.snapshot.clone(),
                 machine: transfer.machine,
                 durable: false,
             });
         }
         let at = self.now + self.random.between(100, TICK);
-        self.plan.at(at, Happening::SnapshotStored(transfer));
+        self.queue.at(at, ScheduledEvent::SnapshotStored(transfer));
         Ok(())
     }
 
     pub(crate) fn snapshot_stored(&mut self, transfer: Transfer) -> Check {
-        if !self.runs(transfer.to, transfer.to_start) {
+        if !self.is_same_process(transfer.to, transfer.to_start) {
             self.count(Event::SnapshotFailed);
-            self.tell_sent(&transfer, false);
+            self.report_snapshot_result(&transfer, false);
             return Ok(());
         }
         let meta = transfer.message.snapshot.clone();
@@ -138,31 +138,35 @@ impl World {
         if let Some(file) = node.files.iter_mut().find(|file| file.meta == meta) {
             file.durable = true;
         } else {
-            node.files.push(File {
+            node.files.push(SnapshotFile {
                 meta: meta.clone(),
                 machine: transfer.machine,
                 durable: true,
             });
         }
-        self.tell_sent(&transfer, true);
+        self.report_snapshot_result(&transfer, true);
         let from = self.nodes[transfer.from].id;
         let message = transfer.message;
-        self.say(transfer.to, Input::SnapshotReceived { from, message })?;
-        self.drop_unwanted(transfer.to, &meta);
+        self.step_without_context(transfer.to, Input::SnapshotReceived { from, message })?;
+        self.remove_declined_snapshot(transfer.to, &meta);
         Ok(())
     }
 
-    pub(crate) fn tell_sent(&mut self, transfer: &Transfer, arrived: bool) {
+    pub(crate) fn report_snapshot_result(&mut self, transfer: &Transfer, arrived: bool) {
         let (node, start) = (transfer.from, transfer.from_start);
         let to = self.nodes[transfer.to].id;
-        let at = self.now + self.random.between(self.fate.delay.0, self.fate.delay.1);
+        let at = self.now
+            + self
+                .random
+                .between(self.params.delay.0, self.params.delay.1);
         let call = Box::new(move |world: &mut Self| world.snapshot_sent(node, to, arrived));
-        self.plan.at(at, Happening::Call { node, start, call });
+        self.queue
+            .at(at, ScheduledEvent::Call { node, start, call });
     }
 
     pub(crate) fn snapshot_sent(&mut self, n: usize, to: NodeId, arrived: bool) -> Check {
         let run = self.nodes[n].run.as_mut().unwrap();
-        run.sending.remove(to);
-        self.say(n, Input::SnapshotSent { to, arrived })
+        run.snapshot_receivers.remove(to);
+        self.step_without_context(n, Input::SnapshotSent { to, arrived })
     }
 }

@@ -9,15 +9,15 @@ use raft_core::{
     Role, Term,
 };
 
-use crate::broken::Check;
 use crate::events::Event;
-use crate::node::Seen;
+use crate::node::CoreState;
 use crate::sets::Quorums;
+use crate::violation::Check;
 use crate::world::World;
 
 /// The request that caused an input, so that `Appended` and `Rejected` can be attributed to it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Context {
+pub(crate) enum RequestContext {
     None,
     /// A client's write.
     Write {
@@ -33,7 +33,7 @@ pub(crate) enum Context {
 
 /// The kinds of input that the checks distinguish.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Kind {
+pub(crate) enum InputKind {
     Tick,
     PreVote {
         transfer: bool,
@@ -55,79 +55,79 @@ pub(crate) enum Kind {
 
 /// A summary of an input, and of the node's state before it.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct About {
-    pub(crate) kind: Kind,
-    pub(crate) before: Seen,
+pub(crate) struct StepInfo {
+    pub(crate) kind: InputKind,
+    pub(crate) before: CoreState,
     /// The leader that the node knew.
     pub(crate) leader: Option<NodeId>,
     /// The peer whose process the input reports as gone.
-    pub(crate) gone: Option<NodeId>,
+    pub(crate) gone_peer: Option<NodeId>,
     /// The term of the message, if the input is a message.
     pub(crate) message_term: Option<Term>,
     /// Whether the core reported that it was waiting for its disk.
     pub(crate) awaits_disk: bool,
     /// The voters before the step, if this node was the leader.
     pub(crate) quorums: Option<Quorums>,
-    pub(crate) context: Context,
+    pub(crate) context: RequestContext,
 }
 
-impl About {
+impl StepInfo {
     /// Whether the input is a message that only a leader sends.
     pub(crate) fn is_from_leader(&self) -> bool {
         matches!(
             self.kind,
-            Kind::FromLeader(_) | Kind::TimeoutNow | Kind::SnapshotReceived
+            InputKind::FromLeader(_) | InputKind::TimeoutNow | InputKind::SnapshotReceived
         )
     }
 }
 
-fn kind(input: &Input) -> Kind {
+fn kind(input: &Input) -> InputKind {
     match input {
-        Input::Tick => Kind::Tick,
+        Input::Tick => InputKind::Tick,
         Input::Received(envelope) => match &envelope.message {
-            Message::Open(OpenMessage::PreVote(m)) => Kind::PreVote {
+            Message::Open(OpenMessage::PreVote(m)) => InputKind::PreVote {
                 transfer: m.transfer,
             },
             Message::Open(OpenMessage::PreVoteResponse(PreVoteResponse { granted, .. })) => {
                 match granted {
-                    true => Kind::PreVoteGranted,
-                    false => Kind::PreVoteRefused,
+                    true => InputKind::PreVoteGranted,
+                    false => InputKind::PreVoteRefused,
                 }
             }
-            Message::Open(OpenMessage::AppendEntries(m)) => Kind::FromLeader(m.term),
-            Message::Open(OpenMessage::Heartbeat(m)) => Kind::FromLeader(m.term),
-            Message::Open(OpenMessage::CommitAdvanced(m)) => Kind::FromLeader(m.term),
-            Message::Open(OpenMessage::TimeoutNow(_)) => Kind::TimeoutNow,
+            Message::Open(OpenMessage::AppendEntries(m)) => InputKind::FromLeader(m.term),
+            Message::Open(OpenMessage::Heartbeat(m)) => InputKind::FromLeader(m.term),
+            Message::Open(OpenMessage::CommitAdvanced(m)) => InputKind::FromLeader(m.term),
+            Message::Open(OpenMessage::TimeoutNow(_)) => InputKind::TimeoutNow,
             Message::Durable(DurableMessage::AppendResponse(m)) => match m.outcome {
-                AppendOutcome::Rejected { .. } => Kind::AppendRefused,
-                AppendOutcome::Accepted { .. } => Kind::Other,
+                AppendOutcome::Rejected { .. } => InputKind::AppendRefused,
+                AppendOutcome::Accepted { .. } => InputKind::Other,
             },
-            _ => Kind::Other,
+            _ => InputKind::Other,
         },
-        Input::SnapshotReceived { .. } => Kind::SnapshotReceived,
-        Input::ChangeMembership(_) => Kind::Change,
-        Input::Persisted { .. } => Kind::Persisted,
-        Input::SnapshotTaken(_) => Kind::SnapshotTaken,
-        Input::PeerGone(_) => Kind::Gone,
-        Input::Campaign => Kind::Campaign,
-        _ => Kind::Other,
+        Input::SnapshotReceived { .. } => InputKind::SnapshotReceived,
+        Input::ChangeMembership(_) => InputKind::Change,
+        Input::Persisted { .. } => InputKind::Persisted,
+        Input::SnapshotTaken(_) => InputKind::SnapshotTaken,
+        Input::PeerGone(_) => InputKind::Gone,
+        Input::Campaign => InputKind::Campaign,
+        _ => InputKind::Other,
     }
 }
 
 impl World {
     /// Passes `input` to a running node's core, checks the invariants and carries out the effects.
-    pub(crate) fn step(&mut self, n: usize, input: Input, context: Context) -> Check {
+    pub(crate) fn step(&mut self, n: usize, input: Input, context: RequestContext) -> Check {
         let node = &mut self.nodes[n];
         let (id, Some(run)) = (node.id, node.run.as_mut()) else {
             return Ok(());
         };
         self.steps += 1;
-        let leads = run.seen.role == Role::Leader;
-        let about = About {
+        let leads = run.last_state.role == Role::Leader;
+        let info = StepInfo {
             kind: kind(&input),
-            before: run.seen,
+            before: run.last_state,
             leader: run.raft.leader(),
-            gone: match &input {
+            gone_peer: match &input {
                 Input::PeerGone(peer) => Some(*peer),
                 _ => None,
             },
@@ -144,7 +144,7 @@ impl World {
         if self.trace {
             println!(
                 "{:9.3}  n{id} <- {}",
-                self.now as f64 / crate::fate::TICK as f64,
+                self.now as f64 / crate::params::TICK as f64,
                 crate::text::input(&input)
             );
         }
@@ -155,23 +155,25 @@ impl World {
                 println!("           |  {line}");
             }
         }
-        self.observe(n, &about, &effects)?;
-        self.inspect(n, &about, &effects)?;
-        self.witness(n, &about, &effects);
+        self.record_step(n, &info, &effects)?;
+        self.check_node(n, &info, &effects)?;
+        self.count_events(n, &info, &effects);
         let run = self.nodes[n].run.as_mut().unwrap();
-        run.seen = Seen::of(&run.raft);
-        self.carry_out_all(n, &about, effects)
+        run.last_state = CoreState::of(&run.raft);
+        self.carry_out_all(n, &info, effects)
     }
 
-    fn carry_out_all(&mut self, n: usize, about: &About, effects: Vec<Effect>) -> Check {
+    fn carry_out_all(&mut self, n: usize, info: &StepInfo, effects: Vec<Effect>) -> Check {
         let several = effects.len() > 1;
-        let dies = several && self.rough && self.random.rarely(self.fate.crash_between);
+        let dies = several
+            && self.in_fault_phase
+            && self.random.per_100k(self.params.crash_between_effects);
         let last = match dies {
             true => self.random.below(effects.len() as u64 - 1) as usize + 1,
             false => effects.len(),
         };
         for effect in effects.into_iter().take(last) {
-            self.carry_out(n, about, effect)?;
+            self.carry_out(n, info, effect)?;
             if !self.nodes[n].is_up() {
                 return Ok(());
             }
@@ -184,45 +186,48 @@ impl World {
     }
 
     /// Counts the events that this step caused.
-    fn witness(&mut self, n: usize, about: &About, effects: &[Effect]) {
+    fn count_events(&mut self, n: usize, info: &StepInfo, effects: &[Effect]) {
         let run = self.nodes[n].run.as_ref().unwrap();
-        let (role, ticks, gone_at) = (run.raft.role(), run.ticks, run.gone_at);
+        let (role, ticks, leader_gone_tick) = (run.raft.role(), run.ticks, run.leader_gone_tick);
         let (term, leader) = (run.raft.term(), run.raft.leader());
-        let Seen {
+        let CoreState {
             role: old_role,
             term: old_term,
             ..
-        } = about.before;
-        let of_own_term = about.message_term == Some(old_term);
-        if about.message_term.is_some_and(|message| message < old_term) {
-            self.counts.add(Event::OldTermTaught);
+        } = info.before;
+        let of_own_term = info.message_term == Some(old_term);
+        if info.message_term.is_some_and(|message| message < old_term) {
+            self.counts.add(Event::OldTermMessage);
         }
-        match about.kind {
-            Kind::PreVoteRefused => self.counts.add(Event::PreVoteRefused),
-            Kind::AppendRefused if of_own_term => self.counts.add(Event::AppendRefused),
-            Kind::FromLeader(_) if of_own_term && old_role == Role::Candidate => {
+        match info.kind {
+            InputKind::PreVoteRefused => self.counts.add(Event::PreVoteRefused),
+            InputKind::AppendRefused if of_own_term => self.counts.add(Event::AppendRefused),
+            InputKind::FromLeader(_) if of_own_term && old_role == Role::Candidate => {
                 self.count(Event::CandidateSawLeader);
             }
-            Kind::Gone if about.leader.is_some() && leader.is_none() => {
-                self.nodes[n].run.as_mut().unwrap().gone_at = Some(ticks);
+            InputKind::Gone if info.leader.is_some() && leader.is_none() => {
+                self.nodes[n].run.as_mut().unwrap().leader_gone_tick = Some(ticks);
             }
-            Kind::Campaign if role != old_role || term != old_term => {
+            InputKind::Campaign if role != old_role || term != old_term => {
                 self.count(Event::OperatorCampaign);
             }
             _ => {}
         }
         let stands = matches!(role, Role::PreCandidate | Role::Candidate);
         let stood = matches!(old_role, Role::PreCandidate | Role::Candidate);
-        let soon = gone_at.is_some_and(|at| ticks <= at + 4);
-        if stands && !stood && (soon || about.kind == Kind::Gone) {
-            self.nodes[n].run.as_mut().unwrap().gone_at = None;
+        let soon = leader_gone_tick.is_some_and(|at| ticks <= at + 4);
+        if stands && !stood && (soon || info.kind == InputKind::Gone) {
+            self.nodes[n].run.as_mut().unwrap().leader_gone_tick = None;
             self.count(Event::EarlyCampaign);
         }
         let taken = |effect: &Effect| matches!(effect, Effect::Persist(p) if p.snapshot.is_some());
-        if matches!(about.kind, Kind::SnapshotTaken | Kind::SnapshotReceived) {
+        if matches!(
+            info.kind,
+            InputKind::SnapshotTaken | InputKind::SnapshotReceived
+        ) {
             match effects.iter().any(taken) {
-                false => self.count(Event::SnapshotStale),
-                true if about.kind == Kind::SnapshotTaken => self.count(Event::SnapshotTaken),
+                false => self.count(Event::SnapshotDeclined),
+                true if info.kind == InputKind::SnapshotTaken => self.count(Event::SnapshotTaken),
                 true => {}
             }
         }

@@ -44,16 +44,16 @@ fn entries(entries: &[Entry]) -> String {
 #[must_use]
 pub fn format_message(message: &Message) -> String {
     match message {
-        Message::Open(message) => open(message),
-        Message::Durable(message) => durable(message),
+        Message::Open(message) => format_open(message),
+        Message::Durable(message) => format_durable(message),
     }
 }
 
-fn verdict(granted: bool) -> &'static str {
+fn vote_result(granted: bool) -> &'static str {
     if granted { "granted" } else { "refused" }
 }
 
-fn open(message: &OpenMessage) -> String {
+fn format_open(message: &OpenMessage) -> String {
     let term = message.term();
     match message {
         OpenMessage::AppendEntries(m) => format!(
@@ -72,7 +72,7 @@ fn open(message: &OpenMessage) -> String {
             format!("PreVote t{term} last {}{transfer}", m.last)
         }
         OpenMessage::PreVoteResponse(m) => {
-            format!("PreVoteResponse t{term} {}", verdict(m.granted))
+            format!("PreVoteResponse t{term} {}", vote_result(m.granted))
         }
         OpenMessage::TimeoutNow(_) => format!("TimeoutNow t{term}"),
         OpenMessage::ReadIndex(m) => format!(
@@ -87,14 +87,16 @@ fn open(message: &OpenMessage) -> String {
 }
 
 /// Formats a message that is sent only after a sync.
-pub(crate) fn durable(message: &DurableMessage) -> String {
+pub(crate) fn format_durable(message: &DurableMessage) -> String {
     let term = message.term();
     match message {
         DurableMessage::RequestVote(m) => {
             let transfer = if m.transfer { ", for a transfer" } else { "" };
             format!("RequestVote t{term} last {}{transfer}", m.last)
         }
-        DurableMessage::VoteResponse(m) => format!("VoteResponse t{term} {}", verdict(m.granted)),
+        DurableMessage::VoteResponse(m) => {
+            format!("VoteResponse t{term} {}", vote_result(m.granted))
+        }
         DurableMessage::AppendResponse(m) => match m.outcome {
             AppendOutcome::Accepted { matched } => {
                 format!("AppendResponse t{term} matched {matched}")
@@ -159,10 +161,11 @@ pub(crate) fn effect(effect: &Effect) -> Vec<String> {
     vec![match effect {
         Effect::Persist(persist) => {
             let withheld = persist.then.peek().iter();
-            let withheld = withheld.map(|(to, m)| format!("  withholds ->n{to} {}", durable(m)));
+            let withheld =
+                withheld.map(|(to, m)| format!("  withholds ->n{to} {}", format_durable(m)));
             return std::iter::once(write(persist)).chain(withheld).collect();
         }
-        Effect::Send { to, message } => format!("->n{to} {}", open(message)),
+        Effect::Send { to, message } => format!("->n{to} {}", format_open(message)),
         Effect::SendSnapshot { to, message } => {
             format!(
                 "->n{to} snapshot of {} t{}",

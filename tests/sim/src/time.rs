@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 
 use raft_core::{Envelope, InstallSnapshot};
 
-use crate::broken::Check;
 use crate::machine::Machine;
+use crate::violation::Check;
 use crate::world::World;
 
 /// A message in flight.
@@ -22,7 +22,7 @@ pub(crate) struct Frame {
 }
 
 /// A scheduled event. One with a `start` count is dropped if the node has crashed since it was scheduled.
-pub(crate) enum Happening {
+pub(crate) enum ScheduledEvent {
     /// A node's clock reaches tick number `clock`.
     Tick { node: usize, start: u64, clock: u64 },
     /// A message arrives.
@@ -48,9 +48,9 @@ pub(crate) enum Happening {
         attempt: u64,
     },
     /// A client starts its next operation, or its request times out.
-    ClientWakes { client: usize, attempt: u64 },
+    ClientTimer { client: usize, attempt: u64 },
     /// Random faults are injected. This happens once per tick of virtual time.
-    Strike,
+    InjectFaults,
 }
 
 /// A snapshot transfer in progress.
@@ -64,9 +64,9 @@ pub(crate) struct Transfer {
     pub(crate) machine: Machine,
 }
 
-impl Happening {
+impl ScheduledEvent {
     /// Returns the node and start count, if a crash of that node cancels the event.
-    pub(crate) fn bound_to(&self) -> Option<(usize, u64)> {
+    pub(crate) fn owning_process(&self) -> Option<(usize, u64)> {
         match self {
             Self::Tick { node, start, .. }
             | Self::Call { node, start, .. }
@@ -76,34 +76,35 @@ impl Happening {
     }
 
     /// Returns the node whose pause delays the event.
-    pub(crate) fn process(&self) -> Option<usize> {
+    pub(crate) fn node_to_wait_for(&self) -> Option<usize> {
         match self {
             Self::Tick { node, .. } | Self::Call { node, .. } | Self::Request { node, .. } => {
                 Some(*node)
             }
             Self::Arrive(frame) => Some(frame.envelope.to.0 as usize - 1),
             Self::SnapshotStored(transfer) | Self::SnapshotArrives(transfer) => Some(transfer.to),
-            Self::Resume { .. } | Self::Start { .. } | Self::ClientWakes { .. } | Self::Strike => {
-                None
-            }
+            Self::Resume { .. }
+            | Self::Start { .. }
+            | Self::ClientTimer { .. }
+            | Self::InjectFaults => None,
         }
     }
 }
 
 /// The scheduled events, ordered by their time and then by when they were scheduled.
 #[derive(Default)]
-pub(crate) struct Plan {
-    events: BTreeMap<(u64, u64), Happening>,
-    planned: u64,
+pub(crate) struct EventQueue {
+    events: BTreeMap<(u64, u64), ScheduledEvent>,
+    last_sequence: u64,
 }
 
-impl Plan {
-    pub(crate) fn at(&mut self, at: u64, what: Happening) {
-        self.planned += 1;
-        self.events.insert((at, self.planned), what);
+impl EventQueue {
+    pub(crate) fn at(&mut self, at: u64, what: ScheduledEvent) {
+        self.last_sequence += 1;
+        self.events.insert((at, self.last_sequence), what);
     }
 
-    pub(crate) fn next(&mut self) -> Option<(u64, Happening)> {
+    pub(crate) fn next(&mut self) -> Option<(u64, ScheduledEvent)> {
         self.events.pop_first().map(|((at, _), what)| (at, what))
     }
 }

@@ -1,30 +1,30 @@
-//! A cluster in virtual time: nodes, network, clients and operators, driven by one [`Plan`].
+//! A cluster in virtual time: nodes, network, clients and operators, driven by one [`EventQueue`].
 //!
-//! A run has two phases. The first injects the faults that [`Fate`] specifies. In the second, recoverable faults end
-//! and the cluster must converge (see `ending`).
+//! A run has two phases. The first injects the faults that [`RunParams`] specifies. In the second, recoverable faults
+//! end and the cluster must converge (see `final_phase`).
 
 use raft_core::membership::Configuration;
 use raft_core::{Envelope, Message, NodeId};
 
-use crate::broken::{Broken, Check};
 use crate::client::Client;
 use crate::events::{Counts, Event};
-use crate::fate::{Fate, TICK};
 use crate::history::History;
 use crate::network::Network;
-use crate::node::{Life, Node};
+use crate::node::{Lifecycle, Node};
+use crate::params::{RunParams, TICK};
 use crate::random::Random;
-use crate::sets::{IDS_MAX, Set, futures};
-use crate::time::{Frame, Happening, Plan};
+use crate::sets::{MAX_IDS, NodeSet, possible_quorums};
+use crate::time::{EventQueue, Frame, ScheduledEvent};
+use crate::violation::{Check, InvariantViolation};
 
 /// The maximum number of nodes that are in use at the same time.
-pub(crate) const NODES_MAX: usize = 7;
+pub(crate) const MAX_NODES: usize = 7;
 
 pub(crate) struct World {
     pub(crate) random: Random,
-    pub(crate) fate: Fate,
+    pub(crate) params: RunParams,
     pub(crate) now: u64,
-    pub(crate) plan: Plan,
+    pub(crate) queue: EventQueue,
     /// The node with id n is at index n - 1. Ids are never reused.
     pub(crate) nodes: Vec<Node>,
     pub(crate) network: Network,
@@ -37,23 +37,23 @@ pub(crate) struct World {
     pub(crate) digest: u64,
     pub(crate) trace: bool,
     /// Whether the run is in its first phase, in which faults are injected and clients start new operations.
-    pub(crate) rough: bool,
+    pub(crate) in_fault_phase: bool,
     /// The nodes that stay down in the final phase.
-    pub(crate) down_for_good: Set,
+    pub(crate) permanently_down: NodeSet,
     /// Whether leaders receive proposals in the final phase.
     pub(crate) wants_proposals: bool,
 }
 
 impl World {
-    pub(crate) fn new(seed: u64, trace: bool) -> Result<Self, Broken> {
+    pub(crate) fn new(seed: u64, trace: bool) -> Result<Self, InvariantViolation> {
         let mut random = Random::new(seed);
-        let fate = Fate::draw(&mut random);
-        let initial = Configuration::of((1..=fate.nodes).map(NodeId));
+        let params = RunParams::draw(&mut random);
+        let initial = Configuration::of((1..=params.nodes).map(NodeId));
         let mut world = Self {
-            clients: (0..fate.clients).map(Client::new).collect(),
+            clients: (0..params.clients).map(Client::new).collect(),
             random,
             now: 0,
-            plan: Plan::default(),
+            queue: EventQueue::default(),
             nodes: Vec::new(),
             network: Network::new(),
             history: History::new(initial.clone()),
@@ -61,25 +61,25 @@ impl World {
             steps: 0,
             digest: 0,
             trace,
-            rough: true,
-            down_for_good: Set::default(),
+            in_fault_phase: true,
+            permanently_down: NodeSet::default(),
             wants_proposals: false,
-            fate,
+            params,
         };
         if trace {
-            println!("theme {:?}, {:#?}", world.fate.theme, world.fate);
+            println!("theme {:?}, {:#?}", world.params.theme, world.params);
         }
-        for _ in 0..world.fate.nodes {
+        for _ in 0..world.params.nodes {
             let node = world.add_node(initial.clone());
             world.start(node)?;
         }
         for client in 0..world.clients.len() {
             let at = world.random.below(20 * TICK);
             world
-                .plan
-                .at(at, Happening::ClientWakes { client, attempt: 0 });
+                .queue
+                .at(at, ScheduledEvent::ClientTimer { client, attempt: 0 });
         }
-        world.plan.at(TICK, Happening::Strike);
+        world.queue.at(TICK, ScheduledEvent::InjectFaults);
         Ok(world)
     }
 
@@ -87,21 +87,21 @@ impl World {
     pub(crate) fn add_node(&mut self, initial: Configuration) -> usize {
         let id = NodeId(self.nodes.len() as u64 + 1);
         let seed = self.random.next();
-        let (slowest, fastest) = self.fate.rates;
-        let rate = match self.fate.hunts {
+        let (slowest, fastest) = self.params.clock_rates;
+        let rate = match self.params.provokes_stale_reads {
             true => self.random.pick(&[slowest, fastest, fastest]),
             false => self.random.between(slowest, fastest),
         };
-        let own_disk = self.random.permille(self.fate.own_disk);
-        let mut config = self.fate.config(id, initial, seed);
+        let machine_disk = self.random.permille(self.params.machine_disk);
+        let mut config = self.params.config(id, initial, seed);
         config.start = 0;
         self.nodes.push(Node {
             id,
             config,
-            life: Life::Alive,
+            lifecycle: Lifecycle::Alive,
             disk: Default::default(),
             files: Vec::new(),
-            own_disk: own_disk.then(Default::default),
+            machine_disk: machine_disk.then(Default::default),
             run: None,
             rate,
             stalled_until: 0,
@@ -109,24 +109,27 @@ impl World {
             is_full: false,
             paused_until: None,
             waiting: Default::default(),
-            claimed_term: raft_core::Term(0),
+            highest_sent_term: raft_core::Term(0),
             was_removed: false,
         });
         self.nodes.len() - 1
     }
 
     pub(crate) fn may_add_node(&self) -> bool {
-        let alive = self.nodes.iter().filter(|node| node.life == Life::Alive);
-        alive.count() < NODES_MAX && self.nodes.len() < IDS_MAX
+        let alive = self
+            .nodes
+            .iter()
+            .filter(|node| node.lifecycle == Lifecycle::Alive);
+        alive.count() < MAX_NODES && self.nodes.len() < MAX_IDS
     }
 
     pub(crate) fn count(&mut self, event: Event) {
         self.counts.add(event);
-        self.tell(format_args!("* {}", event.words()));
+        self.trace_line(format_args!("* {}", event.description()));
     }
 
     /// Prints a line of the trace, if tracing is on.
-    pub(crate) fn tell(&self, words: std::fmt::Arguments<'_>) {
+    pub(crate) fn trace_line(&self, words: std::fmt::Arguments<'_>) {
         if self.trace {
             println!("{:9.3}  {words}", self.now as f64 / TICK as f64);
         }
@@ -140,66 +143,69 @@ impl World {
         call: impl FnOnce(&mut Self) -> Check + 'static,
     ) {
         let (start, call) = (self.nodes[node].config.start, Box::new(call));
-        self.plan.at(at, Happening::Call { node, start, call });
+        self.queue
+            .at(at, ScheduledEvent::Call { node, start, call });
     }
 
     /// Advances the time to the next scheduled event and handles it.
-    pub(crate) fn go_on(&mut self) -> Check {
-        let Some((at, what)) = self.plan.next() else {
+    pub(crate) fn run_next_event(&mut self) -> Check {
+        let Some((at, what)) = self.queue.next() else {
             return Ok(());
         };
         self.now = at;
-        self.happen(what)
+        self.handle_event(what)
     }
 
-    pub(crate) fn happen(&mut self, what: Happening) -> Check {
-        if let Some(node) = what.process()
+    pub(crate) fn handle_event(&mut self, what: ScheduledEvent) -> Check {
+        if let Some(node) = what.node_to_wait_for()
             && self.nodes[node].paused_until.is_some()
         {
             // Ticks are dropped during a pause. `Input::Paused` reports their number afterwards.
-            if !matches!(what, Happening::Tick { .. }) {
+            if !matches!(what, ScheduledEvent::Tick { .. }) {
                 self.nodes[node].waiting.push_back(what);
             }
             return Ok(());
         }
-        if let Some((node, start)) = what.bound_to()
-            && !self.runs(node, start)
+        if let Some((node, start)) = what.owning_process()
+            && !self.is_same_process(node, start)
         {
             return Ok(());
         }
         match what {
-            Happening::Tick { node, clock, .. } => self.tick(node, clock),
-            Happening::Arrive(frame) => self.arrive(*frame),
-            Happening::Call { call, .. } => call(self),
-            Happening::SnapshotArrives(transfer) => self.snapshot_arrives(transfer),
-            Happening::SnapshotStored(transfer) => self.snapshot_stored(*transfer),
-            Happening::Resume { node, .. } => self.resume(node),
-            Happening::Start { node } => self.start(node),
-            Happening::Request {
+            ScheduledEvent::Tick { node, clock, .. } => self.tick(node, clock),
+            ScheduledEvent::Arrive(frame) => self.arrive(*frame),
+            ScheduledEvent::Call { call, .. } => call(self),
+            ScheduledEvent::SnapshotArrives(transfer) => self.snapshot_arrives(transfer),
+            ScheduledEvent::SnapshotStored(transfer) => self.snapshot_stored(*transfer),
+            ScheduledEvent::Resume { node, .. } => self.resume(node),
+            ScheduledEvent::Start { node } => self.start(node),
+            ScheduledEvent::Request {
                 node,
                 client,
                 attempt,
             } => self.request(node, client, attempt),
-            Happening::ClientWakes { client, attempt } => self.client_wakes(client, attempt),
-            Happening::Strike => {
-                self.plan.at(self.now + TICK, Happening::Strike);
-                self.strike()
+            ScheduledEvent::ClientTimer { client, attempt } => {
+                self.on_client_timer(client, attempt)
+            }
+            ScheduledEvent::InjectFaults => {
+                self.queue.at(self.now + TICK, ScheduledEvent::InjectFaults);
+                self.inject_faults()
             }
         }
     }
 
     /// Whether the node is running and has not restarted since its start count was `start`.
-    pub(crate) fn runs(&self, node: usize, start: u64) -> bool {
+    pub(crate) fn is_same_process(&self, node: usize, start: u64) -> bool {
         self.nodes[node].is_up() && self.nodes[node].config.start == start
     }
 
     /// Puts a message on the network, which may lose it.
     pub(crate) fn transmit(&mut self, from: NodeId, to: NodeId, message: Message) {
-        if self.network.is_cut(from, to) || self.random.permille(self.fate.loss) {
+        if self.network.is_cut(from, to) || self.random.permille(self.params.loss_permille) {
             self.counts.add(Event::MessageLost);
             return;
         }
-        let twice = self.random.permille(self.fate.duplication);
+        let twice = self.random.permille(self.params.duplication_permille);
         let number = {
             let link = self.network.link(from, to);
             link.sent += 1;
@@ -213,28 +219,28 @@ impl World {
             number,
         });
         if twice {
-            self.counts.add(Event::MessageTwice);
-            let at = self.arrival(from, to);
-            self.plan.at(at, Happening::Arrive(frame.clone()));
+            self.counts.add(Event::MessageDuplicated);
+            let at = self.arrival_time(from, to);
+            self.queue.at(at, ScheduledEvent::Arrive(frame.clone()));
         }
-        let at = self.arrival(from, to);
-        self.plan.at(at, Happening::Arrive(frame));
+        let at = self.arrival_time(from, to);
+        self.queue.at(at, ScheduledEvent::Arrive(frame));
     }
 
-    fn arrival(&mut self, from: NodeId, to: NodeId) -> u64 {
-        let (least, most) = self.fate.delay;
+    fn arrival_time(&mut self, from: NodeId, to: NodeId) -> u64 {
+        let (least, most) = self.params.delay;
         let mut delay = self.random.between(least, most);
-        if self.random.permille(self.fate.straggler) {
+        if self.random.permille(self.params.delayed_permille) {
             delay *= self.random.between(2, 10);
         }
-        let ordered = self.fate.ordered;
+        let ordered = self.params.ordered;
         let at = self.now + delay;
         let link = self.network.link(from, to);
         if !ordered {
             return at;
         }
-        link.busy_until = link.busy_until.max(at);
-        link.busy_until
+        link.last_arrival = link.last_arrival.max(at);
+        link.last_arrival
     }
 
     /// Delivers a message, unless its connection was reset or its receiver is down.
@@ -251,23 +257,29 @@ impl World {
             self.counts.add(Event::MessageOvertaken);
         }
         if self.nodes[from.0 as usize - 1].config.start != frame.sender_start {
-            self.count(Event::FrameOfEarlierRun);
+            self.count(Event::MessageFromBeforeRestart);
         }
         if self.nodes[node].config.start != frame.receiver_start {
-            self.count(Event::FrameToLaterRun);
+            self.count(Event::MessageAfterReceiverRestart);
         }
         self.receive(node, frame.envelope)
     }
 
     /// Returns the nodes that can still vote: those that are neither wiped nor permanently down.
-    pub(crate) fn electorate(&self) -> Set {
-        let alive = self.nodes.iter().filter(|node| node.life != Life::Wiped);
-        Set::of(alive.map(|node| &node.id)).minus(self.down_for_good)
+    pub(crate) fn available_nodes(&self) -> NodeSet {
+        let alive = self
+            .nodes
+            .iter()
+            .filter(|node| node.lifecycle != Lifecycle::Wiped);
+        NodeSet::of(alive.map(|node| &node.id)).minus(self.permanently_down)
     }
 
     /// Whether `present` is a quorum in every configuration that may take effect without an operator request.
-    pub(crate) fn is_tolerable(&self, present: Set) -> bool {
-        let mut all = self.history.relevant_configurations().flat_map(futures);
-        all.all(|quorums| quorums.voters() == Set::default() || quorums.decide(present))
+    pub(crate) fn keeps_quorum(&self, present: NodeSet) -> bool {
+        let mut all = self
+            .history
+            .relevant_configurations()
+            .flat_map(possible_quorums);
+        all.all(|quorums| quorums.voters() == NodeSet::default() || quorums.is_quorum(present))
     }
 }

@@ -6,13 +6,13 @@ mod corpus;
 
 /// Replays the inputs that the fuzzer has collected.
 #[test]
-fn the_corpus_of_steps() {
+fn fuzz_corpus_passes() {
     let inputs = include_bytes!("../../../fuzz/corpus/step.tar");
     corpus::replay(inputs, liar);
 }
 
 #[test]
-fn ten_thousand_random_lives() {
+fn ten_thousand_random_inputs_pass() {
     let mut random = Random::new(6);
     for _ in 0..10_000 {
         let len = random.below(600);

@@ -9,13 +9,13 @@ use raft_core::{
 use crate::log::Log;
 
 #[derive(Clone, Debug, Default)]
-pub(super) struct Written {
+pub(super) struct DiskState {
     pub(super) hard_state: HardState,
     pub(super) snapshot: Option<SnapshotMeta>,
     pub(super) log: Log,
 }
 
-impl Written {
+impl DiskState {
     /// Applies a write, and asserts that a real storage would accept it.
     pub(super) fn write(&mut self, persist: &Persist) {
         if let Some(new) = persist.hard_state {
@@ -64,7 +64,7 @@ impl Written {
     }
 
     /// Asserts that the term, vote or entries that `message` reports are on the disk.
-    pub(super) fn bears_out(&self, node: NodeId, to: NodeId, message: &DurableMessage) {
+    pub(super) fn assert_supports(&self, node: NodeId, to: NodeId, message: &DurableMessage) {
         assert_ne!(to, node);
         assert_eq!(message.term(), self.hard_state.term, "{message:?}");
         let vote = self.hard_state.voted_for;

@@ -17,23 +17,23 @@ mod written;
 #[cfg(test)]
 mod tests;
 
-use choices::Choices;
+use choices::FuzzInput;
 use node::Node;
 
 /// The maximum number of actions for one fuzzer input.
-const STEPS_MAX: usize = 1000;
+const MAX_STEPS: usize = 1000;
 
 /// Runs one node against faulty members. The bytes of `data` determine every choice.
 ///
 /// # Panics
 /// If the node violates an invariant.
 pub fn liar(data: &[u8]) {
-    let mut choices = Choices::new(data);
+    let mut choices = FuzzInput::new(data);
     let Some(mut node) = Node::start(&mut choices) else {
         return;
     };
-    for _ in 0..STEPS_MAX {
-        if node.live(&mut choices).is_none() || node.ended() {
+    for _ in 0..MAX_STEPS {
+        if node.next_action(&mut choices).is_none() || node.ended() {
             return;
         }
     }

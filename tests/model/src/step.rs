@@ -5,26 +5,26 @@ use raft_core::{
     OpenMessage, PreVoteResponse, Role, SnapshotMeta, StepDownReason, Term,
 };
 
-use crate::law::{Broken, Event, Law, demand};
-use crate::node::{Habits, Happening, Node, Outcome};
-use crate::packet::{Body, Packet};
+use crate::invariant::{Event, Invariant, InvariantViolation, ensure};
+use crate::node::{Node, NodeInput, NodeOptions, Outcome};
+use crate::packet::{Packet, PacketBody};
 
 /// Runs one step on a copy of a node and collects the outcome.
-pub(crate) struct Doing<'a> {
+pub(crate) struct StepRunner<'a> {
     pub(crate) node: Node,
-    pub(crate) habits: &'a Habits,
+    pub(crate) options: &'a NodeOptions,
     pub(crate) pre_votes: Vec<(NodeId, Term)>,
     pub(crate) out: Outcome,
 }
 
-impl Doing<'_> {
-    pub(crate) fn happen(&mut self, happening: &Happening) -> Result<(), Broken> {
-        match happening {
-            Happening::Receive(packet) => self.receive(packet),
-            Happening::Step(input) => self.feed(input.clone()),
-            Happening::Sync(count) => self.sync(*count),
-            Happening::Crash(keep) => self.crash(*keep),
-            Happening::AnswerRead => {
+impl StepRunner<'_> {
+    pub(crate) fn handle(&mut self, node_input: &NodeInput) -> Result<(), InvariantViolation> {
+        match node_input {
+            NodeInput::Receive(packet) => self.receive(packet),
+            NodeInput::Step(input) => self.step_core(input.clone()),
+            NodeInput::Sync(count) => self.sync(*count),
+            NodeInput::Crash(keep) => self.crash(*keep),
+            NodeInput::AnswerRead => {
                 let (request, from, through, bytes_max) = self.node.reads.remove(0);
                 let result = self.node.disk.log.read(from, through, bytes_max);
                 let event = if result.is_ok() {
@@ -33,23 +33,23 @@ impl Doing<'_> {
                     Event::ReadCompacted
                 };
                 self.out.events.add(event);
-                self.feed(Input::EntriesRead { request, result })
+                self.step_core(Input::EntriesRead { request, result })
             }
-            Happening::TakeSnapshot => {
+            NodeInput::TakeSnapshot => {
                 let taken = self.node.raft.snapshot_at(self.node.applied);
                 let Some(meta) = taken else { return Ok(()) };
                 self.out.snapshots.push(meta.clone());
-                self.feed(Input::SnapshotTaken(meta))
+                self.step_core(Input::SnapshotTaken(meta))
             }
         }
     }
 
-    fn receive(&mut self, packet: &Packet) -> Result<(), Broken> {
+    fn receive(&mut self, packet: &Packet) -> Result<(), InvariantViolation> {
         match packet.body() {
-            Body::Message(envelope) => {
-                self.grow_tired(envelope)?;
+            PacketBody::Message(envelope) => {
+                self.expire_leader_contact(envelope)?;
                 let hears = self.node.raft.leader().is_some();
-                self.feed(Input::Received(envelope.clone()))?;
+                self.step_core(Input::Received(envelope.clone()))?;
                 if let Message::Durable(DurableMessage::RequestVote(m)) = &envelope.message {
                     let term = self.node.raft.term();
                     let gave = self.node.raft.status().voted_for == Some(envelope.from);
@@ -58,27 +58,30 @@ impl Doing<'_> {
                         .events
                         .add_if(gave && m.transfer && hears, Event::TransferVote);
                     let own = &self.node.raft.status().configuration;
-                    self.out
-                        .events
-                        .add_if(gave && !own.votes(self.node.id()), Event::UnawareVote);
+                    self.out.events.add_if(
+                        gave && !own.votes(self.node.id()),
+                        Event::VoteBeforeKnownPromotion,
+                    );
                 }
                 Ok(())
             }
-            Body::Snapshot { from, message, .. } => {
+            PacketBody::Snapshot { from, message, .. } => {
                 let (from, message) = (*from, message.clone());
-                self.feed(Input::SnapshotReceived { from, message })
+                self.step_core(Input::SnapshotReceived { from, message })
             }
-            Body::Sent { peer, arrived, .. } => self.feed(Input::SnapshotSent {
-                to: *peer,
-                arrived: *arrived,
-            }),
+            PacketBody::SnapshotResult { peer, arrived, .. } => {
+                self.step_core(Input::SnapshotSent {
+                    to: *peer,
+                    arrived: *arrived,
+                })
+            }
         }
     }
 
     /// A follower refuses votes until its leader has been silent for an election timeout. The model has no clock, so
     /// this lets that time pass before a vote request is delivered. That omits only refusals, which have the same
     /// effect as lost messages.
-    fn grow_tired(&mut self, envelope: &Envelope) -> Result<(), Broken> {
+    fn expire_leader_contact(&mut self, envelope: &Envelope) -> Result<(), InvariantViolation> {
         let asks = match &envelope.message {
             Message::Durable(DurableMessage::RequestVote(m)) => !m.transfer,
             Message::Open(OpenMessage::PreVote(_)) => true,
@@ -88,13 +91,13 @@ impl Doing<'_> {
         let newer = envelope.message.term() > raft.term();
         if asks && newer && raft.leader().is_some() && raft.role() != Role::Leader {
             for _ in 0..self.node.config.election_timeout_ticks_min {
-                self.feed(Input::Tick)?;
+                self.step_core(Input::Tick)?;
             }
         }
         Ok(())
     }
 
-    fn crash(&mut self, keep: usize) -> Result<(), Broken> {
+    fn crash(&mut self, keep: usize) -> Result<(), InvariantViolation> {
         let (events, pending) = (&mut self.out.events, &self.node.disk.pending);
         for (at, persist) in pending.iter().enumerate() {
             let kept = at < keep;
@@ -116,7 +119,7 @@ impl Doing<'_> {
     }
 
     /// Passes `input` to the core and carries out the effects.
-    fn feed(&mut self, input: Input) -> Result<(), Broken> {
+    fn step_core(&mut self, input: Input) -> Result<(), InvariantViolation> {
         let own = self.node.id();
         for effect in self.node.raft.step(input) {
             match effect {
@@ -128,7 +131,7 @@ impl Doing<'_> {
                 Effect::Send {
                     to,
                     message: OpenMessage::PreVote(m),
-                } if self.habits.pre_votes_granted => {
+                } if self.options.pre_votes_granted => {
                     self.pre_votes.push((to, m.term));
                 }
                 Effect::Send { to, message } => {
@@ -138,7 +141,7 @@ impl Doing<'_> {
                 }
                 Effect::SendSnapshot { to, message } => {
                     self.out.events.add(Event::SnapshotSent);
-                    self.out.packets.push(Packet::new(Body::Snapshot {
+                    self.out.packets.push(Packet::new(PacketBody::Snapshot {
                         from: own,
                         to,
                         message,
@@ -165,7 +168,7 @@ impl Doing<'_> {
                         .events
                         .add_if(why == StepDownReason::Removed, Event::LeaderRemoved);
                 }
-                Effect::Halt(violation) => return Err(Law::NoHalt.broken(violation)),
+                Effect::Halt(violation) => return Err(Invariant::NoHalt.violated(violation)),
                 Effect::Appended { .. }
                 | Effect::Rejected(_)
                 | Effect::ConfigurationChanged(_)
@@ -175,22 +178,22 @@ impl Doing<'_> {
             }
         }
         let result = self.node.raft.invariants();
-        result.map_err(|violation| Law::Invariants.broken(violation))
+        result.map_err(|violation| Invariant::Invariants.violated(violation))
     }
 
-    fn apply(&mut self, through: LogIndex, handed: &[Entry]) -> Result<(), Broken> {
+    fn apply(&mut self, through: LogIndex, handed: &[Entry]) -> Result<(), InvariantViolation> {
         while self.node.applied < through {
             let next = self.node.applied.next();
             let durable = self.node.disk.log.get(next);
             let id = self.node.id();
             let Some(entry) = durable else {
-                let by = format!("node {id} applies {next}, which is not on its disk");
-                return Err(Law::DurableBeforeApplied.broken(by));
+                let detail = format!("node {id} applies {next}, which is not on its disk");
+                return Err(Invariant::DurableBeforeApplied.violated(detail));
             };
             let given = handed.iter().find(|given| given.id.index == next);
-            demand(
+            ensure(
                 given.is_none_or(|given| given == entry),
-                Law::DurableBeforeApplied,
+                Invariant::DurableBeforeApplied,
                 || format!("node {id} receives {given:?}, but its disk holds {entry:?}"),
             )?;
             self.out.applied.push(entry.clone());
@@ -199,22 +202,24 @@ impl Doing<'_> {
         Ok(())
     }
 
-    fn restore(&mut self, meta: SnapshotMeta) -> Result<(), Broken> {
+    fn restore(&mut self, meta: SnapshotMeta) -> Result<(), InvariantViolation> {
         let (id, applied, last) = (self.node.id(), self.node.applied, meta.last.index);
-        demand(last > applied, Law::DurableBeforeApplied, || {
+        ensure(last > applied, Invariant::DurableBeforeApplied, || {
             format!("node {id} has applied {applied} and is restored to {last}")
         })?;
         let durable = self.node.disk.snapshot_last();
-        demand(durable == meta.last, Law::DurableBeforeApplied, || {
-            format!("node {id} is restored to {last}, but its disk points to {durable}")
-        })?;
+        ensure(
+            durable == meta.last,
+            Invariant::DurableBeforeApplied,
+            || format!("node {id} is restored to {last}, but its disk points to {durable}"),
+        )?;
         self.node.applied = last;
         self.out.events.add(Event::SnapshotInstalled);
         self.out.snapshots.push(meta);
         Ok(())
     }
 
-    fn sync(&mut self, count: usize) -> Result<(), Broken> {
+    fn sync(&mut self, count: usize) -> Result<(), InvariantViolation> {
         self.out.events.add_if(count > 1, Event::Batched);
         let before = self.node.disk.log.clone();
         let Some((through, released)) = self.node.disk.sync(count) else {
@@ -227,11 +232,11 @@ impl Doing<'_> {
         for (to, message) in released {
             self.out.packets.push(Packet::message(own, to, message));
         }
-        self.feed(Input::Persisted { through })
+        self.step_core(Input::Persisted { through })
     }
 
     /// Grants pre-votes and syncs writes within this step, if the scene does not explore them as separate actions.
-    pub(crate) fn finish(&mut self) -> Result<(), Broken> {
+    pub(crate) fn finish(&mut self) -> Result<(), InvariantViolation> {
         loop {
             if self.node.raft.role() != Role::PreCandidate {
                 self.pre_votes.clear();
@@ -243,8 +248,8 @@ impl Doing<'_> {
                 };
                 let message = OpenMessage::PreVoteResponse(granted).into();
                 let to = self.node.id();
-                self.feed(Input::Received(Envelope { from, to, message }))?;
-            } else if self.habits.syncs_at_once && !self.node.disk.pending.is_empty() {
+                self.step_core(Input::Received(Envelope { from, to, message }))?;
+            } else if self.options.syncs_immediately && !self.node.disk.pending.is_empty() {
                 self.sync(self.node.disk.pending.len())?;
             } else {
                 return Ok(());
@@ -253,7 +258,7 @@ impl Doing<'_> {
     }
 
     /// Records the events that follow from comparing the node before and after the step.
-    pub(crate) fn look_back(&mut self, before: &Node) {
+    pub(crate) fn record_events(&mut self, before: &Node) {
         let (was, is, events) = (&before.view, &self.node.view, &mut self.out.events);
         let crashed = before.config.start != self.node.config.start;
         if crashed {
@@ -279,6 +284,6 @@ impl Doing<'_> {
             && was.log.start.index > LogIndex::ZERO
             && is.role != Role::Leader
             && is.log.last().index > was.log.last().index;
-        events.add_if(after_snapshot, Event::FedAfterSnapshot);
+        events.add_if(after_snapshot, Event::AppendedAfterSnapshot);
     }
 }

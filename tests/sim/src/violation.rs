@@ -4,26 +4,26 @@ use std::fmt;
 
 /// A violation of an invariant.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Broken {
+pub struct InvariantViolation {
     /// The name of the invariant, as listed at the top of the module that checks it.
     pub invariant: &'static str,
     /// A description of the violation.
     pub detail: String,
 }
 
-impl fmt::Display for Broken {
+impl fmt::Display for InvariantViolation {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "invariant={}: {}", self.invariant, self.detail)
     }
 }
 
 /// The result of checking invariants.
-pub(crate) type Check = Result<(), Broken>;
+pub(crate) type Check = Result<(), InvariantViolation>;
 
 /// Returns a violation of `$invariant` from the enclosing function.
 macro_rules! fail {
     ($invariant:expr, $($detail:tt)+) => {
-        return Err($crate::broken::Broken {
+        return Err($crate::violation::InvariantViolation {
             invariant: $invariant,
             detail: format!($($detail)+),
         })
@@ -31,11 +31,11 @@ macro_rules! fail {
 }
 
 /// Like `fail!`, unless the condition holds.
-macro_rules! hold {
+macro_rules! ensure {
     ($condition:expr, $($violation:tt)+) => {
         if !$condition {
-            $crate::broken::fail!($($violation)+);
+            $crate::violation::fail!($($violation)+);
         }
     };
 }
-pub(crate) use {fail, hold};
+pub(crate) use {ensure, fail};

@@ -11,62 +11,62 @@
 use raft_core::membership::{Change, MemberChange};
 use raft_core::{Input, LogIndex, NodeId, Role};
 
-use crate::broken::{Check, hold};
-use crate::fate::{Ending, TICK};
-use crate::node::Life;
-use crate::sets::Set;
+use crate::node::Lifecycle;
+use crate::params::{FinalPhase, TICK};
+use crate::sets::NodeSet;
+use crate::violation::{Check, ensure};
 use crate::world::World;
 
 /// The number of steps during which faults are injected.
-const ROUGH_STEPS: u64 = 24_000;
+const FAULT_PHASE_STEPS: u64 = 24_000;
 /// The minimum number of steps in a run.
-const STEPS_MIN: u64 = 30_000;
+const MIN_STEPS: u64 = 30_000;
 
 impl World {
     /// Runs the fault phase and then the final phase.
-    pub(crate) fn live(&mut self) -> Check {
-        while self.steps < ROUGH_STEPS {
-            self.go_on()?;
+    pub(crate) fn run_to_end(&mut self) -> Check {
+        while self.steps < FAULT_PHASE_STEPS {
+            self.run_next_event()?;
         }
         self.heal()?;
-        match self.fate.ending {
-            Ending::Whole | Ending::Minority => {
-                self.converge()?;
-                self.rest()?;
+        match self.params.final_phase {
+            FinalPhase::AllHealed | FinalPhase::MinorityDown => {
+                self.await_convergence()?;
+                self.check_idle_cluster()?;
             }
-            Ending::Cuts => {
+            FinalPhase::MinorityLinksCut => {
                 self.cut_minority();
-                self.progress()?;
+                self.check_progress()?;
             }
         }
-        while self.steps < STEPS_MIN {
-            self.go_on()?;
+        while self.steps < MIN_STEPS {
+            self.run_next_event()?;
         }
         Ok(())
     }
 
     fn heal(&mut self) -> Check {
-        self.tell(format_args!("=== HEALS: {:?}", self.fate.ending));
-        self.rough = false;
-        self.fate.heal();
+        self.trace_line(format_args!("=== HEALS: {:?}", self.params.final_phase));
+        self.in_fault_phase = false;
+        self.params.heal();
         self.network.heal();
-        if self.fate.ending == Ending::Minority {
-            self.down_for_good = self.choose_minority();
+        if self.params.final_phase == FinalPhase::MinorityDown {
+            self.permanently_down = self.choose_minority();
         }
         for n in 0..self.nodes.len() {
             let named = self
                 .history
                 .relevant_configurations()
                 .any(|c| c.contains(self.nodes[n].id));
-            if named && self.nodes[n].life == Life::Retired {
-                self.nodes[n].life = Life::Alive;
+            if named && self.nodes[n].lifecycle == Lifecycle::Retired {
+                self.nodes[n].lifecycle = Lifecycle::Alive;
             }
             self.nodes[n].stalled_until = self.now;
             if self.nodes[n].paused_until.is_some() {
                 self.nodes[n].paused_until = Some(self.now);
                 self.resume(n)?;
             }
-            if self.down_for_good.contains(self.nodes[n].id) && self.nodes[n].is_up() {
+            if self.permanently_down.contains(self.nodes[n].id) && self.nodes[n].is_up() {
                 self.crash(n)?;
             }
             self.start(n)?;
@@ -75,13 +75,13 @@ impl World {
     }
 
     /// Chooses random nodes whose loss leaves a quorum in every configuration that may take effect.
-    fn choose_minority(&mut self) -> Set {
-        let mut chosen = Set::default();
+    fn choose_minority(&mut self) -> NodeSet {
+        let mut chosen = NodeSet::default();
         for _ in 0..4 {
             let id = NodeId(1 + self.random.below(self.nodes.len() as u64));
             let mut more = chosen;
             more.insert(id);
-            if self.is_tolerable(self.electorate().minus(more)) {
+            if self.keeps_quorum(self.available_nodes().minus(more)) {
                 chosen = more;
             }
         }
@@ -102,19 +102,19 @@ impl World {
             }
         }
         let minority: Vec<NodeId> = minority.ids().collect();
-        self.tell(format_args!("=== CUTS links of {minority:?} permanently"));
+        self.trace_line(format_args!("=== CUTS links of {minority:?} permanently"));
     }
 
     /// Acts as a careful operator in the final phase: leaves joint configurations, removes wiped nodes, and proposes
     /// commands if a check needs them.
-    pub(crate) fn tend(&mut self) -> Check {
+    pub(crate) fn repair_cluster(&mut self) -> Check {
         if !(self.now / TICK).is_multiple_of(3) {
             return Ok(());
         }
         for n in self.leaders() {
             let raft = &self.nodes[n].run.as_ref().unwrap().raft;
             let configuration = raft.configuration();
-            let wiped = |id: &NodeId| self.nodes[id.0 as usize - 1].life == Life::Wiped;
+            let wiped = |id: &NodeId| self.nodes[id.0 as usize - 1].lifecycle == Lifecycle::Wiped;
             let lost = configuration.members().into_iter().find(wiped);
             let change = match (configuration.is_joint(), lost) {
                 (true, _) if !configuration.auto_leave => Some(Change::LeaveJoint),
@@ -122,7 +122,7 @@ impl World {
                 _ => None,
             };
             if let Some(change) = change {
-                self.say(n, Input::ChangeMembership(change))?;
+                self.step_without_context(n, Input::ChangeMembership(change))?;
             }
             if self.wants_proposals {
                 self.propose_bulk(n)?;
@@ -132,20 +132,20 @@ impl World {
     }
 
     /// Returns the virtual time that `count` election timeouts take on the slowest clock.
-    fn timeouts(&self, count: u64) -> u64 {
+    fn election_timeouts(&self, count: u64) -> u64 {
         let slowest = self
             .nodes
             .iter()
             .map(|node| node.rate)
             .min()
             .unwrap_or(1_000);
-        count * u64::from(self.fate.timeout.0) * TICK * 1_000 / slowest
+        count * u64::from(self.params.timeout.0) * TICK * 1_000 / slowest
     }
 
     /// Returns the time allowed for convergence: 20 election timeouts of the slowest clock, plus the time for the
     /// slowest follower to catch up. An AppendEntries round trip takes two ticks including syncs, and a snapshot up to
     /// 50. An interrupted snapshot must be sent again.
-    fn patience(&self) -> u64 {
+    fn convergence_timeout(&self) -> u64 {
         let last = |node: &crate::node::Node| {
             let own = node
                 .run
@@ -161,34 +161,34 @@ impl World {
             .map(last)
             .min();
         let lag = most.0 - least.unwrap_or_default().0;
-        let sizes = &self.fate.sizes;
-        let single = sizes.append_entries == 1 || sizes.append_bytes == 1;
+        let limits = &self.params.limits;
+        let single = limits.append_entries == 1 || limits.append_bytes == 1;
         let messages = if single { lag } else { lag / 3 + 1 };
-        self.timeouts(20) + (2 * messages + 150) * TICK
+        self.election_timeouts(20) + (2 * messages + 150) * TICK
     }
 
-    fn converge(&mut self) -> Check {
+    fn await_convergence(&mut self) -> Check {
         let goal = self.history.committed().next();
-        let limit = self.now + self.patience();
+        let limit = self.now + self.convergence_timeout();
         self.wants_proposals = true;
-        while !self.converged(goal) {
-            hold!(
+        while !self.has_converged(goal) {
+            ensure!(
                 self.now < limit,
                 "convergence",
                 "the members do not agree on a leader and on entry {goal}: {}",
-                self.picture()
+                self.format_cluster()
             );
-            self.go_on()?;
+            self.run_next_event()?;
         }
         self.wants_proposals = false;
         // Let pending membership changes and leadership transfers finish.
-        let settled = self.now + 30 * u64::from(self.fate.timeout.0) * TICK;
-        self.run_until(settled)
+        let leader_since = self.now + 30 * u64::from(self.params.timeout.0) * TICK;
+        self.run_until(leader_since)
     }
 
     fn run_until(&mut self, end: u64) -> Check {
         while self.now < end {
-            self.go_on()?;
+            self.run_next_event()?;
         }
         Ok(())
     }
@@ -200,7 +200,7 @@ impl World {
         (0..self.nodes.len()).filter(up).collect()
     }
 
-    fn converged(&self, goal: LogIndex) -> bool {
+    fn has_converged(&self, goal: LogIndex) -> bool {
         let members = self.members();
         let raft = |n: &usize| &self.nodes[*n].run.as_ref().unwrap().raft;
         let leader = members.iter().find(|n| raft(n).role() == Role::Leader);
@@ -212,17 +212,17 @@ impl World {
             .all(|n| raft(n).leader() == Some(leader) && raft(n).handed_out() >= goal)
     }
 
-    fn rest(&mut self) -> Check {
+    fn check_idle_cluster(&mut self) -> Check {
         let terms = |world: &Self| {
             let raft = |n: &usize| &world.nodes[*n].run.as_ref().unwrap().raft;
             let of = |n: &usize| (raft(n).id(), raft(n).term(), raft(n).leader());
             world.members().iter().map(of).collect::<Vec<_>>()
         };
         let before = terms(self);
-        self.tell(format_args!("=== RESTS: {before:?}"));
-        self.run_until(self.now + 100 * u64::from(self.fate.timeout.0) * TICK)?;
+        self.trace_line(format_args!("=== RESTS: {before:?}"));
+        self.run_until(self.now + 100 * u64::from(self.params.timeout.0) * TICK)?;
         let after = terms(self);
-        hold!(
+        ensure!(
             before == after,
             "no-idle-election",
             "terms and leaders changed from {before:?} to {after:?}"
@@ -232,51 +232,51 @@ impl World {
             .iter()
             .filter(|client| !client.is_idle())
             .collect();
-        hold!(
+        ensure!(
             waiting.is_empty(),
             "clients-are-answered",
             "{waiting:?} in {}",
-            self.picture()
+            self.format_cluster()
         );
         for n in self.members() {
             let run = self.nodes[n].run.as_ref().unwrap();
-            hold!(
+            ensure!(
                 run.machine.applied == self.history.committed(),
                 "convergence",
                 "node {} is stuck at {} of {}: {}",
                 self.nodes[n].id,
                 run.machine.applied,
                 self.history.committed(),
-                self.picture()
+                self.format_cluster()
             );
         }
         Ok(())
     }
 
-    fn progress(&mut self) -> Check {
+    fn check_progress(&mut self) -> Check {
         self.wants_proposals = true;
         for window in 0..3 {
             let before = self.history.committed();
             let limit = match window {
-                0 => self.now + self.patience(),
-                _ => self.now + self.timeouts(20),
+                0 => self.now + self.convergence_timeout(),
+                _ => self.now + self.election_timeouts(20),
             };
             self.run_until(limit)?;
-            hold!(
+            ensure!(
                 self.history.committed() > before,
                 "progress",
                 "nothing was committed in window {window} with links of a minority cut: {}",
-                self.picture()
+                self.format_cluster()
             );
         }
         Ok(())
     }
 
     /// Formats the status of all nodes for a violation report.
-    fn picture(&self) -> String {
+    fn format_cluster(&self) -> String {
         let words = |node: &crate::node::Node| match &node.run {
             Some(run) => crate::text::status(&run.raft.status()),
-            None => format!("n{}: {:?} and down", node.id, node.life),
+            None => format!("n{}: {:?} and down", node.id, node.lifecycle),
         };
         let nodes: Vec<String> = self.nodes.iter().map(words).collect();
         format!("\n  {}", nodes.join("\n  "))

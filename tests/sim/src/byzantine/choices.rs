@@ -4,9 +4,9 @@ use raft_core::{LogIndex, NodeId, Term};
 
 /// The unused input bytes. Every method returns `None` once they run out.
 #[derive(Debug)]
-pub(super) struct Choices<'a>(&'a [u8]);
+pub(super) struct FuzzInput<'a>(&'a [u8]);
 
-impl<'a> Choices<'a> {
+impl<'a> FuzzInput<'a> {
     pub(super) fn new(bytes: &'a [u8]) -> Self {
         Self(bytes)
     }
@@ -35,14 +35,14 @@ impl<'a> Choices<'a> {
     }
 
     /// Returns a number that is usually near `base`, and otherwise an edge case such as 0, 2^63 or `u64::MAX`.
-    fn near(&mut self, base: u64) -> Option<u64> {
+    fn number_near(&mut self, base: u64) -> Option<u64> {
         Some(match self.byte()? {
             byte @ 0..220 => {
-                let (up, by) = (byte & 1 == 0, u64::from(byte >> 1 & 15));
+                let (up, distance) = (byte & 1 == 0, u64::from(byte >> 1 & 15));
                 if up {
-                    base.saturating_add(by)
+                    base.saturating_add(distance)
                 } else {
-                    base.saturating_sub(by)
+                    base.saturating_sub(distance)
                 }
             }
             byte @ 220..228 => u64::from(byte - 220),
@@ -58,12 +58,12 @@ impl<'a> Choices<'a> {
         match self.byte()? {
             0..180 => Some(now),
             180..220 => Some(Term(now.0.saturating_add(1))),
-            _ => self.near(now.0).map(Term),
+            _ => self.number_near(now.0).map(Term),
         }
     }
 
     pub(super) fn index(&mut self, base: LogIndex) -> Option<LogIndex> {
-        self.near(base.0).map(LogIndex)
+        self.number_near(base.0).map(LogIndex)
     }
 
     /// Returns a node id, usually that of another member.
@@ -73,7 +73,7 @@ impl<'a> Choices<'a> {
             120..230 => 3,
             230..240 => 4,
             240..250 => 1,
-            _ => self.near(0)?,
+            _ => self.number_near(0)?,
         }))
     }
 }

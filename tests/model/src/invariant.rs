@@ -1,6 +1,6 @@
 //! The invariants that must always hold, and the events that must occur at least once.
 //!
-//! A violated [`Law`] ends the search and reports the steps that lead to it. The run also fails if an expected
+//! A violated [`Invariant`] ends the search and reports the steps that lead to it. The run also fails if an expected
 //! [`Event`] never occurs: a model that does not reach the behaviour it is meant to test proves nothing.
 
 use std::fmt;
@@ -9,45 +9,48 @@ use stateright::Property;
 
 use crate::cluster::{Cluster, State};
 
-impl fmt::Display for Law {
+impl fmt::Display for Invariant {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(self.name())
     }
 }
 
-impl Law {
+impl Invariant {
     /// Returns a violation of this invariant.
-    pub(crate) fn broken(self, by: impl ToString) -> Broken {
-        let by = by.to_string();
-        Broken { law: self, by }
+    pub(crate) fn violated(self, detail: impl ToString) -> InvariantViolation {
+        let detail = detail.to_string();
+        InvariantViolation {
+            invariant: self,
+            detail,
+        }
     }
 }
 
 /// Defines the invariants with their names, and makes each a property of the checker.
-macro_rules! laws {
-    ($($(#[$doc:meta])* $law:ident $name:literal)*) => {
+macro_rules! invariants {
+    ($($(#[$doc:meta])* $invariant:ident $name:literal)*) => {
         /// An invariant, which must hold in every state.
         #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-        pub enum Law { $($(#[$doc])* $law,)* }
+        pub enum Invariant { $($(#[$doc])* $invariant,)* }
 
-        impl Law {
+        impl Invariant {
             /// Its name in reports.
             #[must_use]
             pub fn name(self) -> &'static str {
-                match self { $(Self::$law => $name,)* }
+                match self { $(Self::$invariant => $name,)* }
             }
 
             /// All laws, for the checker.
             pub(crate) fn properties() -> Vec<Property<Cluster>> {
                 vec![$(Property::always($name, |_: &Cluster, state: &State| {
-                    state.broken().is_none_or(|broken| broken.law != Law::$law)
+                    state.violated_invariant().is_none_or(|found| found.invariant != Invariant::$invariant)
                 }),)*]
             }
         }
     };
 }
 
-laws! {
+invariants! {
     /// A term has at most one leader (paper §5.2).
     ElectionSafety "election-safety"
     /// A node votes for at most one candidate in a term, even across restarts (§5.2).
@@ -81,27 +84,34 @@ laws! {
     NoPanic "no-panic"
 }
 
-impl fmt::Display for Broken {
+impl fmt::Display for InvariantViolation {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}: {}", self.law, self.by)
+        write!(f, "{}: {}", self.invariant, self.detail)
     }
 }
 
 /// A violation of an invariant.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub struct Broken {
+pub struct InvariantViolation {
     /// The violated invariant.
-    pub law: Law,
+    pub invariant: Invariant,
     /// A description of the violation.
-    pub by: String,
+    pub detail: String,
 }
 
-/// Returns a violation of `law` unless `holds` is true.
-pub(crate) fn demand(holds: bool, law: Law, by: impl FnOnce() -> String) -> Result<(), Broken> {
+/// Returns a violation of `invariant` unless `holds` is true.
+pub(crate) fn ensure(
+    holds: bool,
+    invariant: Invariant,
+    detail: impl FnOnce() -> String,
+) -> Result<(), InvariantViolation> {
     if holds {
         Ok(())
     } else {
-        Err(Broken { law, by: by() })
+        Err(InvariantViolation {
+            invariant,
+            detail: detail(),
+        })
     }
 }
 
@@ -186,7 +196,7 @@ events! {
     /// A leader committed an entry of an older term by committing one of its own term.
     OlderTermCommitted "an entry of an older term is committed"
     /// A durable entry of an older term was on a majority, and was not committed (paper, figure 8).
-    OlderTermWaits "an entry of an older term is on a majority, and not committed"
+    OlderTermUncommitted "an entry of an older term is on a majority, and not committed"
     /// A leader advanced the commit index.
     Committed "an entry is committed"
     /// Entries were read from the disk for a follower.
@@ -210,7 +220,7 @@ events! {
     /// A node crashed while installing a snapshot, and restarted with the new state.
     InstallKept "a crash keeps a snapshot that was being installed"
     /// A follower appended entries directly after its snapshot.
-    FedAfterSnapshot "entries follow a snapshot"
+    AppendedAfterSnapshot "entries follow a snapshot"
     /// A joint configuration was committed.
     JointCommitted "a joint configuration is committed"
     /// A leader was elected under a joint configuration.
@@ -224,7 +234,7 @@ events! {
     /// A leader promoted a learner that had caught up.
     LearnerPromoted "a learner is promoted"
     /// A learner that does not know of its promotion voted.
-    UnawareVote "a node votes before it knows that it is a voter"
+    VoteBeforeKnownPromotion "a node votes before it knows that it is a voter"
     /// A leader stepped down because it is no longer a voter.
     LeaderRemoved "a leader removes itself"
     /// A read was answered by the leader.
@@ -236,7 +246,7 @@ events! {
     /// A read was refused, or failed later.
     ReadFailed "a read fails"
     /// A read was sent to a leader after a newer leader had been elected.
-    ReadOfDeposed "a deposed leader receives a read"
+    ReadOnDeposedLeader "a deposed leader receives a read"
     /// A leader told another node to take over.
     TimeoutNow "a leader transfers leadership"
     /// A node that still has a leader granted a vote for a leadership transfer.

@@ -11,11 +11,11 @@ use raft_core::{
     SnapshotMeta, Term, TimeoutNow, VoteResponse,
 };
 
-use super::choices::Choices;
+use super::choices::FuzzInput;
 use crate::log::Log;
 
 /// Generates a message with plausible, but not necessarily valid, fields.
-pub(super) fn message(raft: &Raft, log: &Log, choices: &mut Choices<'_>) -> Option<Message> {
+pub(super) fn message(raft: &Raft, log: &Log, choices: &mut FuzzInput<'_>) -> Option<Message> {
     use DurableMessage as D;
     use OpenMessage as O;
     let (what, term) = (choices.below(14)?, choices.term(raft.term())?);
@@ -92,7 +92,7 @@ pub(super) fn message(raft: &Raft, log: &Log, choices: &mut Choices<'_>) -> Opti
 pub(super) fn snapshot(
     raft: &Raft,
     log: &Log,
-    choices: &mut Choices<'_>,
+    choices: &mut FuzzInput<'_>,
 ) -> Option<InstallSnapshot> {
     Some(InstallSnapshot {
         term: choices.term(raft.term())?,
@@ -104,7 +104,7 @@ pub(super) fn snapshot(
 }
 
 /// Generates a log id, usually one that matches the node's log.
-fn id(raft: &Raft, log: &Log, choices: &mut Choices<'_>) -> Option<LogId> {
+fn id(raft: &Raft, log: &Log, choices: &mut FuzzInput<'_>) -> Option<LogId> {
     let index = choices.index(raft.last().index)?;
     let wrong = choices.byte()?;
     match log.id_at(index) {
@@ -117,7 +117,7 @@ fn append_entries(
     term: Term,
     raft: &Raft,
     log: &Log,
-    choices: &mut Choices<'_>,
+    choices: &mut FuzzInput<'_>,
 ) -> Option<AppendEntries> {
     let prev = id(raft, log, choices)?;
     let commit = choices.index(raft.commit())?;
@@ -160,7 +160,7 @@ fn append_entries(
     })
 }
 
-fn batch(choices: &mut Choices<'_>) -> Option<ReadBatch> {
+fn batch(choices: &mut FuzzInput<'_>) -> Option<ReadBatch> {
     Some(ReadBatch {
         start: u64::from(choices.below(3)?),
         number: choices.index(LogIndex::ZERO)?.0,
@@ -168,13 +168,13 @@ fn batch(choices: &mut Choices<'_>) -> Option<ReadBatch> {
 }
 
 /// Generates a configuration with ids below 8, which may be invalid.
-pub(super) fn configuration(choices: &mut Choices<'_>) -> Option<Configuration> {
+pub(super) fn configuration(choices: &mut FuzzInput<'_>) -> Option<Configuration> {
     let mut any = Configuration::of([1, 2, 3].map(NodeId));
     let shape = choices.byte()?;
     if shape < 64 {
         return Some(any);
     }
-    let members = |choices: &mut Choices<'_>| {
+    let members = |choices: &mut FuzzInput<'_>| {
         let bits = choices.byte()?;
         Some(
             (0..8)

@@ -2,10 +2,10 @@
 
 use raft_core::{DurableMessage, Message, NodeId, OpenMessage};
 
-use crate::packet::{Body, Packet};
+use crate::packet::{Packet, PacketBody};
 
 /// Returns `true` for a packet that is lost as soon as it is sent.
-pub type Silence = fn(&Packet) -> bool;
+pub type DropFilter = fn(&Packet) -> bool;
 
 /// Drops no packet.
 #[must_use]
@@ -16,7 +16,7 @@ pub fn nothing(_: &Packet) -> bool {
 /// Drops `CommitAdvanced`, so followers learn the commit index only from AppendEntries and heartbeats.
 #[must_use]
 pub fn commits(packet: &Packet) -> bool {
-    let Body::Message(envelope) = packet.body() else {
+    let PacketBody::Message(envelope) = packet.body() else {
         return false;
     };
     matches!(
@@ -28,7 +28,7 @@ pub fn commits(packet: &Packet) -> bool {
 /// Drops everything except votes and pre-votes, so a leader is elected but replicates nothing.
 #[must_use]
 pub fn leaders(packet: &Packet) -> bool {
-    !is_of_election(packet)
+    !is_vote_message(packet)
 }
 
 /// Drops all packets from and to node 3.
@@ -37,8 +37,8 @@ pub fn node_3(packet: &Packet) -> bool {
     packet.to() == NodeId(3) || packet.from() == NodeId(3)
 }
 
-fn is_of_election(packet: &Packet) -> bool {
-    let Body::Message(envelope) = packet.body() else {
+fn is_vote_message(packet: &Packet) -> bool {
+    let PacketBody::Message(envelope) = packet.body() else {
         return false;
     };
     matches!(

@@ -6,27 +6,27 @@
 use std::collections::HashMap;
 use std::sync::Arc;
 
-use crate::node::{Habits, Happening, Node, Outcome};
+use crate::node::{Node, NodeInput, NodeOptions, Outcome};
 use crate::packet::digest;
 
 /// The node states and steps computed so far, keyed by their digests.
 #[derive(Debug, Default)]
-pub(crate) struct Memo {
+pub(crate) struct StepCache {
     nodes: HashMap<u64, Arc<Node>>,
     outcomes: HashMap<(u64, u64), Arc<Outcome>>,
 }
 
-impl Memo {
-    /// Returns the outcome of `happening` on `node`, and computes it only the first time.
+impl StepCache {
+    /// Returns the outcome of `node_input` on `node`, and computes it only the first time.
     pub(crate) fn step(
         &mut self,
         node: &Node,
-        happening: &Happening,
-        habits: &Habits,
+        node_input: &NodeInput,
+        options: &NodeOptions,
     ) -> Arc<Outcome> {
-        let key = (node.digest(), digest(happening));
+        let key = (node.digest(), digest(node_input));
         let outcome = self.outcomes.entry(key).or_insert_with(|| {
-            let mut outcome = node.step(happening, habits);
+            let mut outcome = node.step(node_input, options);
             let shared = self.nodes.entry(outcome.node.digest());
             outcome.node = Arc::clone(shared.or_insert(outcome.node));
             Arc::new(outcome)

@@ -10,14 +10,14 @@ use raft_core::{
     SnapshotMeta, Term, Violation, VoteResponse,
 };
 
-use super::choices::Choices;
+use super::choices::FuzzInput;
 use super::messages;
-use super::written::Written;
+use super::written::DiskState;
 
 const ID: NodeId = NodeId(1);
 
 /// A pending read of the log.
-struct Read {
+struct PendingLogRead {
     request: RequestId,
     from: LogIndex,
     through: LogIndex,
@@ -27,13 +27,13 @@ struct Read {
 pub(super) struct Node {
     config: Config,
     raft: Raft,
-    disk: Written,
+    disk: DiskState,
     /// The contents of the disk once all pending writes are durable.
-    written: Written,
+    written: DiskState,
     writes: VecDeque<Persist>,
-    reads: VecDeque<Read>,
-    sending: BTreeSet<NodeId>,
-    asked: BTreeSet<ReadId>,
+    reads: VecDeque<PendingLogRead>,
+    snapshot_receivers: BTreeSet<NodeId>,
+    pending_read_ids: BTreeSet<ReadId>,
     next_read: u64,
     handed_out: LogIndex,
     /// A read failure was injected, so the node may halt.
@@ -43,7 +43,7 @@ pub(super) struct Node {
 
 impl Node {
     /// Starts a node with a generated configuration and generated disk contents.
-    pub(super) fn start(choices: &mut Choices<'_>) -> Option<Self> {
+    pub(super) fn start(choices: &mut FuzzInput<'_>) -> Option<Self> {
         let shape = choices.byte()?;
         let voters = 1 + u64::from(shape & 3) % 3;
         let mut config = Config::new(ID, (1..=voters).map(NodeId));
@@ -61,7 +61,7 @@ impl Node {
         config.tail_bytes_max = if shape & 4 != 0 { 200 } else { 1 << 20 };
         config.lease_drift_ticks = (shape & 8 != 0).then_some(1);
         config.seed = u64::from(choices.byte()?);
-        let disk = found(choices)?;
+        let disk = generate_disk(choices)?;
         let applied = match &disk.snapshot {
             Some(snapshot) => snapshot.last.index,
             None => LogIndex::ZERO,
@@ -75,8 +75,8 @@ impl Node {
             disk,
             writes: VecDeque::new(),
             reads: VecDeque::new(),
-            sending: BTreeSet::new(),
-            asked: BTreeSet::new(),
+            snapshot_receivers: BTreeSet::new(),
+            pending_read_ids: BTreeSet::new(),
             next_read: 0,
             handed_out: applied,
             disk_failed: false,
@@ -89,7 +89,7 @@ impl Node {
     }
 
     /// Performs one generated action. Returns `None` when the input bytes run out.
-    pub(super) fn live(&mut self, choices: &mut Choices<'_>) -> Option<()> {
+    pub(super) fn next_action(&mut self, choices: &mut FuzzInput<'_>) -> Option<()> {
         match choices.below(32)? {
             0..2 => {
                 for _ in 0..=choices.below(16)? {
@@ -109,7 +109,7 @@ impl Node {
                 let writes = usize::from(choices.byte()?);
                 self.persist(1 + writes % 4);
             }
-            17 => self.win()?,
+            17 => self.win_election()?,
             18..20 => {
                 let (count, len) = (choices.below(5)?, choices.byte()?);
                 let command = Bytes::from(vec![len; usize::from(len) * 4]);
@@ -118,7 +118,7 @@ impl Node {
             20 => {
                 self.next_read += 1;
                 let read = ReadId(self.next_read);
-                self.asked.insert(read);
+                self.pending_read_ids.insert(read);
                 self.step(Input::ReadIndex(read));
             }
             21 => {
@@ -147,7 +147,7 @@ impl Node {
             }
             27 => {
                 let arrived = choices.flag()?;
-                if let Some(to) = self.sending.pop_first() {
+                if let Some(to) = self.snapshot_receivers.pop_first() {
                     self.step(Input::SnapshotSent { to, arrived });
                 }
             }
@@ -170,26 +170,26 @@ impl Node {
     }
 
     /// Starts an election and grants the node all pre-votes and votes.
-    fn win(&mut self) -> Option<()> {
+    fn win_election(&mut self) -> Option<()> {
         self.step(Input::Campaign);
         self.persist(usize::MAX);
         let term = Term(self.raft.term().0.checked_add(1)?);
         let granted = true;
         for from in [2, 3].map(NodeId) {
             let answer = PreVoteResponse { term, granted };
-            self.hear(from, OpenMessage::PreVoteResponse(answer).into());
+            self.receive_from(from, OpenMessage::PreVoteResponse(answer).into());
         }
         self.persist(usize::MAX);
         let term = self.raft.term();
         for from in [2, 3].map(NodeId) {
             let vote = VoteResponse { term, granted };
-            self.hear(from, raft_core::DurableMessage::VoteResponse(vote).into());
+            self.receive_from(from, raft_core::DurableMessage::VoteResponse(vote).into());
         }
         self.persist(usize::MAX);
         Some(())
     }
 
-    fn hear(&mut self, from: NodeId, message: Message) {
+    fn receive_from(&mut self, from: NodeId, message: Message) {
         let to = ID;
         self.step(Input::Received(Envelope { from, to, message }));
     }
@@ -202,7 +202,7 @@ impl Node {
             self.disk.write(&persist);
             through = Some(persist.write);
             for (to, message) in persist.then.release() {
-                self.disk.bears_out(ID, to, &message);
+                self.disk.assert_supports(ID, to, &message);
             }
         }
         if let Some(through) = through {
@@ -225,7 +225,7 @@ impl Node {
     }
 
     /// Crashes and restarts the node. Up to three pending writes survive.
-    fn restart(&mut self, choices: &mut Choices<'_>) -> Option<()> {
+    fn restart(&mut self, choices: &mut FuzzInput<'_>) -> Option<()> {
         let (writes, tail) = (choices.byte()?, choices.byte()?);
         let done = usize::from(writes % 4).min(self.writes.len());
         for persist in self.writes.drain(..done) {
@@ -233,8 +233,8 @@ impl Node {
         }
         self.writes.clear();
         self.reads.clear();
-        self.sending.clear();
-        self.asked.clear();
+        self.snapshot_receivers.clear();
+        self.pending_read_ids.clear();
         self.written = self.disk.clone();
         let covered = |s: &SnapshotMeta| s.last.index;
         let covered = self.disk.snapshot.as_ref().map_or(LogIndex::ZERO, covered);
@@ -288,9 +288,12 @@ impl Node {
             Effect::SendSnapshot { to, message } => {
                 assert!(message.is_valid() && to != ID);
                 assert_eq!(Some(&message.snapshot), self.raft.snapshot());
-                assert!(self.sending.insert(to), "two snapshots in flight to {to}");
+                assert!(
+                    self.snapshot_receivers.insert(to),
+                    "two snapshots in flight to {to}"
+                );
             }
-            Effect::Commit(commit) => self.hand_out(&commit),
+            Effect::Commit(commit) => self.deliver_committed(&commit),
             Effect::Restore(snapshot) => {
                 assert_eq!(self.disk.snapshot.as_ref(), Some(&snapshot));
                 assert!(snapshot.last.index > self.handed_out);
@@ -303,23 +306,26 @@ impl Node {
                 bytes_max,
             } => {
                 assert!(from <= through && through <= self.written.log.last().index);
-                self.reads.push_back(Read {
+                self.reads.push_back(PendingLogRead {
                     request,
                     from,
                     through,
                     bytes_max,
                 });
             }
-            Effect::ReadReady(ready) => ready.reads.iter().for_each(|read| self.answered(*read)),
+            Effect::ReadReady(ready) => ready
+                .reads
+                .iter()
+                .for_each(|read| self.record_read_answer(*read)),
             Effect::ReadFailed { reads, .. } => {
-                reads.iter().for_each(|read| self.answered(*read));
+                reads.iter().for_each(|read| self.record_read_answer(*read));
             }
             Effect::Halt(violation) => {
                 self.ended = true;
                 match violation {
                     Violation::CommittedConflict { .. } => {}
                     Violation::Log(_) if self.disk_failed => {}
-                    broken => panic!("{broken}"),
+                    violation => panic!("{violation}"),
                 }
             }
             Effect::RoleChanged { role, .. } => {
@@ -339,7 +345,7 @@ impl Node {
         }
     }
 
-    fn hand_out(&mut self, commit: &Commit) {
+    fn deliver_committed(&mut self, commit: &Commit) {
         assert!(commit.through > self.handed_out);
         assert!(
             commit.through <= self.disk.log.last().index,
@@ -354,14 +360,17 @@ impl Node {
         self.handed_out = commit.through;
     }
 
-    fn answered(&mut self, read: ReadId) {
-        assert!(self.asked.remove(&read), "a response without a request");
+    fn record_read_answer(&mut self, read: ReadId) {
+        assert!(
+            self.pending_read_ids.remove(&read),
+            "a response without a request"
+        );
     }
 }
 
 /// Generates the initial disk: a log of a few terms, a term, and sometimes a vote and a snapshot.
-fn found(choices: &mut Choices<'_>) -> Option<Written> {
-    let mut disk = Written::default();
+fn generate_disk(choices: &mut FuzzInput<'_>) -> Option<DiskState> {
+    let mut disk = DiskState::default();
     let mut term = Term(0);
     for _ in 0..choices.below(10)? {
         let what = choices.byte()?;
@@ -384,7 +393,8 @@ fn found(choices: &mut Choices<'_>) -> Option<Written> {
         let vote = choices.below(4)?;
         disk.hard_state.voted_for = (vote > 0).then_some(NodeId(vote.into()));
     }
-    let (covered, margin) = (u64::from(choices.below(10)?), u64::from(choices.below(4)?));
+    let (covered, compaction_margin) =
+        (u64::from(choices.below(10)?), u64::from(choices.below(4)?));
     if let Some(last) = disk.log.id_at(LogIndex(covered)).filter(|_| covered > 0) {
         let configuration = Configuration::of([1, 2, 3].map(NodeId));
         let configuration = configuration.into();
@@ -392,14 +402,14 @@ fn found(choices: &mut Choices<'_>) -> Option<Written> {
             last,
             configuration,
         });
-        while disk.log.start.index.0 + margin < covered {
+        while disk.log.start.index.0 + compaction_margin < covered {
             disk.log.start = disk.log.entries.pop_front()?.id;
         }
     }
     Some(disk)
 }
 
-fn change(choices: &mut Choices<'_>) -> Option<Change> {
+fn change(choices: &mut FuzzInput<'_>) -> Option<Change> {
     let what = choices.byte()?;
     let mut steps = Vec::new();
     for _ in 0..what >> 5 {

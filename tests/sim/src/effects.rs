@@ -2,14 +2,14 @@
 
 use raft_core::{Commit, Effect, Input, LogIndex, Persist, Rejection, Role, StepDownReason};
 
-use crate::broken::{Check, fail, hold};
 use crate::events::Event;
-use crate::node::{Ready, Work};
-use crate::step::{About, Context};
+use crate::node::{ApplyTask, ReadyRead};
+use crate::step::{RequestContext, StepInfo};
+use crate::violation::{Check, ensure, fail};
 use crate::world::World;
 
 impl World {
-    pub(crate) fn carry_out(&mut self, n: usize, about: &About, effect: Effect) -> Check {
+    pub(crate) fn carry_out(&mut self, n: usize, info: &StepInfo, effect: Effect) -> Check {
         match effect {
             Effect::Persist(persist) => self.write(n, persist)?,
             Effect::Send { to, message } => {
@@ -19,12 +19,12 @@ impl World {
                 }
             }
             Effect::SendSnapshot { to, message } => self.send_snapshot(n, to, message)?,
-            Effect::Commit(commit) => self.hand_out(n, about.before.handed_out, &commit)?,
+            Effect::Commit(commit) => self.deliver_committed(n, info.before.handed_out, &commit)?,
             Effect::Restore(meta) => {
                 self.count(Event::SnapshotInstalled);
                 let run = self.nodes[n].run.as_mut().unwrap();
-                run.work.push_back(Work::Restore(meta));
-                self.plan_apply(n);
+                run.work.push_back(ApplyTask::Restore(meta));
+                self.schedule_apply(n);
             }
             Effect::Read {
                 request,
@@ -32,17 +32,17 @@ impl World {
                 through,
                 bytes_max,
             } => {
-                let at = self.now + self.random.between(self.fate.read.0, self.fate.read.1);
+                let at = self.now + self.random.between(self.params.read.0, self.params.read.1);
                 self.schedule(at, n, move |world| {
                     let result = world.nodes[n].disk.log.read(from, through, bytes_max);
                     world.entries_read(n, request, result)
                 });
             }
             Effect::Appended { first, term, .. } => {
-                self.check_uncommitted(n, about, first)?;
-                self.appended(n, about, first, term);
+                self.check_uncommitted(n, info, first)?;
+                self.appended(n, info, first, term);
             }
-            Effect::Rejected(rejection) => self.rejected(n, about, rejection),
+            Effect::Rejected(rejection) => self.rejected(n, info, rejection),
             Effect::ReadReady(ready) => {
                 let on_leader = self.nodes[n].is_leader();
                 self.reads_ready(n, &ready, on_leader)?;
@@ -54,7 +54,7 @@ impl World {
                 let leads = run.raft.role() == Role::Leader;
                 match (leads, ended) {
                     (true, _) => self.count(Event::TransferTimedOut),
-                    (false, Some((wanted, _, asked))) if wanted == to => {
+                    (false, Some((wanted, _, requested))) if wanted == to => {
                         let target = self.nodes[to.0 as usize - 1].run.as_ref();
                         let took = target.is_some_and(|run| {
                             run.raft.role() == Role::Leader || run.raft.role() == Role::Candidate
@@ -62,7 +62,7 @@ impl World {
                         if took {
                             self.count(Event::TransferCompleted);
                         }
-                        if took && !asked {
+                        if took && !requested {
                             self.count(Event::PriorityTakeover);
                         }
                     }
@@ -83,22 +83,22 @@ impl World {
             | Effect::Ignored { .. }
             | Effect::Halt(_) => {}
         }
-        self.watch_transfer(n, about);
+        self.track_transfer(n, info);
         Ok(())
     }
 
     /// Records the start and end of a leadership transfer, whether an operator or a priority caused it.
-    fn watch_transfer(&mut self, n: usize, about: &About) {
+    fn track_transfer(&mut self, n: usize, info: &StepInfo) {
         let Some(run) = &mut self.nodes[n].run else {
             return;
         };
         if run.raft.role() != Role::Leader {
             return;
         }
-        let asked = about.context == Context::Transfer;
+        let requested = info.context == RequestContext::Transfer;
         match run.raft.status().transfer {
             Some(to) if run.transfer.is_none() => {
-                run.transfer = Some((to, run.ticks, asked));
+                run.transfer = Some((to, run.ticks, requested));
             }
             None => run.transfer = None,
             Some(_) => {}
@@ -112,17 +112,17 @@ impl World {
             return self.crash(n);
         }
         self.nodes[n].disk.write(persist);
-        self.plan_sync(n);
+        self.schedule_sync(n);
         Ok(())
     }
 
     /// Queues committed entries for the state machine. Those that `commit` does not contain are read from the disk.
-    fn hand_out(&mut self, n: usize, before: LogIndex, commit: &Commit) -> Check {
+    fn deliver_committed(&mut self, n: usize, before: LogIndex, commit: &Commit) -> Check {
         let node = &mut self.nodes[n];
         let run = node.run.as_mut().unwrap();
         let mut queued = run.work.iter().rev().map(|work| match work {
-            Work::Apply(entry) => entry.id.index,
-            Work::Restore(meta) => meta.last.index,
+            ApplyTask::Apply(entry) => entry.id.index,
+            ApplyTask::Restore(meta) => meta.last.index,
         });
         let queued = queued.next();
         let after = queued.unwrap_or(run.machine.applied).max(before);
@@ -135,30 +135,33 @@ impl World {
                     "node {id} cannot read {index}, which it delivers"
                 );
             };
-            run.work.push_back(Work::Apply(entry.clone()));
+            run.work.push_back(ApplyTask::Apply(entry.clone()));
         }
         for entry in commit.entries.iter().filter(|entry| entry.id.index > after) {
-            run.work.push_back(Work::Apply(entry.clone()));
+            run.work.push_back(ApplyTask::Apply(entry.clone()));
         }
         if in_memory > after.0 {
-            self.count(Event::HandedOutFromDisk);
+            self.count(Event::AppliedFromDisk);
         }
-        self.plan_apply(n);
+        self.schedule_apply(n);
         Ok(())
     }
 
     /// Checks that a leader accepts no proposal while its uncommitted bytes are at the limit. Entries from before its
     /// election are not counted, because the core counts only those in memory, which is not visible here.
-    fn check_uncommitted(&self, n: usize, about: &About, first: LogIndex) -> Check {
-        if !matches!(about.context, Context::Bulk | Context::Write { .. }) {
+    fn check_uncommitted(&self, n: usize, info: &StepInfo, first: LogIndex) -> Check {
+        if !matches!(
+            info.context,
+            RequestContext::Bulk | RequestContext::Write { .. }
+        ) {
             return Ok(());
         }
         let (id, run) = (self.nodes[n].id, self.nodes[n].run.as_ref().unwrap());
         let before = run
             .shadow
-            .bytes_of(run.raft.term(), about.before.commit, first);
-        let most = self.fate.sizes.uncommitted_bytes;
-        hold!(
+            .bytes_in_term(run.raft.term(), info.before.commit, first);
+        let most = self.params.limits.uncommitted_bytes;
+        ensure!(
             before < most,
             "limits",
             "leader {id} accepts more proposals with {before} uncommitted bytes (limit: {most})"
@@ -166,22 +169,27 @@ impl World {
         Ok(())
     }
 
-    fn rejected(&mut self, n: usize, about: &About, rejection: Rejection) {
-        match (about.context, rejection) {
-            (Context::Transfer, _) => self.count(Event::TransferRefused),
-            (Context::Change, Rejection::NotReady) => self.count(Event::ChangeNotReady),
-            (Context::Change, Rejection::ChangeUnderWay) => self.count(Event::ChangeUnderWay),
-            (Context::Change, Rejection::Change(_)) => self.count(Event::ChangeImpossible),
-            (Context::Bulk | Context::Write { .. }, Rejection::Busy) => {
+    fn rejected(&mut self, n: usize, info: &StepInfo, rejection: Rejection) {
+        match (info.context, rejection) {
+            (RequestContext::Transfer, _) => self.count(Event::TransferRefused),
+            (RequestContext::Change, Rejection::NotReady) => self.count(Event::ChangeNotReady),
+            (RequestContext::Change, Rejection::ChangeUnderWay) => {
+                self.count(Event::ChangeUnderWay)
+            }
+            (RequestContext::Change, Rejection::Change(_)) => self.count(Event::ChangeImpossible),
+            (RequestContext::Bulk | RequestContext::Write { .. }, Rejection::Busy) => {
                 self.count(Event::ProposalBusy);
             }
-            (Context::Bulk | Context::Write { .. }, Rejection::Transferring { .. }) => {
-                self.count(Event::TransferFenced);
+            (
+                RequestContext::Bulk | RequestContext::Write { .. },
+                Rejection::Transferring { .. },
+            ) => {
+                self.count(Event::ProposalRefusedInTransfer);
             }
             _ => {}
         }
-        if let Context::Write { client, attempt } = about.context {
-            self.refused(client, attempt, n, rejection);
+        if let RequestContext::Write { client, attempt } = info.context {
+            self.retry_after_rejection(client, attempt, n, rejection);
         }
     }
 
@@ -190,7 +198,7 @@ impl World {
         let node = &mut self.nodes[n];
         let Some(run) = &mut node.run else { return };
         let applied = run.machine.applied;
-        let (due, later): (Vec<Ready>, Vec<Ready>) = std::mem::take(&mut run.ready)
+        let (due, later): (Vec<ReadyRead>, Vec<ReadyRead>) = std::mem::take(&mut run.ready)
             .into_iter()
             .partition(|ready| ready.index <= applied);
         run.ready = later;
@@ -201,7 +209,7 @@ impl World {
     }
 
     /// Steps a node with an input that belongs to no client or operator request.
-    pub(crate) fn say(&mut self, n: usize, input: Input) -> Check {
-        self.step(n, input, Context::None)
+    pub(crate) fn step_without_context(&mut self, n: usize, input: Input) -> Check {
+        self.step(n, input, RequestContext::None)
     }
 }
