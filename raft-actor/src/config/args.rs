@@ -14,8 +14,8 @@ use clap::parser::ValueSource;
 use clap::{Arg, ArgMatches, Command};
 use toml::de::{DeTable, DeValue};
 
-use super::check::words::{PREFIX, Words};
 use super::settings::SETTINGS;
+use super::wording::{PREFIX, Wording};
 use super::{Config, Store, text};
 use crate::deprecated::old_name_of;
 use crate::{ConfigError, NodeId};
@@ -96,7 +96,7 @@ pub(super) fn parse_into<'a, T, V: Into<T>>(
 /// ```
 #[derive(Clone, Debug, Default)]
 pub struct ConfigArgs {
-    /// The values from the command line, by the name of the setting, new or old.
+    /// The values from the command line, by the current or the old name of the setting.
     flags: BTreeMap<&'static str, String>,
     file: Option<PathBuf>,
     /// The prefix of all flags.
@@ -236,7 +236,7 @@ pub enum ConfigArgsError {
     },
 }
 
-/// What can be given instead of a missing setting, as a sentence for the error.
+/// Returns a sentence for the error that names an alternative to a missing setting, if there is one.
 fn missing_setting_hint(setting: &str) -> String {
     match setting {
         "id" => format!(
@@ -247,7 +247,7 @@ fn missing_setting_hint(setting: &str) -> String {
     }
 }
 
-/// What to write instead of an unknown key.
+/// Returns advice for the error about an unknown key.
 fn unknown_key_hint(key: &str) -> String {
     match similar_setting(key) {
         Some(name) => format!("did you mean {name}?"),
@@ -290,24 +290,21 @@ impl ConfigArgs {
         mut config: Config,
         environment: impl Fn(&str) -> Option<OsString>,
     ) -> Result<Config, ConfigArgsError> {
-        Words::use_flags();
-        if !self.prefix.is_empty() {
-            Words::use_prefixed_flags();
-        }
+        Wording::use_flags(!self.prefix.is_empty());
         let flag = |name: &str| SettingSource::Flag(prefixed_flag(self.prefix, name));
         let variable_of = |name: &str| {
             let variable = variable(name);
             let value = environment(&variable).filter(|value| !value.is_empty())?;
             Some((SettingSource::Variable(variable), value))
         };
-        let named = match &self.file {
-            Some(path) => Some((flag(FILE_SETTING), path.clone())),
-            None => variable_of(FILE_SETTING).map(|(origin, path)| (origin, PathBuf::from(path))),
+        let from_flag = self
+            .file
+            .clone()
+            .map(|path| (flag(FILE_SETTING), path.into()));
+        let mut file = match from_flag.or_else(|| variable_of(FILE_SETTING)) {
+            Some((origin, path)) => read_file(origin, Path::new(&path))?,
+            None => BTreeMap::new(),
         };
-        let mut file = named.map_or_else(
-            || Ok(BTreeMap::new()),
-            |(origin, path)| read_file(origin, &path),
-        )?;
         let mut origins = BTreeMap::new();
         for setting in SETTINGS {
             let name = setting.name;
@@ -408,7 +405,7 @@ fn variable(name: &str) -> String {
 
 /// The flag of a setting with the prefix that this program uses, without the leading dashes.
 fn flag(name: &str) -> String {
-    prefixed_flag(Words::flag_prefix(), name)
+    prefixed_flag(Wording::flag_prefix(), name)
 }
 
 /// The flag of a setting, without the leading dashes.
@@ -418,7 +415,7 @@ fn prefixed_flag(prefix: &str, name: &str) -> String {
 
 /// Reads the file. Returns the line and the value of each setting in it.
 fn read_file(
-    named: SettingSource,
+    origin: SettingSource,
     path: &Path,
 ) -> Result<BTreeMap<&'static str, (SettingSource, String)>, ConfigArgsError> {
     let expanded = text::path(path).map_err(std::io::Error::other);
@@ -426,7 +423,7 @@ fn read_file(
         .and_then(std::fs::read)
         .and_then(text::decode_utf_8);
     let content = content.map_err(|error| ConfigArgsError::Unreadable {
-        origin: named,
+        origin,
         path: path.to_owned(),
         error,
     })?;
@@ -492,11 +489,12 @@ fn read_file(
 /// Adds the flags, which begin with `prefix`, to a command.
 fn add_flags(command: Command, prefix: &str) -> Command {
     let id = |name: &str| format!("{prefix}{name}");
+    let help = "A TOML file with these settings. Flags and environment variables override it";
     let file = Arg::new(id(FILE_SETTING))
         .long(prefixed_flag(prefix, FILE_SETTING))
         .value_name("FILE")
         .value_parser(clap::value_parser!(PathBuf))
-        .help(format!("A TOML file with these settings. Flags and environment variables override it [env: {}]", variable(FILE_SETTING)));
+        .help(format!("{help} [env: {}]", variable(FILE_SETTING)));
     let settings = SETTINGS.iter().flat_map(|setting| {
         setting.names().map(move |name| {
             let mut help = format!("{} [env: {}]", setting.help, variable(name));
@@ -520,22 +518,6 @@ fn add_flags(command: Command, prefix: &str) -> Command {
     })
 }
 
-impl ConfigArgs {
-    fn update(&mut self, matches: &ArgMatches) {
-        for name in SETTINGS.iter().flat_map(Setting::names) {
-            let id = format!("{}{name}", self.prefix);
-            if matches.value_source(&id) == Some(ValueSource::CommandLine)
-                && let Some(value) = matches.get_one::<String>(&id)
-            {
-                self.flags.insert(name, value.clone());
-            }
-        }
-        if let Some(path) = matches.get_one::<PathBuf>(&format!("{}{FILE_SETTING}", self.prefix)) {
-            self.file = Some(path.clone());
-        }
-    }
-}
-
 impl clap::Args for ConfigArgs {
     fn augment_args(command: Command) -> Command {
         add_flags(command, "")
@@ -549,12 +531,22 @@ impl clap::Args for ConfigArgs {
 impl clap::FromArgMatches for ConfigArgs {
     fn from_arg_matches(matches: &ArgMatches) -> Result<Self, clap::Error> {
         let mut args = Self::default();
-        args.update(matches);
+        args.update_from_arg_matches(matches)?;
         Ok(args)
     }
 
     fn update_from_arg_matches(&mut self, matches: &ArgMatches) -> Result<(), clap::Error> {
-        self.update(matches);
+        for name in SETTINGS.iter().flat_map(Setting::names) {
+            let id = format!("{}{name}", self.prefix);
+            if matches.value_source(&id) == Some(ValueSource::CommandLine)
+                && let Some(value) = matches.get_one::<String>(&id)
+            {
+                self.flags.insert(name, value.clone());
+            }
+        }
+        if let Some(path) = matches.get_one::<PathBuf>(&format!("{}{FILE_SETTING}", self.prefix)) {
+            self.file = Some(path.clone());
+        }
         Ok(())
     }
 }
@@ -578,8 +570,7 @@ impl clap::FromArgMatches for PrefixedConfigArgs {
 
     fn update_from_arg_matches(&mut self, matches: &ArgMatches) -> Result<(), clap::Error> {
         self.0.prefix = PREFIX;
-        self.0.update(matches);
-        Ok(())
+        self.0.update_from_arg_matches(matches)
     }
 }
 

@@ -11,10 +11,7 @@ use raft_core::NodeId;
 use raft_net::{AddressProblem, TlsName, is_within_process};
 
 use super::Config;
-
-pub(crate) mod words;
-
-use words::Words;
+use super::wording::Wording;
 
 /// A setting with its value and its range.
 pub(super) struct Range {
@@ -258,7 +255,7 @@ pub enum ConfigError {
     },
     /// An address in the list of peers is not of the form `host:port`, or other nodes cannot connect to it, as with
     /// `0.0.0.0:7001`.
-    #[error("{}", Words::of_program().listed_address(*.id, .address))]
+    #[error("{}", Wording::current().listed_address(*.id, .address))]
     Address {
         /// The node with this address.
         id: NodeId,
@@ -267,7 +264,7 @@ pub enum ConfigError {
     },
     /// The address of this node is not of the form `host:port`, or other nodes cannot connect to it, as with
     /// `0.0.0.0:7001`.
-    #[error("{}", Words::of_program().own_address(.setting, .address))]
+    #[error("{}", Wording::current().own_address(.setting, .address))]
     OwnAddress {
         /// The setting with the address: `at` or `advertise`.
         setting: &'static str,
@@ -379,14 +376,11 @@ impl ConfigError {
             | Self::DuplicateId { .. }
             | Self::DuplicateAddress { .. }
             | Self::Address { .. } => Some("peers"),
-            Self::NotListed { .. } => Some("id"),
-            Self::NoDataDir => Some("data"),
-            Self::OwnAddress { setting, .. } => Some(setting),
+            Self::NotListed { .. } | Self::IdGiven { .. } => Some("id"),
+            Self::NoDataDir | Self::NotBorn | Self::Unborn { .. } => Some("data"),
+            Self::OwnAddress { setting, .. } | Self::OutOfRange { setting, .. } => Some(setting),
             Self::OwnTlsName { .. } => Some("own_tls_name"),
             Self::NotSaid => Some("at"),
-            Self::IdGiven { .. } => Some("id"),
-            Self::NotBorn | Self::Unborn { .. } => Some("data"),
-            Self::OutOfRange { setting, .. } => Some(setting),
             Self::TlsIncomplete { given, .. } => Some(given),
             Self::TlsWithinProcess { .. } => Some("tls_ca"),
             Self::TlsName { .. } | Self::TlsNameTwice { .. } => Some("tls_names"),
@@ -395,7 +389,7 @@ impl ConfigError {
     }
 }
 
-/// Writes ids as a list, separated by commas.
+/// Formats ids as a list, separated by commas.
 pub(crate) fn ids(ids: &[NodeId]) -> String {
     ids.iter()
         .map(NodeId::to_string)

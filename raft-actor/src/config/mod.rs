@@ -24,6 +24,7 @@ mod settings;
 pub(crate) mod step;
 #[cfg(feature = "cli")]
 mod text;
+pub(crate) mod wording;
 
 pub use settings::Config;
 
@@ -101,7 +102,7 @@ type TlsSettings = (TlsFiles, BTreeMap<NodeId, TlsName>);
 /// The interval at which a node checks its timeouts. Timeouts are multiples of it.
 pub(crate) const TICK: Duration = Duration::from_millis(10);
 
-/// The space in a frame for headers, in addition to a batch of entries.
+/// The bytes that a frame reserves for headers, in addition to a batch of entries.
 const FRAME_MARGIN_BYTES: usize = 1 << 20;
 
 impl Config {
@@ -381,7 +382,7 @@ impl Config {
         append_bytes_max + self.max_command_bytes + FRAME_MARGIN_BYTES
     }
 
-    /// Returns the configuration of `raft-core`, as far as it follows from these settings. The node sets the rest.
+    /// Converts these settings to a configuration of `raft-core`. The caller sets the fields that depend on the node.
     pub(crate) fn core(
         &self,
         id: NodeId,
@@ -408,7 +409,7 @@ impl Config {
         TICK * Self::ticks(self.election_timeout_min).saturating_sub(2)
     }
 
-    /// `duration` in ticks, at least one.
+    /// Converts `duration` to ticks. The result is rounded down, and is at least 1.
     pub(crate) fn ticks(duration: Duration) -> u32 {
         u32::try_from((duration.as_millis() / TICK.as_millis()).max(1)).unwrap_or(u32::MAX)
     }

@@ -2,38 +2,39 @@
 //!
 //! The configured function is called at each step, before the next one begins.
 
-/// A step. Names with `Host` are steps of the leader, and most others are steps of the node that joins or leaves.
+/// A step of joining or leaving. The leader takes the steps whose names begin with `Host`, and the node that joins or
+/// leaves takes most others.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Step {
     /// The node is about to ask a member to admit it.
     JoinAsked,
-    /// It has received its id.
+    /// The joining node has received its id.
     JoinTold,
-    /// Its id and its cluster are recorded on its disk.
+    /// The joining node has recorded its id and its cluster on its disk.
     JoinRecorded,
-    /// Its log contains it as a member.
+    /// The log of the joining node lists it as a member.
     Joined,
     /// The leader has received the request of a node that wants to join.
     HostAsked,
-    /// It has reached this node at its address.
+    /// The leader has reached the joining node at its address.
     HostReached,
-    /// It has appended the entry that admits the node.
+    /// The leader has appended the entry that admits the node.
     HostAppended,
-    /// This entry is committed, and the node has not been told yet.
+    /// The entry that admits the node is committed, but the leader has not answered yet.
     HostCommitted,
     /// The entry that makes the new member a voter is appended.
     Promoting,
     /// A node was asked to leave.
     LeaveAsked,
-    /// It was the leader, and has transferred the leadership.
+    /// The leaving node was the leader, and has transferred the leadership.
     LeaveTransferred,
-    /// The leader has appended the entry that removes it.
+    /// The leader has appended the entry that removes the leaving node.
     LeaveAppended,
-    /// It knows that this entry is committed.
+    /// The leaving node knows that its removal is committed.
     LeaveCommitted,
-    /// It has recorded this on its disk.
+    /// The leaving node has recorded its removal on its disk.
     LeaveRecorded,
-    /// A node that does not lead is about to name the leader.
+    /// A node that is not the leader is about to redirect a joining node to the leader.
     Redirecting,
 }
 
@@ -70,8 +71,8 @@ pub(crate) struct Steps(pub(crate) Option<fn(Step)>);
 
 impl Steps {
     pub(crate) fn at(self, step: Step) {
-        if let Some(called) = self.0 {
-            called(step);
+        if let Some(hook) = self.0 {
+            hook(step);
         }
     }
 }

@@ -19,7 +19,7 @@ pub enum JoinError {
     /// No cluster accepted this node within [`Config::join_timeout`](crate::Config::join_timeout). If the nodes that
     /// answered were also trying to join, the error message says so: one of them must call
     /// [`lead`](crate::RaftActor::lead) to create the cluster.
-    #[error("could not join a cluster within {} ms: {}", waited.as_millis(), answers(.asked))]
+    #[error("could not join a cluster within {} ms: {}", waited.as_millis(), format_answers(.asked))]
     TimedOut {
         /// How long the node tried.
         waited: Duration,
@@ -66,25 +66,25 @@ pub enum JoinError {
 /// The answer of a node that is itself waiting to join. The text must not change, because nodes of other versions
 /// compare it.
 pub(crate) const JOINING: &str = "this node is joining, and is in no cluster yet";
-/// The answer of a node that is about to lead.
+/// The answer of a node that is about to create a cluster.
 pub(crate) const ABOUT_TO_LEAD: &str = "this node is about to lead, and does not yet";
 /// The beginning of the answer that names the leader.
 pub(crate) const LEADER_AT: &str = "the leader is at ";
-/// What to do if no node leads.
+/// The advice for the case that all nodes wait to join.
 pub(crate) const LEAD: &str = "nodes that answered are waiting to join as well: if there is no cluster yet, start one of \
                                them with `lead` instead of `join`";
 
-/// Whether a node that was asked waits to join as well, and no node knows a leader.
+/// Whether at least one of the nodes that answered is waiting to join, and none knows a leader.
 pub(crate) fn nobody_leads(asked: &[(String, String)]) -> bool {
     let knows = |what: &str| what == ABOUT_TO_LEAD || what.starts_with(LEADER_AT);
     asked.iter().any(|(_, what)| what == JOINING) && !asked.iter().any(|(_, what)| knows(what))
 }
 
-fn answers(asked: &[(String, String)]) -> String {
+fn format_answers(asked: &[(String, String)]) -> String {
     if asked.is_empty() {
         return "no address of a member was given, and no member has added this node".to_owned();
     }
-    let answers = asked.iter().map(|(who, what)| format!("{who}: {what}"));
+    let answers = asked.iter().map(|(node, what)| format!("{node}: {what}"));
     let mut answers: Vec<_> = answers.collect();
     if nobody_leads(asked) {
         answers.push(LEAD.to_owned());
@@ -98,7 +98,7 @@ mod tests {
 
     #[test]
     fn if_all_nodes_wait_to_join_the_error_says_that_one_must_lead() {
-        let said = |answers: &[&str]| {
+        let message = |answers: &[&str]| {
             let asked = answers
                 .iter()
                 .map(|what| ("a:1".to_owned(), (*what).to_owned()));
@@ -106,7 +106,7 @@ mod tests {
             JoinError::TimedOut { waited, asked }.to_string()
         };
         let leads = format!("{LEADER_AT}b:1");
-        for (answers, told) in [
+        for (answers, has_advice) in [
             (&[JOINING, JOINING][..], true),
             (&[JOINING, "connection refused"], true),
             (&["connection refused"], false),
@@ -114,7 +114,7 @@ mod tests {
             (&[JOINING, &leads], false),
             (&[], false),
         ] {
-            assert_eq!(said(answers).ends_with(LEAD), told, "{answers:?}");
+            assert_eq!(message(answers).ends_with(LEAD), has_advice, "{answers:?}");
         }
     }
 }

@@ -27,7 +27,7 @@ pub enum MembershipError {
     #[error(
         "the change would leave no majority of healthy voters (voters: {}; healthy: {}): repair or replace the others first, \
          or force the change",
-        nodes(.voters), nodes(.healthy)
+        format_nodes(.voters), format_nodes(.healthy)
     )]
     NoHealthyQuorum {
         /// The voters after the change.
@@ -118,9 +118,9 @@ impl From<ChangeError> for MembershipError {
     }
 }
 
-fn nodes(of: &[NodeId]) -> String {
-    if of.is_empty() {
+fn format_nodes(nodes: &[NodeId]) -> String {
+    if nodes.is_empty() {
         return "none".to_owned();
     }
-    format!("nodes {}", ids(of))
+    format!("nodes {}", ids(nodes))
 }

@@ -13,7 +13,7 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use crate::config::check::ids;
-use crate::config::check::words::Words;
+use crate::config::wording::Wording;
 use crate::{ApplyError, ConfigError, JoinError, ProposalId, SessionId};
 
 pub use membership::MembershipError;
@@ -44,7 +44,7 @@ pub enum StartError {
     Tls(#[from] TlsFileError),
     /// Other hosts can reach the address on which the node should listen, and TLS is not configured. Use
     /// [`Config::tls`](crate::Config::tls), or allow this with [`Config::insecure`](crate::Config::insecure).
-    #[error("{}", Words::of_program().insecure(*.address))]
+    #[error("{}", Wording::current().insecure(*.address))]
     Insecure {
         /// The address on which the node would listen.
         address: std::net::SocketAddr,
@@ -92,8 +92,9 @@ pub enum StartError {
     #[error("the state that the state machine stores itself cannot be used: {0}")]
     OwnDisk(String),
     /// Never returned. A folder that needs RocksDB is reported as [`OpenError::NoRocksDb`].
-    // Programs with the feature match this enum exhaustively without this variant.
+    // Only without the feature: programs that have it match this enum exhaustively, and do not list this variant.
     #[cfg(not(feature = "rocksdb"))]
+    #[doc(hidden)]
     #[deprecated = "data folders no longer need the feature `rocksdb`: see `OpenError::NoRocksDb`"]
     #[error(
         "this program cannot use a data folder, because it was built without the feature `rocksdb` of raft-actor"
@@ -103,7 +104,7 @@ pub enum StartError {
 
 impl From<ListenError> for StartError {
     fn from(error: ListenError) -> Self {
-        Self::Listen(Words::of_program().cannot_listen(error))
+        Self::Listen(Wording::current().cannot_listen(error))
     }
 }
 
@@ -447,13 +448,13 @@ pub enum NodeFailure {
     /// names the response.
     #[error("a bug in this program: the protocol returned {0}, which was not requested")]
     NotAsked(
-        // The path keeps serde from deriving `Deserialize<'static>`, as it does for `&str`.
+        // With a plain `&str`, serde would derive only `Deserialize<'static>`. The full path prevents that.
         #[serde(deserialize_with = "crate::serialized::static_text")] &'static std::primitive::str,
     ),
     /// The named component of the node stopped unexpectedly, probably because of a panic.
     #[error("{0} stopped unexpectedly, probably because of a panic")]
     PartStopped(
-        // The path keeps serde from deriving `Deserialize<'static>`, as it does for `&str`.
+        // With a plain `&str`, serde would derive only `Deserialize<'static>`. The full path prevents that.
         #[serde(deserialize_with = "crate::serialized::static_text")] &'static std::primitive::str,
     ),
     /// The operating system returned no random numbers. The text is the error.

@@ -1,4 +1,4 @@
-//! What a node shows to the outside: its status, its [`NodeView`], its tracing span and its metrics.
+//! What a node publishes about itself: its status, its [`NodeView`], its tracing span and its metrics.
 //!
 //! Invariant: a turn that does not change the [`NodeView`] costs only a comparison of a few numbers. The view and the
 //! span are created again only when these numbers differ, and gauges are updated ten times a second.
@@ -8,7 +8,7 @@ use std::collections::VecDeque;
 use std::rc::Rc;
 use std::time::{Duration, Instant};
 
-use raft_core::{ClusterId, LogIndex, NodeId, Persist, Raft, Role, Term, WriteId};
+use raft_core::{ClusterId, LogIndex, NodeId, Persist, Raft, Role, Status, Term, WriteId};
 use tokio::sync::watch;
 use tracing::Span;
 
@@ -22,10 +22,10 @@ use crate::view::Link;
 use crate::{Health, NodeFailure, NodeStatus, NodeView, Phase};
 
 /// How often gauges are updated.
-const SAMPLE: Duration = Duration::from_millis(100);
-/// A write is reported when this many samples have found it pending. This takes a second, and the time during which the
-/// process was paused does not count.
-const PENDING_MAX: u32 = 10;
+const SAMPLE_INTERVAL: Duration = Duration::from_millis(100);
+/// A warning is logged when a write is still pending after this many samples, which take a second. Counting samples
+/// instead of time ignores pauses of the process.
+const SLOW_WRITE_SAMPLES: u32 = 10;
 
 /// The state that [`RaftActor`](crate::RaftActor) can read without sending a message to the node.
 pub(crate) struct Observed {
@@ -57,7 +57,7 @@ impl Observed {
         self.missing_leader.borrow().clone()
     }
 
-    fn show(&self, view: NodeView) {
+    fn publish(&self, view: NodeView) {
         self.view.send_if_modified(|old| {
             let differs = *old != view;
             *old = view;
@@ -65,9 +65,9 @@ impl Observed {
         });
     }
 
-    /// Shows that the node's actor has died, because it cannot do so itself.
+    /// Publishes the failure of a node whose actor has stopped and can no longer publish anything.
     pub(crate) fn died(&self, failure: NodeFailure) {
-        self.show(NodeView {
+        self.publish(NodeView {
             phase: Phase::Failed(failure),
             ..NodeView::unborn()
         });
@@ -76,7 +76,7 @@ impl Observed {
 
 /// If none of these values has changed, the [`NodeView`] has not changed either.
 #[derive(Clone, Copy, PartialEq, Eq)]
-struct Signs {
+struct ViewKey {
     phase: std::mem::Discriminant<Lifecycle>,
     role: Role,
     term: Term,
@@ -88,20 +88,20 @@ struct Signs {
     events: u64,
 }
 
-/// The group's side of [`Observed`], with the tracing span and the metrics of the node.
+/// Updates [`Observed`], the tracing span and the metrics of a node.
 pub(crate) struct Observer {
     shared: Rc<Observed>,
-    signs: Option<Signs>,
+    view_key: Option<ViewKey>,
     events: u64,
     last_leader: Option<NodeId>,
     span: Span,
     pub(crate) metrics: NodeMetrics,
     next_sample: Duration,
     alarm: Alarm,
-    /// The last write of each batch that is not durable yet, and when the batch was handed over.
-    writing: VecDeque<(WriteId, Instant)>,
-    /// The oldest of them, and how many samples have found it pending.
-    pending: (WriteId, u32),
+    /// The last write of each batch that is not durable yet, and when the batch was passed to the storage.
+    pending_writes: VecDeque<(WriteId, Instant)>,
+    /// The oldest pending write, and for how many samples it has been pending.
+    oldest_write: (WriteId, u32),
     pub(crate) watchdog: Watchdog,
 }
 
@@ -109,55 +109,54 @@ impl Observer {
     pub(crate) fn new(id: NodeId, metrics: &Registry, shared: Rc<Observed>) -> Self {
         Self {
             shared,
-            signs: None,
+            view_key: None,
             events: 0,
             last_leader: None,
             span: tracing::error_span!(parent: None, "node", id = %id),
             metrics: NodeMetrics::new(metrics),
             next_sample: Duration::ZERO,
             alarm: Alarm::default(),
-            writing: VecDeque::new(),
-            pending: Default::default(),
+            pending_writes: VecDeque::new(),
+            oldest_write: Default::default(),
             watchdog: Watchdog::default(),
         }
     }
 
-    /// The connections may have changed, which the view shows.
+    /// Marks the [`NodeView`] as outdated, because the connections may have changed.
     pub(crate) fn event(&mut self) {
         self.events += 1;
     }
 
-    /// Counts an event of a snapshot.
     pub(crate) fn snapshot(&self, event: SnapshotEvent) {
         self.metrics.snapshot_event(event);
     }
 
-    /// This node has taken a snapshot.
+    /// Counts a snapshot that this node has taken, and records how long writing it took.
     pub(crate) fn snapshot_taken(&self, took: Duration) {
         self.metrics.snapshot_event(SnapshotEvent::Taken);
         self.metrics.node.snapshot_duration.record(took);
     }
 
-    /// These writes are about to be handed to the storage.
+    /// Starts timing writes that are about to be passed to the storage, and counts their bytes.
     pub(crate) fn writing(&mut self, persists: &[Persist], now: Instant) {
         let Some(last) = persists.last() else { return };
-        self.writing.push_back((last.write, now));
+        self.pending_writes.push_back((last.write, now));
         let entries = persists.iter().flat_map(|persist| persist.append.iter());
         let bytes = entries.map(|entry| entry.size_bytes() as u64).sum();
         self.metrics.node.appended_bytes.increment(bytes);
     }
 
     /// Logs a warning when a write has been pending for too long.
-    fn watch_disk(&mut self, now: Instant) {
-        let Some((oldest, since)) = self.writing.front() else {
+    fn warn_about_slow_write(&mut self, now: Instant) {
+        let Some((oldest, since)) = self.pending_writes.front() else {
             return;
         };
-        let (write, samples) = &mut self.pending;
+        let (write, samples) = &mut self.oldest_write;
         if write != oldest {
             (*write, *samples) = (*oldest, 0);
         }
         *samples = samples.saturating_add(1);
-        if *samples == PENDING_MAX {
+        if *samples == SLOW_WRITE_SAMPLES {
             let pending = now.saturating_duration_since(*since);
             tracing::warn!(
                 ?pending,
@@ -166,13 +165,15 @@ impl Observer {
         }
     }
 
-    /// All writes up to `through` have been durable since `since`.
+    /// Records the latency of the writes up to `through`, which became durable at `since`.
     pub(crate) fn written(&mut self, through: WriteId, since: Instant) {
-        let done = self.writing.partition_point(|(write, _)| *write <= through);
-        let Some((_, oldest)) = self.writing.front().copied().filter(|_| done > 0) else {
+        let done = self
+            .pending_writes
+            .partition_point(|(write, _)| *write <= through);
+        let Some((_, oldest)) = self.pending_writes.front().copied().filter(|_| done > 0) else {
             return;
         };
-        self.writing.drain(..done);
+        self.pending_writes.drain(..done);
         let took = since.saturating_duration_since(oldest);
         let writes = u32::try_from(done).unwrap_or(u32::MAX);
         self.metrics.node.write_batch_size.record_size(writes);
@@ -181,12 +182,12 @@ impl Observer {
 }
 
 impl<P: Ports> Group<P> {
-    /// The node's span, to be entered by its handlers.
+    /// Returns the tracing span that the handlers of this node enter.
     pub(crate) fn span(&self) -> Span {
         self.observer.span.clone()
     }
 
-    /// Shows this term and role in the log lines that follow.
+    /// Replaces the span, so that later log lines contain this term and role.
     pub(super) fn renew_span(&mut self, term: Term, role: Role) {
         // This is a new span, because many formatters append a recorded value to the old one. It has no parent, because
         // it would inherit the fields of the current span.
@@ -200,14 +201,14 @@ impl<P: Ports> Group<P> {
         );
     }
 
-    /// Shows what has changed since the last call. Called at the end of every turn, and so at least with every tick.
+    /// Publishes the changes since the last call. It runs at the end of every turn, and so at least once per tick.
     pub(super) fn observe(&mut self) {
         let now = self.view.now.boot;
         self.view.serving.progress = self.ports.applied();
         let (view, raft) = (&self.view, self.view.raft());
         let lagging = (!view.can_serve(view.id)).then(|| view.unapplied_by(view.id));
         self.observer.shared.lagging.set(lagging);
-        let signs = Signs {
+        let view_key = ViewKey {
             phase: std::mem::discriminant(&self.view.life),
             role: raft.map_or(Role::Follower, Raft::role),
             term: raft.map(Raft::term).unwrap_or_default(),
@@ -217,39 +218,40 @@ impl<P: Ports> Group<P> {
             is_leaving: self.leaving.is_wanted(),
             events: self.observer.events,
         };
-        if self.observer.signs != Some(signs) {
-            self.observer.signs = Some(signs);
-            self.observer.shared.show(self.view());
-            self.renew_span(signs.term, signs.role);
-            if signs.leader.is_some() && signs.leader != self.observer.last_leader {
-                self.observer.last_leader = signs.leader;
+        if self.observer.view_key != Some(view_key) {
+            self.observer.view_key = Some(view_key);
+            self.observer.shared.publish(self.view());
+            self.renew_span(view_key.term, view_key.role);
+            if view_key.leader.is_some() && view_key.leader != self.observer.last_leader {
+                self.observer.last_leader = view_key.leader;
                 self.observer.metrics.node.leader_changes.increment(1);
             }
         }
         if now >= self.observer.next_sample {
-            self.observer.next_sample = now + SAMPLE;
+            self.observer.next_sample = now + SAMPLE_INTERVAL;
             self.sample();
-            // This is limited to one request for each sample.
+            // The listener's statistics are requested only once per sample.
             self.ports.start(Task::AskListener);
         }
     }
 
     fn sample(&mut self) {
         let now = self.view.now.instant;
-        self.observer.watch_disk(now);
+        self.observer.warn_about_slow_write(now);
         let folder = self.admissions.folder.as_deref();
-        let where_is = |id| self.view.where_is(id, self.ports.addresses(id));
+        let where_is = |id| self.view.where_is(id, self.ports.local().addresses(id));
         let missing = self.observer.watchdog.check(&self.view, folder, where_is);
         *self.observer.shared.missing_leader.borrow_mut() = missing;
         let status = self.view.raft().map(Raft::status);
         let leading = status.as_ref().filter(|status| status.role == Role::Leader);
         let tolerance = leading.and_then(|status| self.view.tolerance_of(status));
         let peers = self.view.peers.iter().map(|(id, peer)| {
-            let fed = leading.and_then(|status| status.peers.iter().find(|fed| fed.id == *id));
-            let last = leading.map_or(0, |status| status.last.index.0);
-            let lag = fed.map_or(0, |fed| last.saturating_sub(fed.matched.0));
+            let lag = leading.and_then(|status| {
+                let follower = status.peers.iter().find(|follower| follower.id == *id)?;
+                Some(status.last.index.0.saturating_sub(follower.matched.0))
+            });
             let healthy = leading.map(|status| self.view.unhealthy_reason(*id, status).is_none());
-            (*id, peer.link.stats(), lag, healthy)
+            (*id, peer.link.stats(), lag.unwrap_or(0), healthy)
         });
         let peers: Vec<_> = peers.collect();
         let (applied, waiting) = (self.ports.applied().index.0, self.queue.waiting_count());
@@ -324,7 +326,8 @@ impl<P: Ports> Group<P> {
         let members = self.view.member_statuses(core.as_ref());
         let view = self.view();
         let applied = self.ports.applied().index;
-        let commit = core.as_ref().map(|core| core.commit).unwrap_or_default();
+        let index = |field: fn(&Status) -> LogIndex| core.as_ref().map_or(LogIndex::ZERO, field);
+        let commit = index(|core| core.commit);
         NodeStatus {
             id: self.view.id,
             incarnation: self.view.incarnation,
@@ -336,16 +339,10 @@ impl<P: Ports> Group<P> {
             commit,
             applied,
             unapplied: commit.0.saturating_sub(applied.0),
-            durable: core.as_ref().map(|core| core.durable).unwrap_or_default(),
+            durable: index(|core| core.durable),
             last: core.as_ref().map(|core| core.last).unwrap_or_default(),
-            log_start: core
-                .as_ref()
-                .map(|core| core.log_start.index)
-                .unwrap_or_default(),
-            snapshot: core
-                .as_ref()
-                .map(|core| core.snapshot.index)
-                .unwrap_or_default(),
+            log_start: index(|core| core.log_start.index),
+            snapshot: index(|core| core.snapshot.index),
             configuration: view.configuration,
             members,
             tolerance: self.view.tolerance(),

@@ -7,20 +7,20 @@ use std::time::Duration;
 
 use ::metrics::Unit;
 
-/// The most buckets that a histogram has.
-const BUCKETS_MAX: usize = 20;
+/// The maximum number of buckets in a histogram.
+const MAX_BUCKETS: usize = 20;
 
-/// The buckets of one unit.
+/// The bucket limits for one unit: durations or sizes.
 #[derive(Debug, PartialEq, Eq)]
 struct Scale {
-    /// How many buckets there are.
+    /// The number of buckets in use.
     count: usize,
     /// The highest value of each bucket. The last one has no limit.
-    limits: [u64; BUCKETS_MAX],
-    /// For each length in bits, the bucket of the smallest value with this length. The largest one is at most one
-    /// bucket further.
-    by_bits: [u8; 65],
-    /// How many of the stored integers make up one unit.
+    limits: [u64; MAX_BUCKETS],
+    /// For each bit length, the bucket of the smallest value of that length. Larger values of the same length are in
+    /// that bucket or the next one.
+    bucket_by_bits: [u8; 65],
+    /// The divisor that converts a stored integer to the exported unit, such as nanoseconds to seconds.
     per_unit: u64,
 }
 
@@ -60,8 +60,8 @@ impl Scale {
     const fn new(limits: &[u64], per_unit: u64) -> Self {
         let mut scale = Self {
             count: limits.len() + 1,
-            limits: [u64::MAX; BUCKETS_MAX],
-            by_bits: [0; 65],
+            limits: [u64::MAX; MAX_BUCKETS],
+            bucket_by_bits: [0; 65],
             per_unit,
         };
         let mut at = 0;
@@ -75,7 +75,7 @@ impl Scale {
             while scale.limits[bucket] < 1 << (bits - 1) {
                 bucket += 1;
             }
-            scale.by_bits[bits] = bucket as u8;
+            scale.bucket_by_bits[bits] = bucket as u8;
             bits += 1;
         }
         scale
@@ -84,22 +84,22 @@ impl Scale {
     /// The first bucket whose limit is not below the value. A binary search would take three times as long.
     fn bucket(&self, value: u64) -> usize {
         let bits = u64::BITS - value.leading_zeros();
-        let first = usize::from(self.by_bits[bits as usize]);
+        let first = usize::from(self.bucket_by_bits[bits as usize]);
         first + usize::from(self.limits[first] < value)
     }
 }
 
-/// See the [module](self).
+/// The counters of one histogram. Any thread can update them without a lock.
 #[derive(Debug)]
 pub(super) struct Buckets {
     scale: &'static Scale,
     /// The number of values in each bucket.
-    counts: [AtomicU64; BUCKETS_MAX],
+    counts: [AtomicU64; MAX_BUCKETS],
     /// The sum of durations wraps around after 584 years, which Prometheus handles like a restart.
     sum: AtomicU64,
 }
 
-/// The values so far.
+/// The cumulative counts and the sum of a histogram, as Prometheus expects them.
 #[derive(Debug, PartialEq)]
 pub(super) struct Totals {
     /// The limit of each bucket, and how many values are not above it. The last limit is infinite.
@@ -122,7 +122,7 @@ impl Buckets {
 
     pub(super) fn add_duration(&self, duration: Duration) {
         debug_assert_eq!(self.scale, &DURATIONS);
-        // No process runs for 584 years.
+        // 64 bits of nanoseconds are enough for 584 years.
         self.add(duration.as_nanos() as u64);
     }
 
@@ -188,7 +188,7 @@ mod tests {
     }
 
     #[test]
-    fn the_table_finds_the_same_buckets_as_a_search() {
+    fn the_lookup_by_bit_length_agrees_with_a_binary_search() {
         for scale in [&DURATIONS, &SIZES] {
             let limits = &scale.limits[..scale.count - 1];
             let near = limits

@@ -1,4 +1,4 @@
-//! Passes the numbers of a node on to the recorders of the crate `metrics`.
+//! Passes the metrics of a node to the recorders of the crate `metrics`.
 //!
 //! Each version of that crate has a recorder of its own, and an exporter installs only one of them. A node therefore
 //! reports to both versions that exporters use.
@@ -14,7 +14,7 @@ use super::{Kind, Metric};
 const TARGET: &str = "raft_actor::metrics";
 
 /// Defines a handle to the same metric in both recorders.
-macro_rules! handle {
+macro_rules! define_handle {
     ($name:ident, $register:ident, $($update:ident($value:ty)),+) => {
         pub(super) struct $name {
             v0_24: ::metrics::$name,
@@ -40,9 +40,9 @@ macro_rules! handle {
     };
 }
 
-handle!(Counter, counter, increment(u64), absolute(u64));
-handle!(Gauge, gauge, set(f64));
-handle!(Histogram, histogram, record(f64));
+define_handle!(Counter, counter, increment(u64), absolute(u64));
+define_handle!(Gauge, gauge, set(f64));
+define_handle!(Histogram, histogram, record(f64));
 
 /// Passes the description of a metric to the recorders.
 pub(super) fn describe(metric: &Metric) {

@@ -104,7 +104,7 @@ impl Registry {
 
     /// Returns the counter with this name and these labels. It starts at 0 if it is new.
     pub(crate) fn counter(&self, name: &'static str, labels: &Labels) -> Counter {
-        let labels = self.labels(labels);
+        let labels = self.with_node_label(labels);
         let new = AtomicU64::default;
         let count = get_or_create(&mut self.values().counters, name, &labels, new);
         let recorder = recorders::Counter::new(name, &labels);
@@ -116,7 +116,7 @@ impl Registry {
 
     /// Returns the gauge with this name and these labels. It starts at 0 if it is new.
     pub(crate) fn gauge(&self, name: &'static str, labels: &Labels) -> Gauge {
-        let labels = self.labels(labels);
+        let labels = self.with_node_label(labels);
         let new = AtomicU64::default;
         let bits = get_or_create(&mut self.values().gauges, name, &labels, new);
         let recorder = recorders::Gauge::new(name, &labels);
@@ -125,7 +125,7 @@ impl Registry {
 
     /// Returns the histogram with this name and these labels. It is empty if it is new.
     pub(crate) fn histogram(&self, name: &'static str, labels: &Labels) -> Histogram {
-        let labels = self.labels(labels);
+        let labels = self.with_node_label(labels);
         let metric = ALL.iter().find(|metric| metric.name == name);
         let unit = metric.map_or(Unit::Count, |metric| metric.unit);
         let new = || Buckets::new(unit);
@@ -134,19 +134,16 @@ impl Registry {
         Histogram { buckets, recorder }
     }
 
-    /// Removes the counters and gauges that have this label from the text. Recorders keep them.
+    /// Removes the series that have this label from the text. Recorders keep them.
     pub(crate) fn remove(&self, key: &'static str, value: &str) {
         let label = text::labels(&[(key, value.to_owned())]);
         let values = &mut *self.values();
-        for families in [&mut values.counters, &mut values.gauges] {
-            families.retain(|_, family| {
-                family.retain(|labels, _| !labels.split(',').any(|other| other == label));
-                !family.is_empty()
-            });
-        }
+        remove_series(&mut values.counters, &label);
+        remove_series(&mut values.gauges, &label);
+        remove_series(&mut values.histograms, &label);
     }
 
-    fn labels(&self, labels: &Labels) -> Vec<(&'static str, String)> {
+    fn with_node_label(&self, labels: &Labels) -> Vec<(&'static str, String)> {
         let node = [("node", self.0.node.clone())].into_iter();
         let others = labels
             .iter()
@@ -158,6 +155,13 @@ impl Registry {
         // Nothing panics while it holds the lock.
         self.0.values.lock().unwrap_or_else(PoisonError::into_inner)
     }
+}
+
+fn remove_series<T>(families: &mut Families<T>, label: &str) {
+    families.retain(|_, family| {
+        family.retain(|labels, _| !labels.split(',').any(|other| other == label));
+        !family.is_empty()
+    });
 }
 
 /// Returns the value of the series with this name and these labels, and creates it if necessary.

@@ -360,7 +360,7 @@ fn an_address_of_all_interfaces_is_refused_for_nodes() {
 /// The configuration that the error suggests must be valid.
 #[test]
 fn the_error_for_an_unspecified_address_suggests_a_valid_one() {
-    let methods = Words::Methods.own_address("at", "0.0.0.0:7001");
+    let methods = Wording::Methods.own_address("at", "0.0.0.0:7001");
     assert!(
         methods.contains(
             "for example Config::at(\"10.0.0.2:7001\"), and add Config::listen(\"0.0.0.0:7001\")"
@@ -373,17 +373,17 @@ fn the_error_for_an_unspecified_address_suggests_a_valid_one() {
             .validate()
             .is_ok()
     );
-    let flags = Words::Flags.own_address("at", "[::]:7001");
+    let flags = Wording::Flags.own_address("at", "[::]:7001");
     assert!(
         flags.contains("for example --at 10.0.0.2:7001, and add --listen [::]:7001"),
         "{flags}"
     );
-    let listed = Words::Flags.listed_address(NodeId(1), "0.0.0.0:7001");
+    let listed = Wording::Flags.listed_address(NodeId(1), "0.0.0.0:7001");
     assert!(
         listed.contains("for example 10.0.0.2:7001, and start node 1 with --listen 0.0.0.0:7001"),
         "{listed}"
     );
-    let url = Words::Methods.own_address("at", "http://node-1:7001");
+    let url = Wording::Methods.own_address("at", "http://node-1:7001");
     assert_eq!(
         url,
         "the address of this node, \"http://node-1:7001\", is a URL: write node-1:7001"
@@ -394,12 +394,12 @@ fn the_error_for_an_unspecified_address_suggests_a_valid_one() {
 #[test]
 fn messages_name_flags_only_in_programs_with_flags() {
     let address = ([0, 0, 0, 0], 7001).into();
-    let methods = Words::Methods.insecure(address);
+    let methods = Wording::Methods.insecure(address);
     assert!(
         methods.contains("Config::tls") && !methods.contains("--"),
         "{methods}"
     );
-    let flags = Words::Flags.insecure(address);
+    let flags = Wording::Flags.insecure(address);
     assert!(
         flags.contains("--insecure") && !flags.contains("Config"),
         "{flags}"
@@ -418,11 +418,11 @@ fn the_error_for_an_unresolved_own_name_suggests_listening_on_all_interfaces() {
         why: "Name or service not known".into(),
     });
     assert_eq!(
-        Words::Flags.cannot_listen(unknown).to_string(),
+        Wording::Flags.cannot_listen(unknown).to_string(),
         "cannot listen on pod-0.raft:7001: cannot look up the host name pod-0.raft: Name or service not known. If the name is \
          published only after the node has started, as in Kubernetes, add --listen 0.0.0.0:7001"
     );
     let template = || error(LookupError::Address(AddressProblem::Placeholder));
-    let result = Words::Flags.cannot_listen(template()).to_string();
+    let result = Wording::Flags.cannot_listen(template()).to_string();
     assert_eq!(result, template().to_string());
 }

@@ -16,32 +16,27 @@ static USES_PREFIX: AtomicBool = AtomicBool::new(false);
 /// The prefix of the flags of [`PrefixedConfigArgs`](crate::PrefixedConfigArgs).
 pub(crate) const PREFIX: &str = "raft-";
 
-/// How messages name settings.
+/// Whether messages name a setting by its method or by its flag.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Words {
+pub(crate) enum Wording {
     Methods,
     Flags,
 }
 
-impl Words {
-    /// Returns how messages of this program must name settings.
-    pub(crate) fn of_program() -> Self {
+impl Wording {
+    /// Returns the wording for this process.
+    pub(crate) fn current() -> Self {
         match USES_FLAGS.load(Ordering::Relaxed) {
             true => Self::Flags,
             false => Self::Methods,
         }
     }
 
-    /// Makes all later messages name flags.
+    /// Makes all later messages name flags, with [`PREFIX`] if `is_prefixed` has ever been true.
     #[cfg(feature = "cli")]
-    pub(crate) fn use_flags() {
+    pub(crate) fn use_flags(is_prefixed: bool) {
         USES_FLAGS.store(true, Ordering::Relaxed);
-    }
-
-    /// Makes the flags in all later messages begin with [`PREFIX`].
-    #[cfg(feature = "cli")]
-    pub(crate) fn use_prefixed_flags() {
-        USES_PREFIX.store(true, Ordering::Relaxed);
+        USES_PREFIX.fetch_or(is_prefixed, Ordering::Relaxed);
     }
 
     /// The prefix of this program's flags, which can be empty.
@@ -72,7 +67,7 @@ impl Words {
         self.assignment("listen", &format!("{ip}:{}", port(address)))
     }
 
-    /// Why `address` cannot be the address of this node in `setting`, and what to write instead.
+    /// Explains why `address` cannot be the address of this node in `setting`, and what to write instead.
     pub(super) fn own_address(self, setting: &str, address: &str) -> String {
         let subject = match setting {
             "at" => "address of this node",
@@ -91,7 +86,7 @@ impl Words {
         )
     }
 
-    /// Why node `id` cannot be listed at `address`, and what to write instead.
+    /// Explains why node `id` cannot be listed at `address`, and what to write instead.
     pub(super) fn listed_address(self, id: raft_core::NodeId, address: &str) -> String {
         let problem = AddressProblem::of(address).unwrap_or(AddressProblem::Form);
         let text = format!("the address of node {id}, {address:?}, {problem}");
@@ -105,7 +100,7 @@ impl Words {
         )
     }
 
-    /// Why a node does not listen on `address` without TLS, and what to do.
+    /// Explains why a node does not listen on `address` without TLS, and what to do.
     pub(crate) fn insecure(self, address: SocketAddr) -> String {
         let prefix = Self::flag_prefix();
         let (tls, insecure) = match self {
@@ -121,7 +116,7 @@ impl Words {
         )
     }
 
-    /// Adds what to do to the error of a node that cannot listen because it cannot look up its own name yet.
+    /// Adds advice to `error` if the node cannot listen because its own host name does not resolve yet.
     pub(crate) fn cannot_listen(self, error: ListenError) -> ListenError {
         let ListenError::Bind { address, source } = error else {
             return error;
