@@ -81,6 +81,7 @@ pub fn restored<T: DeserializeOwned>(from: &mut dyn io::Read) -> io::Result<T> {
     crate::read_snapshot(from)
 }
 
+#[doc(hidden)]
 impl Config {
     /// The old name of [`current_thread`](Self::current_thread).
     #[deprecated(note = "use `current_thread`")]

@@ -96,14 +96,8 @@ pub use config::check::{ConfigError, SettingValue};
 #[doc(hidden)]
 pub use config::step::Step;
 pub use config::{Config, SnapshotPolicy};
-#[cfg(feature = "cli")]
-#[allow(deprecated)]
-pub use deprecated::Origin;
-#[allow(deprecated)]
-pub use deprecated::{
-    Amount, At, Birth, Capture, Changed, Ended, Logged, Progress, ReadObstacle, Snapshots,
-    Subscribed, Tolerance, Why, capture, restored,
-};
+#[doc(hidden)]
+pub use deprecated::*;
 pub use error::join::JoinError;
 pub use error::{
     CodecError, MembershipError, NodeFailure, ProposeError, ReadError, ReadTimeoutReason,
@@ -122,6 +116,9 @@ pub use machine::{
     read_snapshot, write_snapshot,
 };
 pub use membership::tolerance::{FailureTolerance, UnhealthyReason};
+pub use message::change::{
+    ChangeMembership, GetMembers, Leave, MembershipChanged, TransferLeadership,
+};
 pub use message::health::{GetHealth, Health, NotReady};
 pub use message::status::{
     MemberRole, MemberStatus, Members, NodeStatus, Phase, ReplicationProgress,
@@ -129,11 +126,10 @@ pub use message::status::{
 pub use message::warnings::{GetHealthWarnings, HealthWarning};
 pub use message::watch::{NodeView, StatusChanged, Watch, WatchStatus};
 pub use message::{
-    Cancel, Cancellation, ChangeMembership, CloseSession, Committed, Compacted, Consistency,
-    Delivered, DeliveredBatch, ForgetCursor, GetMembers, GetStatus, Invite, Leave,
-    MembershipChanged, OpenSession, Propose, ProposeBatch, Read, ReadIndex, ReadValue, Resolve,
-    Shutdown, SnapshotReader, Subscribe, Subscriber, Subscription, SubscriptionEnd, TakeSnapshot,
-    TransferLeadership, WaitForEnd,
+    Cancel, Cancellation, CloseSession, Committed, Compacted, Consistency, Delivered,
+    DeliveredBatch, ForgetCursor, GetStatus, Invite, OpenSession, Propose, ProposeBatch, Read,
+    ReadIndex, ReadValue, Resolve, Shutdown, SnapshotReader, Subscribe, Subscriber, Subscription,
+    SubscriptionEnd, TakeSnapshot, WaitForEnd,
 };
 pub use raft_core::membership::{ChangeError, Configuration, Member};
 pub use raft_core::{

@@ -26,10 +26,10 @@ use crate::node::{LeaveAndTell, Node, QueueRead};
 use crate::proposals::queue::{ProposalQueue, ProposalsQueued, QueuedReply};
 use crate::reads::Reading;
 use crate::{
-    AllowUpgrade, Cancel, ChangeMembership, CloseSession, Committed, ForgetCursor, GetMembers,
-    GetStatus, GetVersions, Invite, Leave, MembershipError, NodeFailure, NodeStatus, OpenSession,
-    Phase, Propose, ProposeBatch, ProposeError, Read, ReadIndex, Resolve, Shutdown, SnapshotError,
-    Subscribe, SubscribeError, TakeSnapshot, TransferLeadership, VersionStatus, WaitForEnd,
+    AllowUpgrade, Cancel, CloseSession, Committed, ForgetCursor, GetStatus, GetVersions, Invite,
+    Leave, MembershipError, NodeFailure, NodeStatus, OpenSession, Phase, Propose, ProposeBatch,
+    ProposeError, Read, ReadIndex, Resolve, Shutdown, SnapshotError, Subscribe, SubscribeError,
+    TakeSnapshot, VersionStatus, WaitForEnd,
 };
 
 /// How often it checks whether the node's actor is alive.
@@ -126,40 +126,48 @@ impl Handler<Propose> for RaftActor {
     }
 }
 
-impl Handler<ProposeBatch> for RaftActor {
-    type Result = DeferredReply<Vec<Result<Committed, ProposeError>>>;
+/// Implements the handlers of messages that become proposals. A row has the message and its method of the queue.
+macro_rules! proposals {
+    ($($message:ty => $method:ident;)*) => {$(
+        impl Handler<$message> for RaftActor {
+            type Result = DeferredReply<<$message as Message>::Result>;
 
-    fn handle(&mut self, message: ProposeBatch, _: &mut Self::Context) -> Self::Result {
-        let reply = self.queue.propose_batch(message, Instant::now);
-        entered(self, reply)
-    }
+            fn handle(&mut self, message: $message, _: &mut Self::Context) -> Self::Result {
+                let reply = self.queue.$method(message, Instant::now);
+                entered(self, reply)
+            }
+        }
+    )*};
 }
 
-impl Handler<OpenSession> for RaftActor {
-    type Result = DeferredReply<<OpenSession as Message>::Result>;
-
-    fn handle(&mut self, message: OpenSession, _: &mut Self::Context) -> Self::Result {
-        let reply = self.queue.open_session(message, Instant::now);
-        entered(self, reply)
-    }
+proposals! {
+    ProposeBatch => propose_batch;
+    OpenSession => open_session;
+    CloseSession => close_session;
+    Cancel => cancel;
 }
 
-impl Handler<CloseSession> for RaftActor {
-    type Result = DeferredReply<<CloseSession as Message>::Result>;
+/// Implements the handlers of messages that another actor answers. A row has the message, the field with that actor's
+/// address, and the response if that actor has stopped.
+macro_rules! forward {
+    ($($message:ty => $actor:ident, $fallback:expr;)*) => {$(
+        impl Handler<$message> for RaftActor {
+            type Result = ResponseFuture<<$message as Message>::Result>;
 
-    fn handle(&mut self, message: CloseSession, _: &mut Self::Context) -> Self::Result {
-        let reply = self.queue.close_session(message, Instant::now);
-        entered(self, reply)
-    }
+            fn handle(&mut self, message: $message, _: &mut Self::Context) -> Self::Result {
+                let sent = self.$actor.send(message);
+                Box::pin(async move { sent.await.unwrap_or($fallback) })
+            }
+        }
+    )*};
 }
+pub(crate) use forward;
 
-impl Handler<Cancel> for RaftActor {
-    type Result = DeferredReply<<Cancel as Message>::Result>;
-
-    fn handle(&mut self, message: Cancel, _: &mut Self::Context) -> Self::Result {
-        let reply = self.queue.cancel(message, Instant::now);
-        entered(self, reply)
-    }
+forward! {
+    TakeSnapshot => node, Err(SnapshotError::NodeEnded);
+    Invite => node, Err(MembershipError::NodeEnded);
+    Subscribe => delivery, Err(SubscribeError::NodeEnded);
+    ForgetCursor => delivery, Err(SubscribeError::NodeEnded);
 }
 
 impl<S: 'static, R: Send + 'static> Handler<Read<S, R>> for RaftActor {
@@ -186,42 +194,6 @@ impl Handler<Resolve> for RaftActor {
     fn handle(&mut self, message: Resolve, _: &mut Self::Context) -> Self::Result {
         let reply = self.reading.resolve(message, Instant::now());
         asked(self, reply)
-    }
-}
-
-impl Handler<TakeSnapshot> for RaftActor {
-    type Result = ResponseFuture<<TakeSnapshot as Message>::Result>;
-
-    fn handle(&mut self, message: TakeSnapshot, _: &mut Self::Context) -> Self::Result {
-        let sent = self.node.send(message);
-        Box::pin(async move { sent.await.unwrap_or(Err(SnapshotError::NodeEnded)) })
-    }
-}
-
-impl Handler<TransferLeadership> for RaftActor {
-    type Result = ResponseFuture<<TransferLeadership as Message>::Result>;
-
-    fn handle(&mut self, message: TransferLeadership, _: &mut Self::Context) -> Self::Result {
-        let sent = self.node.send(message);
-        Box::pin(async move { sent.await.unwrap_or(Err(MembershipError::NodeEnded)) })
-    }
-}
-
-impl Handler<ChangeMembership> for RaftActor {
-    type Result = ResponseFuture<<ChangeMembership as Message>::Result>;
-
-    fn handle(&mut self, message: ChangeMembership, _: &mut Self::Context) -> Self::Result {
-        let sent = self.node.send(message);
-        Box::pin(async move { sent.await.unwrap_or(Err(MembershipError::NodeEnded)) })
-    }
-}
-
-impl Handler<Invite> for RaftActor {
-    type Result = ResponseFuture<<Invite as Message>::Result>;
-
-    fn handle(&mut self, message: Invite, _: &mut Self::Context) -> Self::Result {
-        let sent = self.node.send(message);
-        Box::pin(async move { sent.await.unwrap_or(Err(MembershipError::NodeEnded)) })
     }
 }
 
@@ -266,33 +238,6 @@ impl Handler<LeaveAndTell> for RaftActor {
                 unconfirmed.reopen();
             }
         });
-    }
-}
-
-impl Handler<GetMembers> for RaftActor {
-    type Result = ResponseFuture<<GetMembers as Message>::Result>;
-
-    fn handle(&mut self, message: GetMembers, _: &mut Self::Context) -> Self::Result {
-        let sent = self.node.send(message);
-        Box::pin(async move { sent.await.unwrap_or(Err(MembershipError::NodeEnded)) })
-    }
-}
-
-impl Handler<ForgetCursor> for RaftActor {
-    type Result = ResponseFuture<<ForgetCursor as Message>::Result>;
-
-    fn handle(&mut self, message: ForgetCursor, _: &mut Self::Context) -> Self::Result {
-        let sent = self.delivery.send(message);
-        Box::pin(async move { sent.await.unwrap_or(Err(SubscribeError::NodeEnded)) })
-    }
-}
-
-impl Handler<Subscribe> for RaftActor {
-    type Result = ResponseFuture<<Subscribe as Message>::Result>;
-
-    fn handle(&mut self, message: Subscribe, _: &mut Self::Context) -> Self::Result {
-        let sent = self.delivery.send(message);
-        Box::pin(async move { sent.await.unwrap_or(Err(SubscribeError::NodeEnded)) })
     }
 }
 

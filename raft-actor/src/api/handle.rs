@@ -10,11 +10,9 @@
 mod adding;
 mod channels;
 mod events;
-mod members;
 mod session;
 mod system;
 mod typed;
-mod versions;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -22,7 +20,7 @@ use std::time::Duration;
 use actix::Addr;
 use bytes::Bytes;
 use raft_core::{LogId, LogIndex};
-use tokio::sync::watch;
+use tokio::sync::{oneshot, watch};
 
 pub use channels::{CommandReceiver, CommandSender};
 pub use events::{Event, Events, Position};
@@ -35,12 +33,14 @@ use crate::api::unconfirmed::{GetUnconfirmed, Unconfirmed};
 use crate::machine::{Known, codec};
 use crate::message::Naming;
 use crate::metrics::Registry;
+use crate::node::LeaveAndTell;
 use crate::{
-    BytesStateMachine, Cancel, Cancellation, CloseSession, CodecError, Committed, Config,
-    Consistency, ForgetCursor, GetHealth, GetStatus, Health, NodeFailure, NodeStatus, NodeView,
-    OpenSession, ProposalId, Propose, ProposeBatch, ProposeError, RaftActor, Read, ReadError,
-    ReadIndex, ReadValue, Resolve, SessionId, SnapshotError, StartError, StateMachine,
-    SubscribeError, TakeSnapshot, UnknownCause, Watch,
+    AllowUpgrade, BytesStateMachine, Cancel, Cancellation, CloseSession, CodecError, Committed,
+    Config, Consistency, ForgetCursor, GetHealth, GetStatus, GetVersions, Health, MembershipError,
+    NodeFailure, NodeStatus, NodeView, OpenSession, ProposalId, Propose, ProposeBatch,
+    ProposeError, RaftActor, Read, ReadError, ReadIndex, ReadValue, Resolve, SessionId,
+    SnapshotError, StartError, StateMachine, SubscribeError, TakeSnapshot, UnknownCause,
+    VersionStatus, Watch,
 };
 
 /// The pause before a request is repeated that was refused temporarily.
@@ -534,6 +534,51 @@ impl Raft {
         let cause = UnknownCause::NodeEnded;
         let sent = send(self.addr()).await;
         sent.map_err(|_| ProposeError::Unknown { cause, id })
+    }
+
+    /// Removes this node from the cluster permanently and stops it; see [`Leave`](crate::Leave).
+    ///
+    /// # Errors
+    /// [`MembershipError`]. The node has stopped after [`MembershipError::Failed`] and [`MembershipError::NodeEnded`].
+    /// After any other error, it continues as before, and you can repeat the request.
+    pub async fn leave(&self) -> Result<(), MembershipError> {
+        // The response has its own channel, because the actix system ends with the node, possibly before it delivers
+        // the response of an actor.
+        let (teller, told) = oneshot::channel();
+        self.addr().do_send(LeaveAndTell(teller));
+        let left = told.await.unwrap_or(Err(MembershipError::NodeEnded));
+        left.inspect_err(|error| self.unconfirmed.reopen_after(error))
+    }
+
+    /// Returns the versions of the state machine and of the library that the cluster uses, and which members prevent a
+    /// switch to newer ones; see [`GetVersions`].
+    ///
+    /// ```
+    /// # use raft_actor::{Config, MemoryDisk, Raft};
+    /// # futures_executor::block_on(async {
+    /// # let raft = Raft::lead(Config::at("127.0.0.1:27382").memory(MemoryDisk::new())).await?;
+    /// let versions = raft.versions().await?;
+    /// if versions.machine >= 2 {
+    ///     // Commands of version 2 may be proposed.
+    /// }
+    /// # raft.shutdown().await?;
+    /// # anyhow::Ok(())
+    /// # }).unwrap();
+    /// ```
+    ///
+    /// # Errors
+    /// [`NodeEnded`] after a shutdown.
+    pub async fn versions(&self) -> Result<VersionStatus, NodeEnded> {
+        self.addr().send(GetVersions).await.map_err(|_| NodeEnded)
+    }
+
+    /// Allows this node to switch the cluster to newer versions while it is the leader. This is needed only if
+    /// [`Config::automatic_upgrade`](crate::Config::automatic_upgrade) is off; see [`AllowUpgrade`].
+    ///
+    /// # Errors
+    /// [`NodeEnded`] after a shutdown.
+    pub async fn allow_upgrade(&self) -> Result<(), NodeEnded> {
+        self.addr().send(AllowUpgrade).await.map_err(|_| NodeEnded)
     }
 }
 

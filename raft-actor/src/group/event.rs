@@ -1,5 +1,7 @@
 //! Everything that can happen to a [`Group`](crate::group::Group).
 
+use std::time::Duration;
+
 use actix::Message;
 use raft_core::{Entry, NodeId, ReadFailure, RequestId, SnapshotMeta};
 use raft_net::{
@@ -11,12 +13,9 @@ use crate::delivery::FromDelivery;
 use crate::group::ports::AfterRecord;
 use crate::membership::joining::{Invitation, JoinRequest};
 use crate::membership::leaving::Left;
-use crate::membership::requests::Requester;
+use crate::membership::requests::{Op, Requester};
 use crate::message::reply::Reply;
-use crate::{
-    ChangeMembership, Invite, Leave, MembershipError, NodeFailure, ProposeError, SessionId,
-    SnapshotError,
-};
+use crate::{Invite, Leave, MembershipError, NodeFailure, ProposeError, SessionId, SnapshotError};
 
 /// See the [module](self).
 #[derive(Message)]
@@ -48,7 +47,7 @@ pub(crate) enum Event {
     SnapshotWritten {
         meta: SnapshotMeta,
         result: Result<SnapshotInfo, String>,
-        took: std::time::Duration,
+        took: Duration,
     },
 
     // From the thread that applies commands.
@@ -64,9 +63,8 @@ pub(crate) enum Event {
     ReadsGathered,
     AllowUpgrade,
     TakeSnapshot(Reply<Result<raft_core::LogId, SnapshotError>>),
-    ChangeMembership(ChangeMembership, Requester),
-    TransferLeadership(Option<NodeId>, Requester),
-    GetMembers(Requester),
+    /// A request that the leader must answer within this time.
+    LeaderRequest(Op, Duration, Requester),
     Invite(Invite, Reply<Result<NodeId, MembershipError>>),
     Leave(Leave, Reply<Left>),
     Shutdown(Reply<Result<(), NodeFailure>>),

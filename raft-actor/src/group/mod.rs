@@ -18,7 +18,6 @@
 //!   a peer, or from a peer that has lost acknowledged entries, never reach it (`disk_loss`).
 //! - Everything that is logged while an event is handled is in the tracing span of the node.
 
-mod admission;
 pub(crate) mod clock;
 mod connections;
 pub(crate) mod disk_loss;
@@ -26,7 +25,6 @@ pub(crate) mod effects;
 pub(crate) mod event;
 pub(crate) mod leaderless;
 pub(crate) mod lifecycle;
-mod membership;
 pub(crate) mod observer;
 pub(crate) mod only_voter;
 pub(crate) mod ports;
@@ -54,8 +52,7 @@ use crate::group::turn::Turn;
 use crate::membership::changes::Changes;
 use crate::membership::joining::{Admissions, Invitations, Search};
 use crate::membership::leaving::Leaving;
-use crate::membership::requests::{Op, Requests};
-use crate::message::change::TIMEOUT;
+use crate::membership::requests::Requests;
 use crate::proposals::queue::ProposalQueue;
 use crate::proposals::router::ProposalRouter;
 use crate::reads::PendingReads;
@@ -119,7 +116,7 @@ impl<P: Ports> Group<P> {
                 let arrived = false;
                 self.step(Input::SnapshotSent { to, arrived });
             }
-            Event::Visit(visit) => self.visited(visit),
+            Event::Visit(inquiry) => self.handle_inquiry(inquiry),
             // `handle` has already processed the result of the write.
             Event::DiskProgress => {}
             Event::EntriesRead { request, result } => {
@@ -148,15 +145,7 @@ impl<P: Ports> Group<P> {
             Event::ReadsGathered => self.confirm_reads(),
             Event::AllowUpgrade => self.upgrade.allow(),
             Event::TakeSnapshot(answer) => self.take_snapshot(answer),
-            Event::ChangeMembership(message, requester) => {
-                let timeout = message.timeout.unwrap_or(TIMEOUT);
-                let (steps, forced) = (message.steps, message.forced);
-                self.ask_leader(Op::Change { steps, forced }, timeout, requester);
-            }
-            Event::TransferLeadership(to, requester) => {
-                self.ask_leader(Op::Transfer { to }, TIMEOUT, requester);
-            }
-            Event::GetMembers(requester) => self.ask_leader(Op::Members, TIMEOUT, requester),
+            Event::LeaderRequest(op, timeout, requester) => self.ask_leader(op, timeout, requester),
             Event::Invite(invite, answer) => self.invite(invite, answer),
             Event::Leave(message, answer) => self.leave(&message, answer),
             Event::Shutdown(answer) => {
@@ -173,7 +162,7 @@ impl<P: Ports> Group<P> {
                 request,
                 shown,
                 found,
-            } => self.reached(request, shown, found),
+            } => self.admit_if_reached(request, shown, found),
             Event::NodesFound(nodes) => self.nodes_found(nodes),
             Event::Invited {
                 address,

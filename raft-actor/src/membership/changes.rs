@@ -12,60 +12,91 @@
 //!   promotes learners.
 
 mod begin;
-mod healthy;
-mod request;
 
 use std::collections::VecDeque;
 use std::time::{Duration, Instant};
 
 use raft_core::membership::{Configuration, MemberChange};
-use raft_core::{Input, LogIndex, NodeId, Raft, Rejection, Term};
+use raft_core::{Incarnation, LogIndex, NodeId, Raft, Role, Term};
 use raft_net::PeerCertificate;
 
-use self::begin::{Begin, about_members, begin_change, begin_transfer};
-pub(crate) use self::request::{Origin, Plan, Undone, Wanted};
 use crate::config::step::Step;
+use crate::group::Group;
+use crate::group::ports::Ports;
 use crate::membership::joining::JoinRequest;
 use crate::membership::requests::Done;
 use crate::metrics::ChangeOutcome;
-use crate::proposals::Proposed;
 use crate::view::GroupView;
-use crate::view::Link;
 use crate::{MembershipChanged, MembershipError};
 
 /// The most requests that wait.
 const QUEUE_MAX: usize = 64;
 
 /// How long a request waits if it is not repeated. Nodes repeat theirs every two seconds.
-pub(crate) const PATIENCE: Duration = Duration::from_secs(10);
+pub(crate) const QUEUE_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// The origin of a change or a transfer, which receives the result.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Origin {
+    /// A request of this node, by its number.
+    Own(u64),
+    /// A request that a peer has sent, by the peer's number for it.
+    Peer { node: NodeId, request: u64 },
+    /// A node that joins, by its data folder.
+    Joiner(Incarnation),
+    /// The leader itself. The text completes "could not ..." in the log.
+    Upkeep(&'static str),
+}
+
+/// What the leader is asked to do. The steps of a change are checked or computed when it begins: then the node leads,
+/// and its configuration is committed and not joint.
+pub(crate) enum Goal {
+    /// Make these steps, provided that they concern members. If `forced`, even if too few healthy voters remain.
+    Change {
+        steps: Vec<MemberChange>,
+        forced: bool,
+    },
+    /// Make these steps of the leader itself, which need not be checked.
+    Upkeep(Vec<MemberChange>),
+    /// Add a node that joins, which has presented this certificate.
+    Admit(JoinRequest, Option<PeerCertificate>),
+    /// Transfer the leadership to this node, or to the most suitable voter.
+    Transfer { to: Option<NodeId> },
+}
+
+/// Why a request has not succeeded.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum RequestFailure {
+    /// This node does not lead, and has done nothing.
+    NotLeader,
+    /// This node has stopped leading. The change may still be committed.
+    Deposed,
+    /// The request failed, and is not tried again.
+    Error(MembershipError),
+}
+
+impl From<MembershipError> for RequestFailure {
+    fn from(error: MembershipError) -> Self {
+        Self::Error(error)
+    }
+}
 
 /// See the [module](self).
 #[derive(Default)]
 pub(crate) struct Changes {
     /// The requests that have not begun.
     queue: VecDeque<Pending>,
-    /// What the protocol was asked last, for the first request of the queue.
-    attempt: Option<Attempt>,
     under_way: Option<UnderWay>,
-    /// The result of the last transfer, which the end of the turn handles.
-    handed_over: Option<HandedOver>,
-    /// The requests that have ended, until their results are returned.
-    ended: VecDeque<EndedChange>,
+    /// The target of a transfer that has ended in this turn, and whether this node is still the leader.
+    ended_transfer: Option<(NodeId, bool)>,
+    /// The requests that have ended, until the end of the turn reports their results.
+    pub(super) ended: VecDeque<(Origin, RequestKind, Result<Done, RequestFailure>)>,
 }
 
-/// What the group has to do next.
-pub(crate) enum ChangeAction {
-    /// Pass this to the protocol, and its answer to [`Changes::answered`].
-    Step(Input),
-    Tell(EndedChange),
-}
-
-/// A request has ended.
-pub(crate) struct EndedChange {
-    pub(crate) origin: Origin,
-    pub(crate) result: Result<Done, Undone>,
-    /// The outcome for the metrics. `None` for a transfer, or if this node did not lead.
-    pub(crate) outcome: Option<ChangeOutcome>,
+/// The metrics count membership changes, but not transfers.
+pub(super) enum RequestKind {
+    Change,
+    Transfer,
 }
 
 /// A change or a transfer that has not begun.
@@ -79,24 +110,7 @@ struct Pending {
     steps_down: bool,
 }
 
-enum Goal {
-    Change { plan: Plan, forced: bool },
-    Transfer { to: Option<NodeId> },
-}
-
-enum Attempt {
-    /// To transfer the leadership, on request.
-    Transfer,
-    /// To transfer it, because the change removes this leader's vote.
-    MakeWay,
-    /// To make a learner a voter, because the only voter leaves.
-    Replace,
-    /// To note that a learner is wanted as a voter. The configuration remains as it is.
-    Note(Configuration),
-    /// To make the change.
-    Change { removes: bool },
-}
-
+#[derive(Clone, Copy)]
 enum UnderWay {
     /// The entry is in this leader's log.
     Change {
@@ -110,40 +124,48 @@ enum UnderWay {
     MakeWay,
 }
 
-#[derive(Clone, Copy)]
-struct HandedOver {
-    to: NodeId,
-    still_leads: bool,
-}
-
-impl UnderWay {
-    fn origin(&self) -> Option<Origin> {
-        match self {
-            Self::Change { origin, .. } | Self::Transfer { origin } => Some(*origin),
-            Self::MakeWay => None,
+impl<P: Ports> Group<P> {
+    /// Reports the requests that have ended, and begins queued ones until one has to wait.
+    pub(super) fn continue_changes(&mut self) {
+        if !self.changes.settle(&self.view) {
+            return;
         }
+        loop {
+            while let Some((origin, kind, result)) = self.changes.ended.pop_front() {
+                if let (RequestKind::Change, Some(outcome)) = (kind, outcome_of(&result)) {
+                    self.observer.metrics.membership_changed(outcome);
+                }
+                self.report_result(origin, result);
+            }
+            if !self.begin_first_request() {
+                return;
+            }
+        }
+    }
+
+    /// A transfer has ended: the other node leads, or this one still does.
+    pub(crate) fn transfer_ended(&mut self, to: NodeId) {
+        let raft = self.view.raft();
+        let still_leads = raft.is_some_and(|raft| raft.role() == Role::Leader);
+        if still_leads {
+            tracing::info!(%to, "node {to} did not take over the leadership");
+        } else {
+            tracing::info!(%to, "transferred the leadership to node {to}");
+        }
+        self.changes.ended_transfer = Some((to, still_leads));
     }
 }
 
 impl Changes {
-    /// Changes the membership, if this node leads.
-    pub(crate) fn change<L>(&mut self, wanted: Wanted, view: &GroupView<L>) {
-        let Wanted {
-            origin,
-            plan,
-            forced,
-            deadline,
-        } = wanted;
-        self.enqueue(origin, deadline, Goal::Change { plan, forced }, view);
-    }
-
-    /// Transfers the leadership, if this node leads.
-    pub(crate) fn transfer<L>(&mut self, origin: Origin, to: Option<NodeId>, view: &GroupView<L>) {
-        let deadline = view.now.instant + PATIENCE;
-        self.enqueue(origin, deadline, Goal::Transfer { to }, view);
-    }
-
-    fn enqueue<L>(&mut self, origin: Origin, deadline: Instant, goal: Goal, view: &GroupView<L>) {
+    /// Queues a request if this node is the leader. It fails unless it begins within `timeout`.
+    pub(crate) fn enqueue<L>(
+        &mut self,
+        origin: Origin,
+        goal: Goal,
+        timeout: Duration,
+        view: &GroupView<L>,
+    ) {
+        let deadline = view.now.instant + timeout;
         let pending = Pending {
             origin,
             since: view.now.instant,
@@ -152,48 +174,49 @@ impl Changes {
             steps_down: false,
         };
         if !view.leads() {
-            self.end_one(pending, Err(Undone::NotLeader));
+            self.end_one(pending, Err(RequestFailure::NotLeader));
         } else if self.has(origin, deadline) {
             // The result goes to the origin of the request that is already here, which is the same.
         } else if self.queue.len() >= QUEUE_MAX {
-            self.end_one(pending, Err(Undone::Error(MembershipError::Busy)));
+            self.end_one(pending, Err(MembershipError::Busy.into()));
         } else {
             self.queue.push_back(pending);
         }
     }
 
-    /// Whether the same request is already here. If it waits, its deadline is now at least `deadline`.
+    /// Whether the same request is already queued or in progress. If queued, it now waits at least until `deadline`.
     fn has(&mut self, origin: Origin, deadline: Instant) -> bool {
-        if !origin.repeats() {
-            return false;
+        if !matches!(origin, Origin::Own(_) | Origin::Peer { .. }) {
+            return false; // Only nodes repeat their requests.
         }
         let mut queue = self.queue.iter_mut();
         if let Some(pending) = queue.find(|pending| pending.origin == origin) {
             pending.deadline = pending.deadline.max(deadline);
             return true;
         }
-        self.under_way.as_ref().and_then(UnderWay::origin) == Some(origin)
+        match self.under_way {
+            Some(UnderWay::Change { origin: other, .. } | UnderWay::Transfer { origin: other }) => {
+                other == origin
+            }
+            Some(UnderWay::MakeWay) | None => false,
+        }
     }
 
-    /// Forgets everything.
+    /// Discards all requests, because the node is stopping.
     pub(crate) fn end(&mut self) {
         *self = Self::default();
     }
 
-    /// A transfer to `to` has ended.
-    pub(crate) fn transfer_ended(&mut self, to: NodeId, still_leads: bool) {
-        self.handed_over = Some(HandedOver { to, still_leads });
-    }
-
-    /// Ends requests that have succeeded, failed or timed out. Call it at the end of each turn, and then
-    /// [`next`](Self::next) until it returns `None`. Returns `false` if there is nothing to do.
-    pub(crate) fn settle<L>(&mut self, view: &GroupView<L>) -> bool {
-        let handed_over = self.handed_over.take();
+    /// Ends the requests that have succeeded, failed or timed out. Returns `false` if there are no requests at all.
+    pub(super) fn settle<L>(&mut self, view: &GroupView<L>) -> bool {
+        let ended_transfer = self.ended_transfer.take();
         if self.queue.is_empty() && self.under_way.is_none() {
             return !self.ended.is_empty();
         }
-        if let Some(raft) = view.raft() {
-            self.settle_under_way(handed_over, raft, view);
+        if let (Some(under_way), Some(raft)) = (self.under_way, view.raft())
+            && self.try_finish(under_way, ended_transfer, raft, view)
+        {
+            self.under_way = None;
         }
         let (now, leads) = (view.now.instant, view.leads());
         if leads && self.under_way.is_some() {
@@ -201,11 +224,11 @@ impl Changes {
         }
         for pending in std::mem::take(&mut self.queue) {
             if !leads {
-                self.end_one(pending, Err(Undone::NotLeader));
+                self.end_one(pending, Err(RequestFailure::NotLeader));
             } else if pending.deadline <= now {
                 let waited = now.saturating_duration_since(pending.since);
                 let error = MembershipError::TimedOut { waited };
-                self.end_one(pending, Err(Undone::Error(error)));
+                self.end_one(pending, Err(RequestFailure::Error(error)));
             } else {
                 self.queue.push_back(pending);
             }
@@ -213,205 +236,86 @@ impl Changes {
         true
     }
 
-    fn settle_under_way<L>(
+    /// Ends the change or transfer in progress if its result is known, and returns whether it is.
+    fn try_finish<L>(
         &mut self,
-        handed_over: Option<HandedOver>,
+        under_way: UnderWay,
+        ended_transfer: Option<(NodeId, bool)>,
         raft: &Raft,
         view: &GroupView<L>,
-    ) {
-        match self.under_way.take() {
-            None => {}
-            Some(UnderWay::Change {
+    ) -> bool {
+        let leads = raft.role() == Role::Leader;
+        match under_way {
+            UnderWay::Change {
                 origin,
                 first,
                 term,
-            }) => {
-                // Only the leader of a term appends in it, and it truncates nothing. So what is committed there is what
-                // it appended.
-                let ours = raft.term() == term;
+            } => {
+                // Only the leader of a term appends entries in it, and it truncates nothing. So in the same term, the
+                // committed entry at this index is this change.
+                let is_same_term = raft.term() == term;
                 let configuration = raft.committed_configuration();
-                if ours && raft.commit() >= first && !configuration.is_joint() {
-                    let changed = changed(Some(first), configuration, raft);
+                let result = if is_same_term && raft.commit() >= first && !configuration.is_joint()
+                {
                     tracing::debug!(at = first.0, "the membership is committed: {configuration}");
-                    self.change_ended(origin, Ok(changed));
-                } else if !ours || view.leading().is_none() {
-                    self.change_ended(origin, Err(Undone::Deposed));
+                    Ok(Done::Changed(changed(Some(first), configuration, raft)))
+                } else if is_same_term && leads {
+                    return false;
                 } else {
-                    self.under_way = Some(UnderWay::Change {
-                        origin,
-                        first,
-                        term,
-                    });
-                }
+                    Err(RequestFailure::Deposed)
+                };
+                self.ended.push_back((origin, RequestKind::Change, result));
             }
-            Some(UnderWay::Transfer { origin }) => match handed_over {
-                // The request is repeated to the next leader, which knows whether it is the requested one.
-                Some(HandedOver {
-                    still_leads: false, ..
-                }) => self.transfer_done(origin, Err(Undone::Deposed)),
-                Some(HandedOver { to, .. }) => {
-                    let error = MembershipError::NotTransferred { to };
-                    self.transfer_done(origin, Err(Undone::Error(error)));
-                }
-                None if view.leading().is_none() => {
-                    self.transfer_done(origin, Err(Undone::NotLeader))
-                }
-                None => self.under_way = Some(UnderWay::Transfer { origin }),
-            },
-            Some(UnderWay::MakeWay) => match handed_over {
-                Some(HandedOver {
-                    still_leads: false, ..
-                }) => view.steps.at(Step::LeaveTransferred),
-                Some(HandedOver { to, .. }) => {
-                    if let Some(first) = self.queue.front_mut() {
-                        tracing::warn!(
-                            "node {to} did not take over the leadership: stepping down without transferring it"
-                        );
-                        first.steps_down = true;
-                    }
-                }
-                None if view.leading().is_none() => {}
-                None => self.under_way = Some(UnderWay::MakeWay),
-            },
-        }
-    }
-
-    /// What to do next. `admit` returns the steps that add a node to the current configuration.
-    pub(crate) fn next<L: Link>(
-        &mut self,
-        view: &GroupView<L>,
-        admit: impl Fn(
-            &JoinRequest,
-            Option<&PeerCertificate>,
-        ) -> Result<Vec<MemberChange>, MembershipError>,
-    ) -> Option<ChangeAction> {
-        loop {
-            if let Some(ended) = self.ended.pop_front() {
-                return Some(ChangeAction::Tell(ended));
+            UnderWay::Transfer { origin } => {
+                let failure = match ended_transfer {
+                    // The request is repeated to the next leader, which knows whether it is the requested one.
+                    Some((_, false)) => RequestFailure::Deposed,
+                    Some((to, true)) => MembershipError::NotTransferred { to }.into(),
+                    None if leads => return false,
+                    None => RequestFailure::NotLeader,
+                };
+                self.ended
+                    .push_back((origin, RequestKind::Transfer, Err(failure)));
             }
-            if self.under_way.is_some() || !view.leads() {
-                return None;
-            }
-            let raft = view.raft()?;
-            if raft.change_is_under_way() || raft.configuration().is_joint() {
-                return None;
-            }
-            let first = self.queue.front()?;
-            let begin = match &first.goal {
-                Goal::Transfer { to } => begin_transfer(*to, first.since, raft, view),
-                Goal::Change { plan, forced } => {
-                    let steps = match plan {
-                        Plan::Members(steps) => about_members(steps, raft.configuration()),
-                        Plan::Upkeep(steps) => Ok(steps.clone()),
-                        Plan::Admit { request, shown } => admit(request, shown.as_ref()),
-                    };
-                    begin_change(steps, *forced, first.steps_down, raft, view)
-                }
-            };
-            match begin {
-                Begin::Wait => return None,
-                Begin::End(result) => self.end_first(result),
-                Begin::Ask(attempt, input) => {
-                    self.attempt = Some(attempt);
-                    return Some(ChangeAction::Step(input));
-                }
-            }
-        }
-    }
-
-    /// The protocol has answered. Returns `false` if the first request has to wait for the next turn.
-    pub(crate) fn answered<L>(&mut self, answer: Option<Proposed>, view: &GroupView<L>) -> bool {
-        // If the node has failed in this step, all requests have ended.
-        let (Some(attempt), Some(raft)) = (self.attempt.take(), view.raft()) else {
-            return false;
-        };
-        match (attempt, answer) {
-            (Attempt::Transfer, None) => {
-                let first = self.queue.pop_front();
-                self.under_way = first.map(|first| UnderWay::Transfer {
-                    origin: first.origin,
-                });
-            }
-            (Attempt::Transfer, Some(Proposed::Rejected(Rejection::NoCandidate(_)))) => {
-                self.end_first(Err(Undone::Error(MembershipError::NoCandidate)));
-            }
-            (Attempt::MakeWay, None) => self.under_way = Some(UnderWay::MakeWay),
-            (Attempt::MakeWay, Some(Proposed::Rejected(Rejection::NoCandidate(_)))) => {
-                if let Some(first) = self.queue.front_mut() {
+            UnderWay::MakeWay => match (ended_transfer, self.queue.front_mut()) {
+                (Some((_, false)), _) => view.steps.at(Step::LeaveTransferred),
+                (Some((to, true)), Some(first)) => {
+                    tracing::warn!(
+                        "node {to} did not take over the leadership: stepping down without transferring it"
+                    );
                     first.steps_down = true;
                 }
-            }
-            (Attempt::Note(target), Some(Proposed::Appended { .. })) => {
-                self.end_first(Ok(Done::Changed(changed(None, &target, raft))));
-            }
-            (Attempt::Change { removes }, Some(Proposed::Appended { first, term, .. })) => {
-                if removes {
-                    view.steps.at(Step::LeaveAppended);
-                }
-                let pending = self.queue.pop_front();
-                self.under_way = pending.map(|pending| UnderWay::Change {
-                    origin: pending.origin,
-                    first,
-                    term,
-                });
-            }
-            (Attempt::Change { .. }, Some(Proposed::Rejected(Rejection::Change(error)))) => {
-                self.end_first(Err(Undone::Error(error.into())));
-            }
-            // For example, because a transfer is under way.
-            _ => return false,
+                (Some(_), None) => {}
+                (None, _) => return !leads,
+            },
         }
         true
     }
 
-    fn end_first(&mut self, result: Result<Done, Undone>) {
+    fn end_first(&mut self, result: Result<Done, RequestFailure>) {
         if let Some(first) = self.queue.pop_front() {
             self.end_one(first, result);
         }
     }
 
-    fn end_one(&mut self, pending: Pending, result: Result<Done, Undone>) {
-        let outcome = match pending.goal {
-            Goal::Change { .. } => outcome_of(&result),
-            Goal::Transfer { .. } => None,
+    fn end_one(&mut self, pending: Pending, result: Result<Done, RequestFailure>) {
+        let kind = match pending.goal {
+            Goal::Transfer { .. } => RequestKind::Transfer,
+            _ => RequestKind::Change,
         };
-        let origin = pending.origin;
-        self.ended.push_back(EndedChange {
-            origin,
-            result,
-            outcome,
-        });
-    }
-
-    fn change_ended(&mut self, origin: Origin, result: Result<MembershipChanged, Undone>) {
-        let result = result.map(Done::Changed);
-        let outcome = outcome_of(&result);
-        self.ended.push_back(EndedChange {
-            origin,
-            result,
-            outcome,
-        });
-    }
-
-    fn transfer_done(&mut self, origin: Origin, result: Result<Done, Undone>) {
-        let outcome = None;
-        self.ended.push_back(EndedChange {
-            origin,
-            result,
-            outcome,
-        });
+        self.ended.push_back((pending.origin, kind, result));
     }
 }
 
 /// The outcome for the metrics. `None` if this node did not lead.
-fn outcome_of(result: &Result<Done, Undone>) -> Option<ChangeOutcome> {
+fn outcome_of(result: &Result<Done, RequestFailure>) -> Option<ChangeOutcome> {
     Some(match result {
         Ok(Done::Changed(MembershipChanged { index: None, .. })) => ChangeOutcome::Unneeded,
         Ok(_) => ChangeOutcome::Committed,
-        Err(Undone::NotLeader) => return None,
-        Err(Undone::Deposed) => ChangeOutcome::Deposed,
-        Err(Undone::Error(MembershipError::TimedOut { .. })) => ChangeOutcome::TimedOut,
-        Err(Undone::Error(_)) => ChangeOutcome::Refused,
+        Err(RequestFailure::NotLeader) => return None,
+        Err(RequestFailure::Deposed) => ChangeOutcome::Deposed,
+        Err(RequestFailure::Error(MembershipError::TimedOut { .. })) => ChangeOutcome::TimedOut,
+        Err(RequestFailure::Error(_)) => ChangeOutcome::Refused,
     })
 }
 
@@ -442,12 +346,12 @@ mod tests {
         let pending = |origin| Pending {
             origin,
             since: now,
-            deadline: now + PATIENCE,
+            deadline: now + QUEUE_TIMEOUT,
             goal: Goal::Transfer { to: None },
             steps_down: false,
         };
         let mut changes = Changes::default();
-        let later = now + 2 * PATIENCE;
+        let later = now + 2 * QUEUE_TIMEOUT;
         assert!(!changes.has(origin, later));
         changes.queue.push_back(pending(origin));
         assert!(changes.has(origin, later));

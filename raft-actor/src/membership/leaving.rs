@@ -16,17 +16,20 @@
 use std::time::{Duration, Instant};
 
 use raft_core::NodeId;
-use raft_core::membership::Configuration;
+use raft_core::membership::{Configuration, MemberChange};
 use raft_core::quorum::majority;
 use raft_net::Refusal;
+use raft_storage::MetadataUpdate;
 
 use crate::config::step::Step;
-use crate::membership::requests::Done;
+use crate::group::Group;
+use crate::group::ports::{AfterRecord, Ports, Task};
+use crate::membership::requests::{Done, Op, Requester};
 use crate::message::change::TIMEOUT;
 use crate::message::reply::Reply;
 use crate::proposals::queue::TIMEOUT_MAX;
 use crate::view::{GroupView, Lifecycle};
-use crate::{Leave, MembershipError};
+use crate::{Leave, MembershipError, NodeFailure};
 
 /// The time that earlier proposals have to be committed before the node asks to be removed.
 const DRAIN: Duration = Duration::from_secs(1);
@@ -54,16 +57,6 @@ enum Stage {
     Departing,
 }
 
-/// What follows for the node.
-pub(crate) enum LeaveAction {
-    /// It asks the leader to remove it.
-    Ask { timeout: Duration },
-    /// It is no longer a member. It records this configuration, which does not contain it, and then ends.
-    Depart(Configuration),
-    /// The leader has refused, so the node stays.
-    Stay(MembershipError),
-}
-
 impl Leaving {
     /// Whether a caller wants the node to leave.
     pub(crate) fn is_wanted(&self) -> bool {
@@ -76,119 +69,128 @@ impl Leaving {
             answer.give(result.clone());
         }
     }
+}
 
-    /// A caller wants the node to leave. Returns whether the node begins to leave.
-    pub(crate) fn begin<L>(
-        &mut self,
-        message: &Leave,
-        answer: Reply<Left>,
-        view: &GroupView<L>,
-    ) -> bool {
-        let refused = match &view.life {
-            Lifecycle::Running(_) => None,
-            Lifecycle::Forming { .. } => Some(MembershipError::NotAMember(view.id)),
-            Lifecycle::Draining { .. } | Lifecycle::Closing => Some(MembershipError::NodeEnded),
-            Lifecycle::Failed { why, .. } => Some(MembershipError::Failed(why.clone())),
-        };
-        if let Some(error) = refused {
-            answer.give(Err(error));
-            return false;
+impl<P: Ports> Group<P> {
+    /// Starts to leave the cluster, at a caller's request.
+    pub(crate) fn leave(&mut self, message: &Leave, reply: Reply<Left>) {
+        match &self.view.life {
+            Lifecycle::Running(_) => self.leaving.asked.push(reply),
+            Lifecycle::Forming { .. } => {
+                return reply.give(Err(MembershipError::NotAMember(self.view.id)));
+            }
+            Lifecycle::Draining { .. } | Lifecycle::Closing => {
+                return reply.give(Err(MembershipError::NodeEnded));
+            }
+            Lifecycle::Failed { why, .. } => {
+                return reply.give(Err(MembershipError::Failed(why.clone())));
+            }
         }
-        self.asked.push(answer);
-        if self.stage != Stage::Stays {
-            return false; // All callers receive the same result.
+        if self.leaving.stage != Stage::Stays {
+            return; // All callers receive the same result.
         }
         tracing::info!("leaving the cluster");
-        view.steps.at(Step::LeaveAsked);
-        let now = view.now.instant;
+        self.view.steps.at(Step::LeaveAsked);
+        let now = self.view.now.instant;
         let timeout = message.timeout.unwrap_or(TIMEOUT);
-        self.stage = Stage::Draining {
+        self.leaving.stage = Stage::Draining {
             until: now + DRAIN.min(timeout),
             deadline: now + timeout.min(TIMEOUT_MAX),
         };
-        true
+        self.flush_everything();
+        self.queue.shut();
     }
 
-    /// Continues leaving, and detects that other nodes have removed this one. Called at the end of every turn.
-    pub(crate) fn next<L>(
-        &mut self,
-        view: &GroupView<L>,
-        has_proposals: impl FnOnce() -> bool,
-    ) -> Option<LeaveAction> {
-        let Lifecycle::Running(raft) = &view.life else {
-            return None;
+    /// Requests the removal when earlier proposals are done, and detects a removal in the committed configuration.
+    pub(super) fn continue_leaving(&mut self) {
+        let Lifecycle::Running(raft) = &self.view.life else {
+            return;
         };
-        let committed = raft.committed_configuration();
-        match self.stage {
-            Stage::Departing => None,
-            _ if committed.has_departed(view.id) => Some(self.depart(committed.clone(), view)),
-            Stage::Draining { until, deadline } => {
-                let now = view.now.instant;
-                if now < until && has_proposals() {
-                    return None;
-                }
-                self.stage = Stage::Asking;
+        let (committed, now) = (raft.committed_configuration(), self.view.now.instant);
+        match self.leaving.stage {
+            Stage::Departing => {}
+            _ if committed.has_departed(self.view.id) => self.depart(committed.clone()),
+            Stage::Draining { until, deadline }
+                if now >= until || self.queue.waiting_count() == 0 =>
+            {
+                self.leaving.stage = Stage::Asking;
+                let (steps, forced) = (vec![MemberChange::Remove(self.view.id)], false);
                 let timeout = deadline.saturating_duration_since(now);
-                Some(LeaveAction::Ask { timeout })
+                self.ask_leader(Op::Change { steps, forced }, timeout, Requester::Leaving);
             }
-            Stage::Stays | Stage::Asking => None,
+            Stage::Stays | Stage::Draining { .. } | Stage::Asking => {}
         }
     }
 
-    /// The leader has answered.
-    pub(crate) fn answered<L>(
-        &mut self,
-        result: Result<Done, MembershipError>,
-        view: &GroupView<L>,
-    ) -> Option<LeaveAction> {
-        if self.stage != Stage::Asking || !matches!(view.life, Lifecycle::Running(_)) {
-            return None; // The log or the peers were faster, or the node is ending for another reason.
+    /// Handles the result of this node's request to be removed.
+    pub(super) fn handle_removal_result(&mut self, result: Result<Done, MembershipError>) {
+        if self.leaving.stage != Stage::Asking || !matches!(self.view.life, Lifecycle::Running(_)) {
+            return; // The log or the peers have reported the removal first, or the node is stopping for another reason.
         }
         let error = match result {
-            Ok(Done::Changed(changed)) if changed.configuration.has_departed(view.id) => {
-                return Some(self.depart(changed.configuration, view));
+            Ok(Done::Changed(changed)) if changed.configuration.has_departed(self.view.id) => {
+                return self.depart(changed.configuration);
             }
             Ok(_) => MembershipError::Malformed,
             Err(error) => error,
         };
         tracing::warn!("could not leave the cluster: {error}");
-        self.stage = Stage::Stays;
-        Some(LeaveAction::Stay(error))
+        self.leaving.stage = Stage::Stays;
+        self.queue.reopen();
+        self.leaving.tell(&Err(error));
     }
 
-    /// A peer refuses this node, perhaps because it was removed. This is certain if a majority of the other voters
-    /// gives this reason. It is enough if this is so in one of three configurations: the latest in the log, the
-    /// committed one or the recorded one. After a long time offline, some of the voters may have been removed, too.
-    pub(crate) fn refused<L>(
-        &mut self,
-        refusal: &Refusal,
-        view: &GroupView<L>,
-    ) -> Option<LeaveAction> {
-        let node = view.id;
-        if *refusal != (Refusal::Removed { node }) || self.stage == Stage::Departing {
-            return None;
+    /// Handles a peer's refusal of this node. Returns whether the node stops, because it was removed.
+    ///
+    /// The removal is certain if a majority of the other voters gives this reason in one of three configurations: the
+    /// latest in the log, the committed one or the recorded one. After a long time offline, some of the voters may have
+    /// been removed, too.
+    pub(crate) fn removed_by_refusal(&mut self, refusal: &Refusal) -> bool {
+        let (view, node) = (&self.view, self.view.id);
+        if *refusal != (Refusal::Removed { node }) || self.leaving.stage == Stage::Departing {
+            return false;
         }
         let Lifecycle::Running(raft) = &view.life else {
-            return None; // A new data folder with an id that was used before: this node has never been a member.
+            return false; // A new data folder with an id that was used before: this node has never been a member.
         };
         let committed = raft.committed_configuration();
         let memberships = [raft.configuration(), committed, &view.known_members.known];
-        let last = memberships.into_iter().find(|of| is_removed_by(of, view))?;
+        let Some(last) = memberships.into_iter().find(|of| is_removed_by(of, view)) else {
+            return false;
+        };
         let voters = last.voters.union(&last.voters_outgoing);
-        let voters: Vec<_> = voters.copied().filter(|id| *id != node).collect();
-        if voters.is_empty() {
-            return None; // There is no other voter that could have removed it.
-        }
-        let mut others = last.reduced_to(voters);
+        let mut others =
+            last.reduced_to(voters.copied().filter(|id| *id != node).collect::<Vec<_>>());
         others.last_id = others.last_id.max(node);
-        Some(self.depart(others, view))
+        self.depart(others);
+        true
     }
 
-    fn depart<L>(&mut self, without: Configuration, view: &GroupView<L>) -> LeaveAction {
-        self.stage = Stage::Departing;
+    /// Records `without`, a configuration that no longer contains this node. The node stops when it is durable.
+    fn depart(&mut self, without: Configuration) {
+        self.leaving.stage = Stage::Departing;
         tracing::info!("this node is no longer a member: {without}");
-        view.steps.at(Step::LeaveCommitted);
-        LeaveAction::Depart(without)
+        self.view.steps.at(Step::LeaveCommitted);
+        let record = MetadataUpdate {
+            known: Some(without),
+            ..MetadataUpdate::default()
+        };
+        let then = AfterRecord::Depart;
+        self.ports.start(Task::Record { record, then });
+    }
+
+    /// Stops the node, now that its removal is recorded on disk.
+    pub(crate) fn departed(&mut self) {
+        self.view.steps.at(Step::LeaveRecorded);
+        if self.view.raft().is_none() {
+            return; // The node has failed in the meantime.
+        }
+        if self.leaving.is_wanted() {
+            self.close();
+        } else {
+            let cluster = self.view.cluster;
+            self.fail(NodeFailure::Removed { cluster });
+        }
     }
 }
 

@@ -12,3 +12,15 @@ pub(crate) mod tolerance;
 
 #[cfg(test)]
 mod tests;
+
+use crate::group::Group;
+use crate::group::ports::Ports;
+
+impl<P: Ports> Group<P> {
+    /// Continues leaving, requests to the leader and membership changes. Called at the end of every turn.
+    pub(crate) fn continue_membership(&mut self) {
+        self.continue_leaving();
+        self.continue_requests();
+        self.continue_changes();
+    }
+}

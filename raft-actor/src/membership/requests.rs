@@ -1,6 +1,9 @@
 //! Requests for the leader: those of this node, which are sent again until there is an answer or the time is up, and
 //! those of peers.
 //!
+//! To add a request, define its message in `message/change.rs` and export it in `lib.rs`, add variants to [`Op`] and
+//! [`Done`] and an arm to `execute_request` in this file, and give it a number in `wire.rs`.
+//!
 //! Invariants:
 //! - At most [`REQUESTS_MAX`] of this node's requests wait, and each has a deadline.
 //! - Requests can be repeated, because they describe the desired state. The exception is a transfer to any node: it is
@@ -12,13 +15,18 @@ pub(crate) mod wire;
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
+use bytes::Bytes;
 use raft_core::NodeId;
 use raft_core::membership::{ChangeError, MemberChange};
+use raft_net::Frame;
 
-use crate::message::reply::Reply;
+use super::changes::{Goal, Origin, QUEUE_TIMEOUT, RequestFailure};
+use crate::config::step::Step;
+use crate::group::Group;
+use crate::group::ports::Ports;
 use crate::proposals::queue::TIMEOUT_MAX;
-use crate::view::{GroupView, Lifecycle};
-use crate::{Members, MembershipChanged, MembershipError};
+use crate::view::{Lifecycle, Urgency};
+use crate::{CodecError, Members, MembershipChanged, MembershipError};
 
 /// The most requests that this node has under way.
 const REQUESTS_MAX: usize = 64;
@@ -61,19 +69,18 @@ pub(crate) enum LeaderAnswer {
     Error(MembershipError),
 }
 
-/// The receiver of the result. A caller that is dropped receives the error that the node has ended.
+/// The receiver of a request's result.
 pub(crate) enum Requester {
-    Change(Reply<Result<MembershipChanged, MembershipError>>),
-    Transfer(Reply<Result<NodeId, MembershipError>>),
-    Members(Reply<Result<Members, MembershipError>>),
-    /// This node wants to leave.
+    /// A function that answers the caller. If it is dropped, the caller receives the error that the node has ended.
+    Caller(Box<dyn FnOnce(Result<Done, MembershipError>) + Send>),
+    /// This node itself, which is leaving the cluster.
     Leaving,
 }
 
 /// See the [module](self).
 pub(crate) struct Requests {
     pending: BTreeMap<u64, Request>,
-    last_request: u64,
+    pub(super) last_request: u64,
 }
 
 struct Request {
@@ -91,46 +98,6 @@ struct Request {
     requester: Requester,
 }
 
-/// What a request needs now.
-pub(crate) enum RequestAction {
-    /// Ask the leader, and report that with [`Requests::asked`].
-    Ask {
-        request: u64,
-        leader: NodeId,
-        op: Op,
-    },
-    Tell(Box<EndedRequest>),
-}
-
-/// A request has ended.
-pub(crate) struct EndedRequest {
-    pub(crate) requester: Requester,
-    pub(crate) result: Result<Done, MembershipError>,
-}
-
-impl EndedRequest {
-    /// Answers the caller. Returns the result if that is this node itself, which wants to leave.
-    pub(crate) fn answer(self) -> Option<Result<Done, MembershipError>> {
-        let result = self.result;
-        match self.requester {
-            Requester::Change(answer) => answer.give(result.and_then(|done| match done {
-                Done::Changed(changed) => Ok(changed),
-                _ => Err(MembershipError::Malformed),
-            })),
-            Requester::Transfer(answer) => answer.give(result.and_then(|done| match done {
-                Done::Transferred(to) => Ok(to),
-                _ => Err(MembershipError::Malformed),
-            })),
-            Requester::Members(answer) => answer.give(result.and_then(|done| match done {
-                Done::Members(members) => Ok(members),
-                _ => Err(MembershipError::Malformed),
-            })),
-            Requester::Leaving => return Some(result),
-        }
-        None
-    }
-}
-
 impl Requests {
     /// `starts` is how often the node was started on its data folder, so that answers to an earlier process do not
     /// count.
@@ -141,30 +108,41 @@ impl Requests {
         }
     }
 
-    /// Adds a request for the leader, whichever node that is. If this node cannot pass it on, it has ended.
-    pub(crate) fn add<L>(
-        &mut self,
-        op: Op,
-        timeout: Duration,
-        requester: Requester,
-        view: &GroupView<L>,
-    ) -> Option<EndedRequest> {
-        let refused = match &view.life {
-            Lifecycle::Failed { why, .. } => Some(MembershipError::Failed(why.clone())),
-            Lifecycle::Draining { .. } | Lifecycle::Closing => Some(MembershipError::NodeEnded),
-            Lifecycle::Forming { .. } | Lifecycle::Running(_) => match &op {
-                Op::Change { steps, .. } if steps.len() > wire::STEPS_MAX => {
-                    Some(ChangeError::TooManyMembers(steps.len()).into())
-                }
-                _ => (self.pending.len() >= REQUESTS_MAX).then_some(MembershipError::Busy),
-            },
+    pub(super) fn mark_sent(&mut self, request: u64, leader: NodeId, now: Instant) {
+        if let Some(request) = self.pending.get_mut(&request) {
+            request.sent_before |= request.sent;
+            (request.to, request.sent, request.again_at) = (Some(leader), true, now + AGAIN_AFTER);
+        }
+    }
+
+    /// The connection to `peer` broke, so its answer may be lost.
+    pub(crate) fn connection_lost(&mut self, peer: NodeId, now: Instant) {
+        for request in self.pending.values_mut() {
+            if request.to == Some(peer) {
+                request.again_at = now;
+            }
+        }
+    }
+}
+
+impl<P: Ports> Group<P> {
+    /// Sends a request to the leader, whichever node that is, until there is an answer or `timeout` has passed.
+    pub(crate) fn ask_leader(&mut self, op: Op, timeout: Duration, requester: Requester) {
+        let requests = &mut self.requests;
+        let refused = match (&self.view.life, &op) {
+            (Lifecycle::Failed { why, .. }, _) => Some(MembershipError::Failed(why.clone())),
+            (Lifecycle::Draining { .. } | Lifecycle::Closing, _) => {
+                Some(MembershipError::NodeEnded)
+            }
+            (_, Op::Change { steps, .. }) if steps.len() > wire::STEPS_MAX => {
+                Some(ChangeError::TooManyMembers(steps.len()).into())
+            }
+            _ => (requests.pending.len() >= REQUESTS_MAX).then_some(MembershipError::Busy),
         };
         if let Some(error) = refused {
-            let result = Err(error);
-            return Some(EndedRequest { requester, result });
+            return self.finish_request(requester, Err(error));
         }
-        let now = view.now.instant;
-        self.last_request += 1;
+        let now = self.view.now.instant;
         let request = Request {
             op,
             since: now,
@@ -175,91 +153,162 @@ impl Requests {
             again_at: now,
             requester,
         };
-        self.pending.insert(self.last_request, request);
-        None
+        requests.last_request += 1;
+        requests.pending.insert(requests.last_request, request);
     }
 
-    /// What is to be done at the end of a turn.
-    pub(crate) fn due<L>(&mut self, view: &GroupView<L>) -> Vec<RequestAction> {
-        if self.pending.is_empty() {
-            return Vec::new();
+    /// Sends the requests that are due, and then finishes those that have timed out or that a new leader fulfils.
+    pub(super) fn continue_requests(&mut self) {
+        if self.requests.pending.is_empty() {
+            return;
         }
-        let now = view.now.instant;
-        let leader = match &view.life {
+        let now = self.view.now.instant;
+        let leader = match &self.view.life {
             Lifecycle::Running(raft) => raft.leader(),
             _ => None,
         };
         let (mut due, mut ended) = (Vec::new(), Vec::new());
-        for (number, request) in &self.pending {
-            if now >= request.deadline {
-                ended.push((*number, Err(request.too_late(now))));
-                continue;
+        for (number, request) in &self.requests.pending {
+            match leader {
+                _ if now >= request.deadline => ended.push((*number, Err(request.too_late(now)))),
+                Some(leader) if request.is_fulfilled_by(leader) => {
+                    ended.push((*number, Ok(Done::Transferred(leader))));
+                }
+                Some(leader) if request.to != Some(leader) || now >= request.again_at => {
+                    due.push((*number, leader, request.op.clone()));
+                }
+                _ => {}
             }
-            let Some(leader) = leader else { continue };
-            if request.is_fulfilled_by(leader) {
-                ended.push((*number, Ok(Done::Transferred(leader))));
-            } else if request.to != Some(leader) || now >= request.again_at {
-                due.push(RequestAction::Ask {
-                    request: *number,
-                    leader,
-                    op: request.op.clone(),
-                });
+        }
+        for (request, leader, op) in due {
+            if leader == self.view.id {
+                self.requests.mark_sent(request, leader, now);
+                self.execute_request(op, Origin::Own(request));
+            } else if self.tell(leader, |data| Frame::Manage { request, data }, op.encode()) {
+                self.requests.mark_sent(request, leader, now);
             }
         }
         for (number, result) in ended {
-            if let Some(Request { requester, .. }) = self.pending.remove(&number) {
-                let ended = EndedRequest { requester, result };
-                due.push(RequestAction::Tell(Box::new(ended)));
+            self.finish_pending_request(number, result);
+        }
+    }
+
+    /// Sends a frame to a peer. Returns `false` if this is not possible at the moment.
+    pub(crate) fn tell(
+        &mut self,
+        to: NodeId,
+        frame: impl FnOnce(Bytes) -> Frame,
+        data: Result<Bytes, CodecError>,
+    ) -> bool {
+        let peer = self.view.peers.get(&to).filter(|peer| peer.connected);
+        let Some(peer) = peer else {
+            return false;
+        };
+        match data {
+            Ok(data) => {
+                let sent = self.ports.send(&peer.link, frame(data), Urgency::Gathered);
+                sent.is_ok()
+            }
+            Err(error) => {
+                tracing::error!(peer = %to, "cannot send a request or its answer: {error}");
+                false
             }
         }
-        due
     }
 
-    /// The request was sent to `leader`.
-    pub(crate) fn asked(&mut self, request: u64, leader: NodeId, now: Instant) {
-        if let Some(request) = self.pending.get_mut(&request) {
-            request.sent_before |= request.sent;
-            (request.to, request.sent, request.again_at) = (Some(leader), true, now + AGAIN_AFTER);
-        }
+    /// A peer has answered a request of this node.
+    pub(crate) fn request_answered(&mut self, from: NodeId, request: u64, data: &Bytes) {
+        let unreadable = LeaderAnswer::Error(MembershipError::Malformed);
+        let answer = LeaderAnswer::decode(data).unwrap_or(unreadable);
+        self.handle_leader_answer(from, request, answer);
     }
 
-    /// A node has answered. If another one was asked since, the answer does not count.
-    pub(crate) fn answered(
-        &mut self,
-        from: NodeId,
-        number: u64,
-        answer: LeaderAnswer,
-        now: Instant,
-    ) -> Option<EndedRequest> {
-        let request = self.pending.get_mut(&number)?;
-        if request.to != Some(from) {
-            return None;
-        }
-        let result = match answer {
+    /// Handles the answer to a request. It is ignored if the request was sent to another node since.
+    pub(super) fn handle_leader_answer(&mut self, from: NodeId, number: u64, answer: LeaderAnswer) {
+        let request = self.requests.pending.get_mut(&number);
+        let Some(request) = request.filter(|request| request.to == Some(from)) else {
+            return;
+        };
+        match answer {
             LeaderAnswer::NotLeader => {
                 request.sent = false;
-                request.again_at = now + AVOIDED;
-                return None;
+                request.again_at = self.view.now.instant + AVOIDED;
             }
-            LeaderAnswer::Done(done) => Ok(done),
-            LeaderAnswer::Error(error) => Err(error),
+            LeaderAnswer::Done(done) => self.finish_pending_request(number, Ok(done)),
+            LeaderAnswer::Error(error) => self.finish_pending_request(number, Err(error)),
+        }
+    }
+
+    /// Fails all requests of this node with `error`, because the node is stopping.
+    pub(crate) fn end_requests(&mut self, error: &MembershipError) {
+        for request in std::mem::take(&mut self.requests.pending).into_values() {
+            self.finish_request(request.requester, Err(error.clone()));
+        }
+    }
+
+    fn finish_pending_request(&mut self, number: u64, result: Result<Done, MembershipError>) {
+        if let Some(request) = self.requests.pending.remove(&number) {
+            self.finish_request(request.requester, result);
+        }
+    }
+
+    fn finish_request(&mut self, requester: Requester, result: Result<Done, MembershipError>) {
+        match requester {
+            Requester::Caller(answer) => answer(result),
+            Requester::Leaving => self.handle_removal_result(result),
+        }
+    }
+
+    /// Handles a request that a peer has sent to this node as its leader.
+    pub(crate) fn request_received(&mut self, node: NodeId, request: u64, data: &Bytes) {
+        let origin = Origin::Peer { node, request };
+        match Op::decode(data) {
+            Ok(op) => self.execute_request(op, origin),
+            Err(_) => self.report_result(origin, Err(MembershipError::Malformed.into())),
+        }
+    }
+
+    /// Executes a request if this node is the leader. A request that is repeated while it is queued is executed once.
+    fn execute_request(&mut self, op: Op, origin: Origin) {
+        let goal = match op {
+            Op::Change { steps, forced } => Goal::Change { steps, forced },
+            Op::Transfer { to } => Goal::Transfer { to },
+            Op::Members => {
+                let members = self.view.members_as_leader().map(Done::Members);
+                return self.report_result(origin, members.ok_or(RequestFailure::NotLeader));
+            }
         };
-        let requester = self.pending.remove(&number)?.requester;
-        Some(EndedRequest { requester, result })
+        self.changes
+            .enqueue(origin, goal, QUEUE_TIMEOUT, &self.view);
     }
 
-    /// Removes all requests, because the node ends.
-    pub(crate) fn end(&mut self) -> impl Iterator<Item = Requester> + use<> {
-        let pending = std::mem::take(&mut self.pending);
-        pending.into_values().map(|request| request.requester)
-    }
-
-    /// The connection to `peer` broke, so its answer may be lost.
-    pub(crate) fn connection_lost(&mut self, peer: NodeId, now: Instant) {
-        for request in self.pending.values_mut() {
-            if request.to == Some(peer) {
-                request.again_at = now;
+    /// Reports the result of a request to its origin.
+    pub(super) fn report_result(&mut self, origin: Origin, result: Result<Done, RequestFailure>) {
+        let answer = match (origin, result) {
+            (Origin::Joiner(folder), result) => {
+                return self.admissions.ended(folder, result, &self.view);
             }
+            (Origin::Upkeep(what), Err(RequestFailure::Error(error))) => {
+                return tracing::warn!("could not {what}, trying again: {error}");
+            }
+            // The change may still be committed, so there is no answer: the request is repeated to the next leader.
+            (_, Err(RequestFailure::Deposed)) => return,
+            (_, Err(RequestFailure::NotLeader)) => LeaderAnswer::NotLeader,
+            (_, Err(RequestFailure::Error(error))) => LeaderAnswer::Error(error),
+            (_, Ok(done)) => LeaderAnswer::Done(done),
+        };
+        match origin {
+            Origin::Own(request) => self.handle_leader_answer(self.view.id, request, answer),
+            Origin::Peer { node, request } => {
+                if answer == LeaderAnswer::NotLeader {
+                    self.view.steps.at(Step::Redirecting);
+                }
+                if let Some(data) = answer.encode() {
+                    // If this is lost, the peer asks again.
+                    self.tell(node, |data| Frame::Managed { request, data }, data);
+                }
+            }
+            Origin::Joiner(_) | Origin::Upkeep(_) => {}
         }
     }
 }

@@ -1,25 +1,24 @@
-//! Cases that a running cluster meets too rarely for its tests.
+//! Unit tests for membership cases that occur too rarely in the tests of whole clusters.
+
+#[cfg(feature = "simulation")]
+mod group;
 
 use std::io::Write;
-use std::net::Ipv4Addr;
 
-use raft_core::membership::{Change, Configuration, Member, MemberChange};
+use raft_core::membership::{Change, Member, MemberChange};
 use raft_core::{Effect, Incarnation, Input, NodeId};
-use raft_net::{Abilities, Limits, Listener, PeerCertificate, Refusal, Tls, TlsFiles, inquire};
+use raft_net::{Limits, Listener, PeerCertificate, Refusal, Tls, TlsFiles, inquire};
 use rcgen::{BasicConstraints, CertificateParams, IsCa, Issuer, KeyPair};
 use tempfile::NamedTempFile;
 use tokio::sync::{mpsc, oneshot};
 
-use super::changes::{ChangeAction, Changes, Origin, PATIENCE, Plan, Undone, Wanted};
+use super::changes::QUEUE_TIMEOUT;
 use super::joining::{Admissions, Invitation, Invitations, JoinRequest, Search, VisitAnswer};
-use super::leaving::{LeaveAction, Leaving};
-use super::requests::{Done, LeaderAnswer, Op, RequestAction, Requester, Requests};
 use super::tolerance::UnhealthyReason;
 use crate::message::reply::Reply;
-use crate::proposals::Proposed;
 use crate::view::Peer;
-use crate::view::tests::{VOTERS, View, cluster, run, view};
-use crate::{Config, Leave, MembershipChanged, MembershipError};
+use crate::view::tests::{View, cluster, run, view};
+use crate::{Config, MembershipError};
 
 /// Commits a change. The first of the `views` is the leader.
 fn commit(views: &mut [View], steps: Vec<MemberChange>) {
@@ -50,87 +49,17 @@ fn lead_for_a_while(leader: &mut View) {
     leader.now.instant += leader.silence_max();
 }
 
-/// Ends a turn, and returns the first action.
-fn end_turn(changes: &mut Changes, view: &View) -> Option<ChangeAction> {
-    changes.settle(view);
-    changes.next(view, |_, _| unreachable!())
-}
-
-/// Ends a turn in which a request must fail.
-fn error_of(changes: &mut Changes, view: &View) -> MembershipError {
-    let Some(ChangeAction::Tell(ended)) = end_turn(changes, view) else {
-        panic!("the request has not ended");
-    };
-    match ended.result {
-        Err(Undone::Error(error)) => error,
-        other => panic!("{other:?}"),
-    }
-}
-
-#[test]
-fn a_change_that_another_leader_has_overwritten_does_not_succeed() {
-    let (mut views, mut changes) = (cluster(), Changes::default());
-    let wanted = Wanted {
-        origin: Origin::Own(1),
-        plan: Plan::Members(vec![MemberChange::SetPriority(views[1].id, 7)]),
-        forced: false,
-        deadline: views[0].now.instant + PATIENCE,
-    };
-    changes.change(wanted, &views[0]);
-    let Some(ChangeAction::Step(input)) = changes.next(&views[0], |_, _| unreachable!()) else {
-        panic!("the change has not begun");
-    };
-    // The entry reaches the leader's disk, but no other node.
-    let mut appended = None;
-    for effect in views[0].step(input) {
-        match effect {
-            Effect::Appended { first, term, count } => {
-                appended = Some(first);
-                changes.answered(Some(Proposed::Appended { first, term, count }), &views[0]);
-            }
-            Effect::Persist(persist) => {
-                let through = persist.write;
-                views[0].step(Input::Persisted { through });
-            }
-            _ => {}
-        }
-    }
-    run(&mut views[1..]);
-    run(&mut views);
-    assert!(views[0].raft().unwrap().commit() >= appended.unwrap());
-    changes.settle(&views[0]);
-    let Some(ChangeAction::Tell(ended)) = changes.next(&views[0], |_, _| unreachable!()) else {
-        panic!("the change has not ended");
-    };
-    assert_eq!(ended.result, Err(Undone::Deposed));
-}
-
-#[test]
-fn a_node_stays_if_the_answer_of_the_leader_still_contains_it() {
-    let (view, mut leaving) = (view(NodeId(1)), Leaving::default());
-    assert!(leaving.begin(&Leave::default(), Reply::to(None, || Ok(())), &view));
-    let asks = leaving.next(&view, || false);
-    assert!(matches!(asks, Some(LeaveAction::Ask { .. })));
-    let changed = MembershipChanged {
-        index: None,
-        configuration: Configuration::of(VOTERS),
-        catching_up: Vec::new(),
-    };
-    let next = leaving.answered(Ok(Done::Changed(changed)), &view);
-    assert!(matches!(next, Some(LeaveAction::Stay(_))));
-}
-
 #[test]
 fn a_new_node_cannot_replace_the_leader() {
     let [mut leader, ..] = cluster();
     leader.leads_since = Some(leader.now.instant);
-    leader.now.instant += PATIENCE;
+    leader.now.instant += QUEUE_TIMEOUT;
     let (node, address) = (leader.id, "new:7001".to_owned());
     let request = JoinRequest::new(Incarnation(9), address, String::new(), false, Some(node));
     let admissions = Admissions::new(&Config::new(node), false, leader.now.instant);
-    let from = Ipv4Addr::LOCALHOST.into();
-    let answer = admissions.may_join(&request, None, from, &leader, |_| Vec::new());
-    assert_eq!(answer, Err(Box::new(Err(Refusal::Alive { node }))));
+    let steps = admissions.steps(&request, None, &leader, |_| Vec::new());
+    let refusal = Box::new(Refusal::Alive { node });
+    assert_eq!(steps, Err(MembershipError::Refused(refusal)));
 }
 
 #[test]
@@ -169,173 +98,18 @@ fn only_a_healthy_voter_succeeds_the_leader() {
 }
 
 #[test]
-fn a_healthy_voter_is_not_removed_while_the_other_is_silent() {
-    let (mut views, mut changes) = (cluster(), Changes::default());
-    run(&mut views[..2]);
-    lead_for_a_while(&mut views[0]);
-    let wanted = Wanted {
-        origin: Origin::Own(1),
-        plan: Plan::Members(vec![MemberChange::Remove(views[1].id)]),
-        forced: false,
-        deadline: views[0].now.instant + PATIENCE,
-    };
-    changes.change(wanted, &views[0]);
-    let error = error_of(&mut changes, &views[0]);
-    assert!(matches!(error, MembershipError::NoHealthyQuorum { .. }));
-}
-
-#[test]
-fn a_failed_transfer_does_not_block_later_requests() {
-    let ([mut leader, follower, _], mut changes) = (cluster(), Changes::default());
-    let to = follower.id;
-    changes.transfer(Origin::Own(1), Some(to), &leader);
-    let begins = end_turn(&mut changes, &leader);
-    assert!(matches!(begins, Some(ChangeAction::Step(_))));
-    changes.answered(None, &leader);
-    changes.transfer_ended(to, true);
-    let error = error_of(&mut changes, &leader);
-    assert_eq!(error, MembershipError::NotTransferred { to });
-
-    changes.transfer(Origin::Own(2), Some(to), &leader);
-    leader.now.instant += PATIENCE;
-    let error = error_of(&mut changes, &leader);
-    assert_eq!(error, MembershipError::TimedOut { waited: PATIENCE });
-}
-
-#[test]
-fn the_leadership_is_not_transferred_to_a_node_that_cannot_serve() {
-    let ([mut leader, follower, _], mut changes) = (cluster(), Changes::default());
-    let to = follower.id;
-    // It has not reported yet that it serves.
-    let peer = leader.peers.get_mut(&to).unwrap();
-    (peer.connected, peer.abilities.features) = (true, Abilities::PROGRESS_REPORTS);
-    changes.transfer(Origin::Own(1), Some(to), &leader);
-    assert!(end_turn(&mut changes, &leader).is_none());
-    leader.now.instant += leader.silence_max();
-    let error = error_of(&mut changes, &leader);
-    assert_eq!(error, MembershipError::NotTransferred { to });
-}
-
-#[test]
-fn a_node_departs_when_its_log_commits_its_removal() {
-    let (mut views, mut leaving) = (cluster(), Leaving::default());
-    let id = views[2].id;
-    assert!(leaving.next(&views[2], || false).is_none());
-    commit(&mut views, vec![MemberChange::Remove(id)]);
-    let next = leaving.next(&views[2], || false);
-    assert!(matches!(next, Some(LeaveAction::Depart(without)) if without.has_departed(id)));
-}
-
-#[test]
-fn a_node_departs_when_a_majority_says_that_it_was_removed() {
-    let node = NodeId(3);
-    let (mut view, mut leaving) = (view(node), Leaving::default());
-    let refusal = Refusal::Removed { node };
-    for peer in [NodeId(1), NodeId(2)] {
-        assert!(leaving.refused(&refusal, &view).is_none());
-        view.peers.get_mut(&peer).unwrap().says_removed = true;
-    }
-    let next = leaving.refused(&refusal, &view);
-    assert!(matches!(next, Some(LeaveAction::Depart(without)) if without.has_departed(node)));
-}
-
-#[test]
-fn a_leave_succeeds_with_the_answer_of_the_leader_and_a_later_error_is_ignored() {
-    let (view, mut leaving) = (view(NodeId(1)), Leaving::default());
-    let (caller, mut answer) = oneshot::channel();
-    let reply = Reply::to(Some(caller), || Err(MembershipError::NodeEnded));
-    leaving.begin(&Leave::default(), reply, &view);
-    leaving.next(&view, || false);
-    let changed = MembershipChanged {
-        index: None,
-        configuration: Configuration::of([NodeId(2), NodeId(3)]),
-        catching_up: Vec::new(),
-    };
-    let next = leaving.answered(Ok(Done::Changed(changed)), &view);
-    assert!(matches!(next, Some(LeaveAction::Depart(_))));
-    let next = leaving.answered(Err(MembershipError::Busy), &view);
-    assert!(next.is_none() && leaving.is_wanted());
-    leaving.tell(&Ok(()));
-    assert_eq!(answer.try_recv(), Ok(Ok(())));
-}
-
-/// One request with the number 1, which was sent to these nodes.
-fn sent_request(op: Op, to: &[NodeId], view: &View) -> Requests {
-    let mut requests = Requests::new(0);
-    requests.add(op, PATIENCE, Requester::Leaving, view);
-    for id in to {
-        requests.asked(1, *id, view.now.instant);
-    }
-    requests
-}
-
-fn removal() -> Op {
-    Op::Change {
-        steps: vec![MemberChange::Remove(NodeId(1))],
-        forced: false,
-    }
-}
-
-#[test]
-fn a_request_ends_without_effect_only_if_no_leader_can_have_received_it() {
-    let [_, second, third] = VOTERS;
-    let no_effect = MembershipError::NoLeader { waited: PATIENCE };
-    let unknown = MembershipError::TimedOut { waited: PATIENCE };
-    for (asked, not_leader, expected) in [
-        (vec![], None, &no_effect),
-        (vec![second], Some(second), &no_effect),
-        (vec![second], None, &unknown),
-        (vec![second, third], Some(third), &unknown),
-    ] {
-        let mut view = view(NodeId(1));
-        let mut requests = sent_request(removal(), &asked, &view);
-        if let Some(from) = not_leader {
-            requests.answered(from, 1, LeaderAnswer::NotLeader, view.now.instant);
-        }
-        view.now.instant += PATIENCE;
-        let Some(RequestAction::Tell(ended)) = requests.due(&view).pop() else {
-            panic!("the request has not ended");
-        };
-        assert_eq!(ended.result.as_ref(), Err(expected), "{asked:?}");
-    }
-}
-
-#[test]
-fn a_refusal_does_not_count_after_another_leader_was_asked() {
-    let view = view(NodeId(1));
-    let mut requests = sent_request(removal(), &[NodeId(2), NodeId(3)], &view);
-    for (from, ends) in [(NodeId(2), false), (NodeId(3), true)] {
-        let refusal = LeaderAnswer::Error(MembershipError::Busy);
-        let ended = requests.answered(from, 1, refusal, view.now.instant);
-        assert_eq!(ended.is_some(), ends);
-    }
-}
-
-#[test]
-fn a_new_leader_fulfils_only_a_transfer_to_any_node() {
-    let [leader, former, view] = cluster();
-    let next = |op, asked| sent_request(op, &[asked], &view).due(&view).pop();
-    let transfer = || Op::Transfer { to: None };
-    assert!(next(transfer(), leader.id).is_none());
-    let Some(RequestAction::Tell(ended)) = next(transfer(), former.id) else {
-        panic!("the transfer has not ended");
-    };
-    assert_eq!(ended.result, Ok(Done::Transferred(leader.id)));
-    let repeated = next(removal(), former.id);
-    assert!(matches!(repeated, Some(RequestAction::Ask { .. })));
-}
-
-#[test]
 fn an_invitation_of_a_node_that_never_joins_times_out() {
     let (mut view, mut invitations) = (view(NodeId(1)), Invitations::default());
     let (caller, mut answer) = oneshot::channel();
     let reply = Reply::to(Some(caller), || Err(MembershipError::NodeEnded));
-    let invitation = Invitation::new(PATIENCE, reply, view.now.instant);
+    let invitation = Invitation::new(QUEUE_TIMEOUT, reply, view.now.instant);
     let here = Ok(VisitAnswer::here(Incarnation(9)));
     invitations.answered("new:7001".to_owned(), here, invitation);
-    view.now.instant += PATIENCE;
+    view.now.instant += QUEUE_TIMEOUT;
     invitations.check(&view);
-    let error = MembershipError::TimedOut { waited: PATIENCE };
+    let error = MembershipError::TimedOut {
+        waited: QUEUE_TIMEOUT,
+    };
     assert_eq!(answer.try_recv(), Ok(Err(error)));
 }
 
@@ -485,8 +259,8 @@ fn a_leader_removes_only_new_members_that_have_not_connected_in_time() {
     leader.own_address = "leader:7001".to_owned();
     assert!(admissions.upkeep(leader).is_empty());
     leader.now.instant += config.pending_member_timeout;
-    let plan = admissions.upkeep(leader).pop().map(|wanted| wanted.plan);
-    assert!(matches!(plan, Some(Plan::Upkeep(steps)) if steps == [MemberChange::Remove(absent)]));
+    let (_, steps) = admissions.upkeep(leader).pop().unwrap();
+    assert_eq!(steps, [MemberChange::Remove(absent)]);
 }
 
 #[test]
@@ -501,7 +275,7 @@ fn a_node_that_reaches_no_leader_asks_its_peers_and_dials_new_nodes() {
         let mut search = Search::new(&Config::new(view.id));
         let address_of = |id: NodeId| Some(format!("node-{id}:7001"));
         assert!(search.due(&view, address_of).is_empty());
-        view.now.instant += PATIENCE;
+        view.now.instant += QUEUE_TIMEOUT;
         assert_eq!(search.due(&view, address_of).len(), 2);
         assert_eq!(search.found(NodeId(4), "new:7001", &view), Some(true));
         for (id, peer) in &view.peers {

@@ -17,7 +17,6 @@ use raft_core::LogId;
 
 use crate::{NodeFailure, NodeStatus, SnapshotError};
 
-pub use change::{ChangeMembership, GetMembers, Leave, MembershipChanged, TransferLeadership};
 pub use invite::Invite;
 pub(crate) use propose::Naming;
 pub use propose::{

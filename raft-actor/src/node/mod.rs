@@ -21,8 +21,8 @@ use crate::delivery::{FromDelivery, PartFailed, ReadJob};
 use crate::group::event::Event;
 use crate::group::{Ending, Group};
 use crate::membership::leaving::Left;
-use crate::membership::requests::Requester;
 use crate::message::Stop;
+use crate::message::change::LeaderRequest;
 use crate::message::reply::{DeferredReply, Reply, deferred_reply};
 use crate::node::parts::died;
 use crate::node::shell::{ForContext, Shell};
@@ -30,9 +30,8 @@ use crate::node::write_report::StorageProgress;
 use crate::proposals::queue::ProposalsQueued;
 use crate::view::Now;
 use crate::{
-    AllowUpgrade, ChangeMembership, GetMembers, GetStatus, GetVersions, Invite, Leave, Members,
-    MembershipChanged, MembershipError, Shutdown, SnapshotError, TakeSnapshot, TransferLeadership,
-    WaitForEnd,
+    AllowUpgrade, GetStatus, GetVersions, Invite, Leave, MembershipError, Shutdown, SnapshotError,
+    TakeSnapshot, WaitForEnd,
 };
 
 /// See the [module](self).
@@ -173,16 +172,18 @@ requests! {
     SnapshotArrived => bool, || false, Event::SnapshotArrived;
     TakeSnapshot => Result<LogId, SnapshotError>, || Err(SnapshotError::NodeEnded),
         |_, answer| Event::TakeSnapshot(answer);
-    ChangeMembership => Result<MembershipChanged, MembershipError>, ended,
-        |message, answer| Event::ChangeMembership(message, Requester::Change(answer));
-    TransferLeadership => Result<NodeId, MembershipError>, ended,
-        |message, answer| Event::TransferLeadership(message.to, Requester::Transfer(answer));
-    GetMembers => Result<Members, MembershipError>, ended,
-        |_, answer| Event::GetMembers(Requester::Members(answer));
     Invite => Result<NodeId, MembershipError>, ended, Event::Invite;
     Leave => Left, ended, Event::Leave;
     Shutdown => Ending, died, |_, answer| Event::Shutdown(answer);
     WaitForEnd => Ending, died, |_, answer| Event::WaitForEnd(answer);
+}
+
+impl<T: 'static, M: LeaderRequest<Result = Result<T, MembershipError>>> Handler<M> for Node {
+    type Result = DeferredReply<M::Result>;
+
+    fn handle(&mut self, message: M, ctx: &mut Self::Context) -> Self::Result {
+        self.request(ended, |reply| message.into_event(reply), ctx)
+    }
 }
 
 impl Handler<LeaveAndTell> for Node {

@@ -14,6 +14,8 @@ pub mod joining;
 mod ports;
 mod subscribers;
 pub(crate) mod tape;
+#[cfg(test)]
+mod tests;
 mod thread;
 mod work;
 
@@ -38,7 +40,7 @@ use crate::group::Group;
 use crate::group::event::Event;
 use crate::group::observer::Observed;
 use crate::group::start::GroupStart;
-use crate::membership::requests::Requester;
+use crate::message::change::LeaderRequest;
 use crate::message::reply::{DeferredReply, Reply, deferred_reply};
 use crate::proposals::queue::ProposalQueue;
 use crate::reads::Reading;
@@ -49,7 +51,7 @@ use crate::{
     BytesStateMachine, Cancel, Cancellation, ChangeMembership, Committed, Config, Health, Leave,
     MembershipChanged, MembershipError, NodeFailure, NodeStatus, OpenSession, Propose,
     ProposeError, Read, ReadError, ReadValue, Resolve, Role, SessionId, SnapshotError, StartError,
-    Term, VersionStatus,
+    Term, TransferLeadership, VersionStatus,
 };
 
 pub use subscribers::Received;
@@ -483,8 +485,8 @@ impl Node {
         now: Duration,
         to: Option<NodeId>,
     ) -> Receiver<Result<NodeId, MembershipError>> {
-        self.request(now, ended, |answer| {
-            Event::TransferLeadership(to, Requester::Transfer(answer))
+        self.request(now, ended, |reply| {
+            TransferLeadership { to }.into_event(reply)
         })
     }
 
@@ -494,9 +496,7 @@ impl Node {
         now: Duration,
         message: ChangeMembership,
     ) -> Receiver<Result<MembershipChanged, MembershipError>> {
-        self.request(now, ended, |answer| {
-            Event::ChangeMembership(message, Requester::Change(answer))
-        })
+        self.request(now, ended, |reply| message.into_event(reply))
     }
 
     /// Takes a snapshot.

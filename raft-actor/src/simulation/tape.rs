@@ -7,15 +7,14 @@
 use std::cell::RefCell;
 use std::collections::VecDeque;
 use std::mem::{Discriminant, discriminant};
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use raft_core::NodeId;
 use raft_net::{DialError, DisconnectReason, Frame, Inbound, PeerEvent, PeerHello};
 
 use super::{Node, Output, Work};
 use crate::group::event::Event;
-use crate::membership::requests::Requester;
-use crate::message::reply::Reply;
+use crate::membership::requests::{Op, Requester};
 use crate::view::Now;
 use crate::{BytesStateMachine, Config, MemoryDisk, Propose};
 
@@ -53,7 +52,7 @@ pub(crate) enum Recorded {
     Lost(NodeId, bool),
     Unreachable(NodeId, bool),
     Closed(NodeId),
-    Transfer(Option<NodeId>),
+    LeaderRequest(Op, Duration),
     /// An event from another part of the node. In the replay, the same part creates it again.
     Made(Discriminant<Event>),
     /// An event that changes nothing.
@@ -179,9 +178,8 @@ impl Node {
                 let reason = DisconnectReason::Closed;
                 Event::Peer(PeerEvent::Closed { peer, reason })
             }
-            Recorded::Transfer(to) => {
-                let caller = Reply::to(None, super::ended);
-                Event::TransferLeadership(to, Requester::Transfer(caller))
+            Recorded::LeaderRequest(op, timeout) => {
+                Event::LeaderRequest(op, timeout, Requester::Caller(Box::new(drop)))
             }
             Recorded::Made(kind) => self.next_made(kind)?,
             Recorded::Ignored => return Ok(()),
@@ -232,7 +230,7 @@ impl Recorded {
                 _ => Self::Ignored,
             },
             Event::ListenerStats(_) => Self::Plain(|| Event::DiskProgress),
-            Event::TransferLeadership(to, _) => Self::Transfer(*to),
+            Event::LeaderRequest(op, timeout, _) => Self::LeaderRequest(op.clone(), *timeout),
             other => Self::Made(discriminant(other)),
         }
     }

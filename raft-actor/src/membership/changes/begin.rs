@@ -1,129 +1,215 @@
-//! How a change begins: with the steps that lead from the current configuration to the requested one.
+//! How the first request of the queue begins: its checks, and the input for the protocol.
 
 use std::time::Instant;
 
 use raft_core::membership::{Change, ChangeError, Configuration, MemberChange, apply};
-use raft_core::{Input, NodeId, Raft};
+use raft_core::quorum::majority;
+use raft_core::{Input, NodeId, Raft, Rejection};
 
+use super::{Goal, UnderWay, changed};
 use crate::MembershipError;
-use crate::membership::changes::healthy::{Guard, guard};
-use crate::membership::changes::{Attempt, Undone};
+use crate::config::step::Step;
+use crate::group::Group;
+use crate::group::ports::Ports;
 use crate::membership::requests::Done;
-use crate::view::GroupView;
-use crate::view::Link;
+use crate::proposals::Proposed;
+use crate::view::{GroupView, Link};
 
-/// How a request begins.
-pub(crate) enum Begin {
-    Ask(Attempt, Input),
-    /// It is done, or fails.
-    End(Result<Done, Undone>),
-    /// Something else must happen first.
-    Wait,
-}
+/// `Ok(true)` if the request has begun or ended, and `Ok(false)` if it has to wait for a later turn.
+type BeginResult = Result<bool, MembershipError>;
 
-impl Begin {
-    fn fail(error: impl Into<MembershipError>) -> Self {
-        Self::End(Err(Undone::Error(error.into())))
-    }
-}
-
-/// Begins a change with these steps. With `steps_down`, the leadership is not transferred before.
-pub(crate) fn begin_change<L: Link>(
-    steps: Result<Vec<MemberChange>, MembershipError>,
-    forced: bool,
-    steps_down: bool,
-    raft: &Raft,
-    view: &GroupView<L>,
-) -> Begin {
-    let now = raft.configuration();
-    let planned = steps.and_then(|steps| {
-        let change = Change::Auto(steps);
-        let target = apply(now, &change)?;
-        Ok((change, target))
-    });
-    // A spare takes over a vote that is given up, but a new leader does not know yet which spares are up to date.
-    let spares_unknown =
-        !view.knows_its_peers() && now.joining.iter().any(|id| !raft.has_caught_up(*id));
-    let (change, target) = match planned {
-        Ok((_, target)) if spares_unknown && target.voters.len() < now.voters.len() => {
-            return Begin::Wait;
+impl<P: Ports> Group<P> {
+    /// Begins or ends the first request of the queue. Returns `false` if there is none, or if it has to wait.
+    pub(crate) fn begin_first_request(&mut self) -> bool {
+        let (Some(first), Some(raft)) = (self.changes.queue.front(), self.view.raft()) else {
+            return false;
+        };
+        let is_changing = raft.change_is_under_way() || raft.configuration().is_joint();
+        if is_changing || self.changes.under_way.is_some() || !self.view.leads() {
+            return false;
         }
-        Err(MembershipError::LastVoter) if spares_unknown => return Begin::Wait,
-        Ok(planned) => planned,
-        Err(MembershipError::LastVoter) if now.voters.len() == 1 => return replace_voter(raft),
-        Err(error) => return Begin::fail(error),
-    };
-    let input = Input::ChangeMembership(change);
-    if target == *now {
-        return Begin::Ask(Attempt::Note(target), input);
+        let (forced, steps_down) = (
+            matches!(first.goal, Goal::Change { forced: true, .. }),
+            first.steps_down,
+        );
+        let result = match &first.goal {
+            Goal::Transfer { to } => self.begin_transfer(*to, first.since),
+            Goal::Change { steps, .. } => check_members(steps, raft.configuration())
+                .and_then(|steps| self.begin_change(steps, forced, steps_down)),
+            Goal::Upkeep(steps) => self.begin_change(steps.clone(), forced, steps_down),
+            Goal::Admit(request, shown) => self
+                .admissions
+                .steps(request, shown.as_ref(), &self.view, |id| {
+                    self.addresses_of(id)
+                })
+                .and_then(|steps| self.begin_change(steps, forced, steps_down)),
+        };
+        result.unwrap_or_else(|error| {
+            self.changes.end_first(Err(error.into()));
+            true
+        })
     }
-    match guard(view, raft, &target) {
-        _ if forced => {}
-        Guard::Pass => {}
-        Guard::Wait => return Begin::Wait,
-        Guard::Refuse(error) => {
+
+    /// Begins a change. With `steps_down`, this leader gives up its vote without transferring the leadership first.
+    fn begin_change(
+        &mut self,
+        steps: Vec<MemberChange>,
+        forced: bool,
+        steps_down: bool,
+    ) -> BeginResult {
+        let (view, change) = (&self.view, Change::Auto(steps));
+        let Some(raft) = view.raft() else {
+            return Ok(false);
+        };
+        let current = raft.configuration();
+        // A learner replaces a voter that is removed, but a new leader does not know yet which learners are up to date.
+        let learners_unknown =
+            !view.knows_its_peers() && current.joining.iter().any(|id| !raft.has_caught_up(*id));
+        let target = match apply(current, &change) {
+            Ok(target) if learners_unknown && target.voters.len() < current.voters.len() => {
+                return Ok(false);
+            }
+            Err(ChangeError::NoVoters) if learners_unknown => return Ok(false),
+            Err(ChangeError::NoVoters) if current.voters.len() == 1 => {
+                if let Some(promotion) = replace_only_voter(raft)? {
+                    self.step(Input::ChangeMembership(promotion));
+                }
+                return Ok(false);
+            }
+            target => target?,
+        };
+        if target == *current {
+            // No entry is needed, but the protocol must note a learner that is to be promoted.
+            let answer = self.step(Input::ChangeMembership(change));
+            let (Some(Proposed::Appended { .. }), Some(raft)) = (answer, self.view.raft()) else {
+                return Ok(false);
+            };
+            self.changes
+                .end_first(Ok(Done::Changed(changed(None, &target, raft))));
+            return Ok(true);
+        }
+        if !forced && let Some(error) = missing_healthy_majority(view, raft, &target) {
+            if !view.knows_its_peers() {
+                return Ok(false);
+            }
             tracing::warn!("refused to change the membership to {target}: {error}");
-            return Begin::fail(error);
+            return Err(error);
+        }
+        let loses_vote = current.votes(view.id) && !target.voters.contains(&view.id);
+        if loses_vote
+            && !steps_down
+            && let Some(to) = view.successor(raft, |id| target.voters.contains(&id))
+        {
+            return Ok(self.transfer_before_change(to));
+        }
+        let removes = current.members().iter().any(|id| !target.contains(*id));
+        match self.step(Input::ChangeMembership(change)) {
+            Some(Proposed::Appended { first, term, .. }) => {
+                if removes {
+                    self.view.steps.at(Step::LeaveAppended);
+                }
+                let origin = self.changes.queue.pop_front().map(|pending| pending.origin);
+                self.changes.under_way = origin.map(|origin| UnderWay::Change {
+                    origin,
+                    first,
+                    term,
+                });
+                Ok(true)
+            }
+            Some(Proposed::Rejected(Rejection::Change(error))) => Err(error.into()),
+            // For example, because a transfer is in progress.
+            _ => Ok(false),
         }
     }
-    let loses_vote = now.votes(view.id) && !target.voters.contains(&view.id);
-    if loses_vote
-        && !steps_down
-        && let Some(to) = view.successor(raft, |id| target.voters.contains(&id))
-    {
+
+    /// Transfers the leadership, because the first change removes this leader's vote. Returns `false` if it must wait.
+    fn transfer_before_change(&mut self, to: NodeId) -> bool {
         tracing::info!(%to, "transferring the leadership to node {to}, because this node will no longer be a voter");
-        return Begin::Ask(Attempt::MakeWay, Input::TransferLeadership { to: Some(to) });
+        let answer = self.step(Input::TransferLeadership { to: Some(to) });
+        match (answer, self.changes.queue.front_mut()) {
+            (None, Some(_)) => self.changes.under_way = Some(UnderWay::MakeWay),
+            (Some(Proposed::Rejected(Rejection::NoCandidate(_))), Some(first)) => {
+                first.steps_down = true
+            }
+            _ => return false,
+        }
+        true
     }
-    let removes = now.members().iter().any(|id| !target.contains(*id));
-    Begin::Ask(Attempt::Change { removes }, input)
+
+    /// Begins a transfer that was requested at `since`. A node that is catching up gets some time to finish.
+    fn begin_transfer(&mut self, to: Option<NodeId>, since: Instant) -> BeginResult {
+        let view = &self.view;
+        let Some(raft) = view.raft() else {
+            return Ok(false);
+        };
+        let voters = &raft.configuration().voters;
+        let may_wait = voters.len() > 1 && view.now.instant < since + view.silence_max();
+        let wait_or_fail = |error| if may_wait { Ok(false) } else { Err(error) };
+        let Some(to) = to.or_else(|| view.successor(raft, |_| true)) else {
+            return wait_or_fail(MembershipError::NoCandidate);
+        };
+        if to == view.id {
+            self.changes.end_first(Ok(Done::Transferred(to)));
+            return Ok(true);
+        }
+        let is_connected = view.peers.get(&to).is_some_and(|peer| peer.connected);
+        if voters.contains(&to) && is_connected && !view.can_serve(to) {
+            return wait_or_fail(MembershipError::NotTransferred { to });
+        }
+        match self.step(Input::TransferLeadership { to: Some(to) }) {
+            None => {
+                let origin = self.changes.queue.pop_front().map(|pending| pending.origin);
+                self.changes.under_way = origin.map(|origin| UnderWay::Transfer { origin });
+                Ok(true)
+            }
+            Some(Proposed::Rejected(Rejection::NoCandidate(_))) => {
+                Err(MembershipError::NoCandidate)
+            }
+            Some(_) => Ok(false),
+        }
+    }
 }
 
-/// Begins a transfer that was requested at `since`. A node that is catching up gets some time to finish.
-pub(crate) fn begin_transfer<L: Link>(
-    to: Option<NodeId>,
-    since: Instant,
-    raft: &Raft,
+/// Returns an error if the voters change, and less than a majority of those in `target` is healthy.
+fn missing_healthy_majority<L: Link>(
     view: &GroupView<L>,
-) -> Begin {
-    let voters = &raft.configuration().voters;
-    let is_connected = |id| view.peers.get(&id).is_some_and(|peer| peer.connected);
-    let error = match to.or_else(|| view.successor(raft, |_| true)) {
-        Some(to) if to == view.id => return Begin::End(Ok(Done::Transferred(to))),
-        Some(to) if voters.contains(&to) && is_connected(to) && !view.can_serve(to) => {
-            MembershipError::NotTransferred { to }
-        }
-        Some(to) => {
-            return Begin::Ask(
-                Attempt::Transfer,
-                Input::TransferLeadership { to: Some(to) },
-            );
-        }
-        None => MembershipError::NoCandidate,
-    };
-    match voters.len() > 1 && view.now.instant < since + view.silence_max() {
-        true => Begin::Wait,
-        false => Begin::fail(error),
+    raft: &Raft,
+    target: &Configuration,
+) -> Option<MembershipError> {
+    let (current, status) = (raft.configuration(), raft.status());
+    if target.voters == current.voters && target.voters_outgoing == current.voters_outgoing {
+        return None;
     }
+    for voters in [&target.voters, &target.voters_outgoing] {
+        let voters: Vec<NodeId> = voters.iter().copied().collect();
+        let mut healthy = voters.clone();
+        healthy.retain(|id| view.unhealthy_reason(*id, &status).is_none());
+        if !voters.is_empty() && healthy.len() < majority(voters.len()) {
+            return Some(MembershipError::NoHealthyQuorum { voters, healthy });
+        }
+    }
+    None
 }
 
-/// The only voter wants to leave: a learner that has joined and caught up becomes a voter first.
-fn replace_voter(raft: &Raft) -> Begin {
+/// The change that promotes a learner, so that the only voter can leave. `None` while the learners are catching up.
+fn replace_only_voter(raft: &Raft) -> Result<Option<Change>, MembershipError> {
     let joining = &raft.configuration().joining;
-    if let Some(heir) = joining.iter().copied().find(|id| raft.has_caught_up(*id)) {
-        tracing::info!(peer = %heir, "node {heir} becomes a voter, because the only voter is about to leave");
-        let change = Change::Simple(vec![MemberChange::AddVoter(heir)]);
-        return Begin::Ask(Attempt::Replace, Input::ChangeMembership(change));
+    if let Some(id) = joining.iter().copied().find(|id| raft.has_caught_up(*id)) {
+        tracing::info!(peer = %id, "node {id} becomes a voter, because the only voter is about to leave");
+        return Ok(Some(Change::Simple(vec![MemberChange::AddVoter(id)])));
     }
-    let status = raft.status();
-    let heard = |id| status.peers.iter().any(|peer| peer.id == id && peer.active);
-    match joining.iter().any(|id| heard(*id)) {
-        true => Begin::Wait,
-        false => Begin::fail(MembershipError::LastVoter),
+    let peers = raft.status().peers;
+    match peers
+        .iter()
+        .any(|peer| peer.active && joining.contains(&peer.id))
+    {
+        true => Ok(None),
+        false => Err(MembershipError::LastVoter),
     }
 }
 
 /// Returns the same steps, provided that each concerns a member, or removes a former member.
-pub(crate) fn about_members(
+fn check_members(
     steps: &[MemberChange],
     configuration: &Configuration,
 ) -> Result<Vec<MemberChange>, MembershipError> {

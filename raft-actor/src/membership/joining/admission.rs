@@ -13,16 +13,18 @@ use std::time::{Duration, Instant};
 
 use raft_core::membership::{Configuration, Member, MemberChange};
 use raft_core::{Incarnation, NodeId};
-use raft_net::{PeerCertificate, Refusal};
+use raft_net::{Inquiry, PeerCertificate, Refusal};
 use tokio::sync::oneshot;
 
-use super::message::{JoinRequest, VisitAnswer, Welcome};
+use super::message::{self, JoinRequest, VisitAnswer, VisitRequest, Welcome, not_understood};
 use super::rules::{Judged, Unfit};
 use crate::config::Store;
 use crate::config::step::Step;
-use crate::membership::changes::Undone;
-use crate::view::Link;
-use crate::view::{GroupView, Lifecycle};
+use crate::group::Group;
+use crate::group::ports::{Ports, Task};
+use crate::ledger::Versions;
+use crate::membership::changes::{Goal, Origin, RequestFailure};
+use crate::view::{GroupView, Lifecycle, Link};
 use crate::{Config, MembershipError};
 
 /// The most nodes that join at the same time.
@@ -93,17 +95,68 @@ pub(crate) enum Reachability {
 const NO_LEADER: &str = "it knows no leader, so no node can join at the moment: a majority of the cluster's voters must run, \
                          and the log of this member names those that are missing";
 
-impl Admissions {
-    /// Checks a request to join. If it can be answered at once, the error contains the answer.
-    pub(crate) fn may_join<L: Link>(
+/// Why a node is refused after [`Reachability::TooOld`].
+const TOO_OLD: &str = "the cluster uses features that this node's program does not have: start the node with the \
+                       version that the other nodes run";
+
+impl<P: Ports> Group<P> {
+    /// Handles a request from a node that is not a peer, or not yet.
+    pub(crate) fn handle_inquiry(&mut self, inquiry: Inquiry) {
+        let Some(request) = VisitRequest::decode(&inquiry.data) else {
+            return send_answer(inquiry.reply, Err(not_understood()));
+        };
+        let here_if = |is_here| match is_here {
+            true => VisitAnswer::here(self.view.incarnation),
+            false => VisitAnswer::NotHere,
+        };
+        let answer = match request {
+            VisitRequest::Reach(wanted) | VisitRequest::ReachUpgraded(wanted) => {
+                here_if(message::incarnation(&wanted) == self.view.incarnation)
+            }
+            // If this node was invited earlier and has joined, the inviting member finds it in the configuration.
+            VisitRequest::Invite { cluster, .. } => {
+                here_if(self.view.cluster == Some(message::cluster(&cluster)))
+            }
+            VisitRequest::Who(cluster) => self.member_addresses(message::cluster(&cluster)),
+            VisitRequest::Join(request) => return self.handle_join_request(request, inquiry),
+        };
+        send_answer(inquiry.reply, Ok(answer));
+    }
+
+    /// Handles a request to join. If the node may join, this leader first checks that it can reach the node.
+    fn handle_join_request(&mut self, request: JoinRequest, inquiry: Inquiry) {
+        let (shown, host) = (inquiry.shown, inquiry.remote.ip());
+        if let Some(answer) = self.immediate_answer(&request, shown.as_ref(), host) {
+            return send_answer(inquiry.reply, answer);
+        }
+        // If the same node has asked before, its earlier connection is gone, and the check is already running.
+        let waiting = &mut self.admissions.waiting;
+        if waiting
+            .insert(request.incarnation(), (host, inquiry.reply))
+            .is_some()
+        {
+            return;
+        }
+        if let Some(suppressed) = self.refused.line(self.view.now.instant) {
+            tracing::info!(suppressed, "the node at {} asks to join", request.address);
+        }
+        let has_switched = self.ports.applied().versions != Versions::default();
+        self.ports.start(Task::Reach {
+            request,
+            shown,
+            has_switched,
+        });
+    }
+
+    /// The answer to a request to join, unless this leader can begin to admit the node.
+    fn immediate_answer(
         &self,
         request: &JoinRequest,
         shown: Option<&PeerCertificate>,
         from: IpAddr,
-        view: &GroupView<L>,
-        where_is: impl Fn(NodeId) -> Vec<String>,
-    ) -> Result<(), Box<Result<VisitAnswer, Refusal>>> {
-        let wait = |ms, why| Err(Box::new(Ok(VisitAnswer::wait(ms, why))));
+    ) -> Option<Result<VisitAnswer, Refusal>> {
+        let view = &self.view;
+        let wait = |ms, why| Some(Ok(VisitAnswer::wait(ms, why)));
         let leader = match &view.life {
             Lifecycle::Running(raft) => raft.leader(),
             Lifecycle::Forming { .. } => return wait(500, "its cluster has not formed yet"),
@@ -114,28 +167,62 @@ impl Admissions {
         };
         if leader != view.id {
             view.steps.at(Step::Redirecting);
-            let addresses = where_is(leader);
+            let addresses = self.addresses_of(leader);
             if addresses.is_empty() {
                 return wait(200, "it does not know the address of the leader");
             }
-            return Err(Box::new(Ok(VisitAnswer::Redirect { addresses })));
+            return Some(Ok(VisitAnswer::Redirect { addresses }));
         }
         view.steps.at(Step::HostAsked);
-        match self.judge(request, shown, view) {
+        match self.admissions.judge(request, shown, view) {
             Err(Unfit::Wait(why)) => return wait(100, why),
-            Err(Unfit::Refused(refusal)) => return Err(Box::new(Err(refusal))),
-            Ok(Judged::In(id)) => return Err(Box::new(welcome(id, view))),
+            Err(Unfit::Refused(refusal)) => return Some(Err(refusal)),
+            Ok(Judged::In(id)) => return Some(welcome(id, view)),
             Ok(Judged::Admit { .. }) => {}
         }
-        let waiting = &self.waiting;
+        let waiting = &self.admissions.waiting;
         let of_host = waiting.values().filter(|(host, _)| *host == from).count();
         let is_full = waiting.len() >= JOINS_MAX || of_host >= JOINS_OF_HOST_MAX;
         if is_full && !waiting.contains_key(&request.incarnation()) {
             return wait(200, "too many nodes are joining at the same time");
         }
-        Ok(())
+        None
     }
 
+    /// Admits a node that wants to join if this leader has reached it at its address, and refuses it otherwise.
+    pub(crate) fn admit_if_reached(
+        &mut self,
+        request: JoinRequest,
+        shown: Option<PeerCertificate>,
+        found: Reachability,
+    ) {
+        let (folder, address) = (request.incarnation(), request.address.clone());
+        let (why, refusal) = match found {
+            Reachability::Reached => {
+                self.view.steps.at(Step::HostReached);
+                let goal = Goal::Admit(request, shown);
+                return self
+                    .changes
+                    .enqueue(Origin::Joiner(folder), goal, COMMIT, &self.view);
+            }
+            Reachability::Unreachable => (
+                "it does not answer at this address",
+                Refusal::Unreachable { address },
+            ),
+            Reachability::TooOld => {
+                let (number, text) = (Refusal::PROGRAM_TOO_OLD, TOO_OLD.to_owned());
+                (TOO_OLD, Refusal::Other { number, text })
+            }
+        };
+        if let Some(suppressed) = self.refused.line(self.view.now.instant) {
+            let address = request.address;
+            tracing::warn!(suppressed, "refused to admit the node at {address}: {why}");
+        }
+        self.admissions.answer(folder, Err(refusal));
+    }
+}
+
+impl Admissions {
     /// The steps that add a node to the current configuration. There are none if it is a member already.
     pub(crate) fn steps<L: Link>(
         &self,
@@ -148,7 +235,7 @@ impl Admissions {
             return Ok(Vec::new());
         };
         let Some(raft) = view.raft() else {
-            return Err(wait());
+            return Err(MembershipError::Busy);
         };
         let configuration = raft.configuration();
         let id = configuration.next_id();
@@ -181,7 +268,7 @@ impl Admissions {
     pub(crate) fn ended<T, L: Link>(
         &mut self,
         incarnation: Incarnation,
-        result: Result<T, Undone>,
+        result: Result<T, RequestFailure>,
         view: &GroupView<L>,
     ) {
         let answer = match result {
@@ -200,43 +287,34 @@ impl Admissions {
                         self.awaited.insert(id);
                         welcome(id, view)
                     }
-                    None => outcome_of(wait()),
+                    None => outcome_of(MembershipError::Busy),
                 }
             }
-            Err(Undone::NotLeader | Undone::Deposed) => outcome_of(wait()),
-            Err(Undone::Error(error)) => outcome_of(error),
+            Err(RequestFailure::NotLeader | RequestFailure::Deposed) => {
+                outcome_of(MembershipError::Busy)
+            }
+            Err(RequestFailure::Error(error)) => outcome_of(error),
         };
         self.answer(incarnation, answer);
     }
 
-    /// Answers a node that waits.
-    pub(crate) fn answer(
-        &mut self,
-        incarnation: Incarnation,
-        answer: Result<VisitAnswer, Refusal>,
-    ) {
-        if let Some((_, reply)) = self.waiting.remove(&incarnation) {
-            // If this fails, the other node does not wait any more.
-            let _ = reply.send(answer.map(|answer| answer.encode()));
+    /// Answers the joining node with this data folder, if it is still waiting.
+    fn answer(&mut self, folder: Incarnation, answer: Result<VisitAnswer, Refusal>) {
+        if let Some((_, reply)) = self.waiting.remove(&folder) {
+            send_answer(reply, answer);
         }
     }
+}
 
-    /// Adds a node that waits for an answer. Returns `false` if it was waiting already.
-    pub(crate) fn add_waiting(
-        &mut self,
-        incarnation: Incarnation,
-        from: IpAddr,
-        reply: VisitReply,
-    ) -> bool {
-        // If the same node had asked before, that connection is gone.
-        self.waiting.insert(incarnation, (from, reply)).is_none()
-    }
+fn send_answer(reply: VisitReply, answer: Result<VisitAnswer, Refusal>) {
+    // If this fails, the other node has stopped waiting.
+    let _ = reply.send(answer.map(|answer| answer.encode()));
 }
 
 /// The answer for a new member, with the current addresses of all members.
 fn welcome<L: Link>(id: NodeId, view: &GroupView<L>) -> Result<VisitAnswer, Refusal> {
     let (Some(cluster), Some(raft)) = (view.cluster, view.raft()) else {
-        return outcome_of(wait());
+        return outcome_of(MembershipError::Busy);
     };
     let mut configuration = raft.committed_configuration().clone();
     for (id, about) in &mut configuration.about {
@@ -246,11 +324,6 @@ fn welcome<L: Link>(id: NodeId, view: &GroupView<L>) -> Result<VisitAnswer, Refu
     }
     let welcome = Welcome::new(id, cluster, &configuration);
     Ok(VisitAnswer::Welcome(welcome))
-}
-
-/// Something else must happen first. The node asks again.
-fn wait() -> MembershipError {
-    MembershipError::Busy
 }
 
 /// The answer for a node that was not admitted.

@@ -4,11 +4,13 @@ use std::time::{Duration, Instant};
 
 use raft_core::{Incarnation, NodeId};
 
-use super::message::{self, VisitAnswer};
-use crate::MembershipError;
+use super::message::{self, ADDRESSES_MAX, VisitAnswer, VisitRequest};
+use crate::group::Group;
+use crate::group::ports::{Ports, Task};
 use crate::message::reply::Reply;
 use crate::proposals::queue::TIMEOUT_MAX;
 use crate::view::GroupView;
+use crate::{Invite, MembershipError};
 
 /// The most invitations at the same time.
 const INVITATIONS_MAX: usize = 64;
@@ -41,11 +43,38 @@ impl Invitation {
     }
 }
 
-impl Invitations {
-    pub(crate) fn is_full(&self) -> bool {
-        self.0.len() >= INVITATIONS_MAX
+impl<P: Ports> Group<P> {
+    /// Asks a node that waits at an address to join.
+    pub(crate) fn invite(&mut self, invite: Invite, reply: Reply<Result<NodeId, MembershipError>>) {
+        if self.view.raft().is_none() {
+            return reply.give(Err(MembershipError::NodeEnded));
+        }
+        if self.invitations.0.len() >= INVITATIONS_MAX {
+            return reply.give(Err(MembershipError::Busy));
+        }
+        let Some(cluster) = self.view.cluster else {
+            let waited = Duration::ZERO;
+            return reply.give(Err(MembershipError::NoLeader { waited }));
+        };
+        let mut addresses = vec![self.view.own_address.clone()];
+        addresses.extend(self.view.peers.keys().filter_map(|id| self.address_of(*id)));
+        addresses.retain(|address| !address.is_empty());
+        addresses.truncate(ADDRESSES_MAX);
+        let question = VisitRequest::Invite {
+            cluster: message::number(cluster.0),
+            addresses,
+            learner: invite.learner,
+            replacing: invite.replacing.unwrap_or_default().0,
+        };
+        self.ports.start(Task::Invite {
+            question: question.encode(),
+            invitation: Invitation::new(invite.timeout, reply, self.view.now.instant),
+            address: invite.address,
+        });
     }
+}
 
+impl Invitations {
     /// The node at the address has answered, or the request has failed.
     pub(crate) fn answered(
         &mut self,

@@ -19,7 +19,7 @@ mod rules;
 mod search;
 mod upkeep;
 
-pub(crate) use admission::{Admissions, COMMIT, Reachability, VisitReply};
+pub(crate) use admission::{Admissions, Reachability};
 pub(crate) use invite::{Invitation, Invitations};
 pub(crate) use message::{JoinRequest, VisitAnswer, VisitRequest};
 pub(crate) use search::Search;

@@ -6,11 +6,13 @@
 
 use std::time::{Duration, Instant};
 
-use raft_core::NodeId;
+use raft_core::{ClusterId, NodeId};
 
-use super::message::ADDRESSES_MAX;
+use super::message::{ADDRESSES_MAX, VisitAnswer};
 use crate::Config;
-use crate::view::GroupView;
+use crate::group::Group;
+use crate::group::ports::{Ports, Task};
+use crate::view::{GroupView, Lifecycle};
 
 /// How often it asks.
 const PAUSE: Duration = Duration::from_secs(2);
@@ -23,6 +25,63 @@ pub(crate) struct Search {
     asked: Option<Instant>,
     /// The nodes that are dialled because a peer has named them.
     found: Vec<NodeId>,
+}
+
+impl<P: Ports> Group<P> {
+    /// The addresses of a peer, beginning with the one at which it is connected.
+    pub(crate) fn addresses_of(&self, id: NodeId) -> Vec<String> {
+        self.view.where_is(id, self.ports.local().addresses(id))
+    }
+
+    pub(super) fn address_of(&self, id: NodeId) -> Option<String> {
+        self.addresses_of(id).into_iter().next()
+    }
+
+    /// Answers a node of `cluster` that asks for the addresses of the members.
+    pub(super) fn member_addresses(&self, cluster: ClusterId) -> VisitAnswer {
+        match self.view.cluster {
+            Some(own_cluster) if own_cluster == cluster => {
+                let peers = self.view.peers.keys().take(ADDRESSES_MAX);
+                let peers = peers.filter_map(|id| Some((id.0, self.address_of(*id)?)));
+                let own = (self.view.id.0, self.view.own_address.clone());
+                VisitAnswer::Nodes(peers.chain([own]).collect())
+            }
+            Some(_) => VisitAnswer::Other,
+            None => VisitAnswer::wait(500, "its cluster has not formed yet"),
+        }
+    }
+
+    /// Asks other nodes for the members' addresses, if this node cannot reach all members.
+    pub(super) fn search_members(&mut self) {
+        let (Lifecycle::Running(_), Some(cluster)) = (&self.view.life, self.view.cluster) else {
+            return;
+        };
+        for id in self.search.take_useless(&self.view) {
+            self.disconnect_from(id);
+        }
+        let where_is = |id| self.view.where_is(id, self.ports.local().addresses(id));
+        let address_of = |id| where_is(id).into_iter().next();
+        for address in self.search.due(&self.view, address_of) {
+            self.ports.start(Task::FindNodes { address, cluster });
+        }
+    }
+
+    /// A peer has reported the addresses of the cluster's nodes.
+    pub(crate) fn nodes_found(&mut self, nodes: Vec<(u64, String)>) {
+        for (id, address) in nodes.into_iter().take(ADDRESSES_MAX) {
+            let id = NodeId(id);
+            let Some(is_new) = self.search.found(id, &address, &self.view) else {
+                continue;
+            };
+            if !self.ports.local().addresses(id).contains(&address) {
+                tracing::info!(peer = %id, "another node has reported the address of node {id}: {address}");
+                self.ports.list(id, address);
+            }
+            if is_new {
+                self.accepted(id);
+            }
+        }
+    }
 }
 
 impl Search {

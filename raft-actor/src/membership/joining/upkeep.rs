@@ -8,9 +8,10 @@ use raft_core::{Raft, Role};
 
 use super::admission::{Admissions, COMMIT};
 use crate::config::step::Step;
-use crate::membership::changes::{Origin, Plan, Wanted};
-use crate::view::Link;
-use crate::view::{GroupView, Lifecycle};
+use crate::group::Group;
+use crate::group::ports::Ports;
+use crate::membership::changes::{Goal, Origin};
+use crate::view::{GroupView, Lifecycle, Link};
 
 /// How often a leader checks the members.
 const LOOK: Duration = Duration::from_secs(1);
@@ -22,19 +23,32 @@ const ROUNDS_REPORTED: u32 = 10;
 /// that are repeatedly started with empty folders would accumulate.
 const SILENT_MAX: usize = 8;
 
-impl Admissions {
-    /// Whether the members are to be checked again.
-    pub(crate) fn is_check_due(&mut self, now: Instant) -> bool {
-        let is_due = now - self.looked >= LOOK;
-        if is_due {
-            self.looked = now;
+impl<P: Ports> Group<P> {
+    /// Once a second, searches for unreachable members, and queues the leader's own changes. If such a change fails,
+    /// the next check repeats it.
+    pub(crate) fn check_members(&mut self) {
+        if self.view.now.instant - self.admissions.looked < LOOK {
+            return;
         }
-        is_due
+        self.admissions.looked = self.view.now.instant;
+        self.search_members();
+        for (what, steps) in self.admissions.upkeep(&self.view) {
+            self.changes.enqueue(
+                Origin::Upkeep(what),
+                Goal::Upkeep(steps),
+                COMMIT,
+                &self.view,
+            );
+        }
     }
+}
 
-    /// Checks the members, and returns the changes that the leader itself wants. If one fails, the next check tries
-    /// again.
-    pub(crate) fn upkeep<L: Link>(&mut self, view: &GroupView<L>) -> Vec<Wanted> {
+impl Admissions {
+    /// Returns the changes that the leader makes without a request, each with a description for the log.
+    pub(crate) fn upkeep<L: Link>(
+        &mut self,
+        view: &GroupView<L>,
+    ) -> Vec<(&'static str, Vec<MemberChange>)> {
         let Lifecycle::Running(raft) = &view.life else {
             return Vec::new();
         };
@@ -48,62 +62,37 @@ impl Admissions {
         }
         let moved = self.describe_moved(raft, view);
         let gone = self.watch_joining(raft, view.now.instant);
-        let wanted = |(steps, what): (Vec<MemberChange>, _)| Wanted {
-            origin: Origin::Upkeep(what),
-            plan: Plan::Upkeep(steps),
-            forced: false,
-            deadline: view.now.instant + COMMIT,
-        };
-        let changes = [
-            (moved, "record the new addresses of members"),
-            (gone, "remove silent members"),
+        let mut changes = vec![
+            ("record the new addresses of members", moved),
+            ("remove silent members", gone),
         ];
-        let changes = changes.into_iter().filter(|(steps, _)| !steps.is_empty());
-        changes.map(wanted).collect()
+        changes.retain(|(_, steps)| !steps.is_empty());
+        changes
     }
 
-    /// Records the new addresses of members that this leader has reached.
+    /// Returns the steps that record the new addresses of members that this leader has reached.
     fn describe_moved<L: Link>(&mut self, raft: &Raft, view: &GroupView<L>) -> Vec<MemberChange> {
         let now = view.now.instant;
-        let waits = self.described;
-        if waits.is_some_and(|described| now - described < DESCRIBE) {
+        if self.described.is_some_and(|at| now - at < DESCRIBE) {
             return Vec::new();
         }
-        let moved: Vec<_> = raft
-            .configuration()
-            .about
-            .iter()
-            .filter_map(|(id, about)| {
-                let address = match view.peers.get(id) {
-                    _ if *id == view.id => view.own_address.clone(),
-                    Some(peer) if peer.connected => peer.link.address(),
-                    _ => return None,
-                };
-                // An address that is configured on this node may be valid only here.
-                let listed = view.known_members.listed.get(id) == Some(&address);
-                let moved = !address.is_empty() && address != about.address && !listed;
-                moved.then(|| {
-                    (
-                        *id,
-                        Member {
-                            address,
-                            ..about.clone()
-                        },
-                    )
-                })
-            })
-            .collect();
-        if moved.is_empty() {
-            return Vec::new();
+        let mut steps = Vec::new();
+        for (id, about) in &raft.configuration().about {
+            let address = match view.peers.get(id) {
+                _ if *id == view.id => view.own_address.clone(),
+                Some(peer) if peer.connected => peer.link.address(),
+                _ => continue,
+            };
+            // An address that is configured on this node may be valid only here.
+            let listed = view.known_members.listed.get(id) == Some(&address);
+            if !address.is_empty() && address != about.address && !listed {
+                tracing::info!(peer = %id, "node {id} has moved to {address}");
+                let about = about.clone();
+                steps.push(MemberChange::Describe(*id, Member { address, ..about }));
+                self.described = Some(now);
+            }
         }
-        self.described = Some(now);
-        for (id, about) in &moved {
-            tracing::info!(peer = %id, "node {id} has moved to {}", about.address);
-        }
-        let steps = moved.into_iter();
         steps
-            .map(|(id, about)| MemberChange::Describe(id, about))
-            .collect()
     }
 
     /// Reports nodes that do not catch up, and removes those that have never connected, and silent ones if there are
@@ -118,24 +107,17 @@ impl Admissions {
         }
         let patience = self.joiner_timeout;
         let (mut phantoms, mut silent) = (Vec::new(), Vec::new());
-        for peer in raft
-            .status()
-            .peers
-            .iter()
-            .filter(|peer| joining.contains(&peer.id))
-        {
+        let peers = raft.status().peers;
+        for peer in peers.iter().filter(|peer| joining.contains(&peer.id)) {
             let id = peer.id;
             if peer.active {
                 self.unheard.remove(&id);
                 self.awaited.remove(&id);
             } else if now - *self.unheard.entry(id).or_insert(now) >= patience {
-                let never_came = self.awaited.contains(&id);
-                let gone = if never_came {
-                    &mut phantoms
-                } else {
-                    &mut silent
-                };
-                gone.push(id);
+                match self.awaited.contains(&id) {
+                    true => phantoms.push(id),
+                    false => silent.push(id),
+                }
             }
             let reported = self.rounds.entry(id).or_default();
             let rounds = peer.rounds;

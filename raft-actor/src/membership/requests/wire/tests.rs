@@ -8,7 +8,7 @@ fn ids<const N: usize>(ids: [u64; N]) -> Vec<NodeId> {
     ids.map(NodeId).to_vec()
 }
 
-fn same(outcome: &LeaderAnswer) {
+fn assert_round_trip(outcome: &LeaderAnswer) {
     let bytes = outcome.encode().unwrap().unwrap();
     assert_eq!(LeaderAnswer::decode(&bytes).as_ref(), Ok(outcome));
     for len in 0..bytes.len() {
@@ -73,11 +73,11 @@ fn peers_cannot_add_members_or_voters() {
     };
     assert_eq!(Op::decode(&op.encode().unwrap()), Ok(none));
     for kind in [0, 5, 255] {
-        let steps: WireSteps = vec![(kind, 9, 0)];
+        let steps: WireSteps = vec![(kind, NodeId(9), 0)];
         let bytes = encoded(CHANGE, &(steps, false)).unwrap();
         assert_eq!(Op::decode(&bytes), Err(Unreadable));
     }
-    let many: WireSteps = vec![(REMOVE, 1, 0); STEPS_MAX + 1];
+    let many: WireSteps = vec![(1, NodeId(1), 0); STEPS_MAX + 1];
     let bytes = encoded(CHANGE, &(many, false)).unwrap();
     assert_eq!(Op::decode(&bytes), Err(Unreadable));
     // Another version, an unknown request, and nothing at all.
@@ -96,9 +96,9 @@ fn answers_of_the_leader_are_decoded_as_they_were_encoded() {
         configuration,
         catching_up,
     };
-    same(&LeaderAnswer::Done(Done::Changed(changed)));
-    same(&LeaderAnswer::Done(Done::Transferred(NodeId(3))));
-    same(&LeaderAnswer::NotLeader);
+    assert_round_trip(&LeaderAnswer::Done(Done::Changed(changed)));
+    assert_round_trip(&LeaderAnswer::Done(Done::Transferred(NodeId(3))));
+    assert_round_trip(&LeaderAnswer::NotLeader);
     let id = NodeId(4);
     for error in [
         MembershipError::NotAMember(id),
@@ -118,7 +118,7 @@ fn answers_of_the_leader_are_decoded_as_they_were_encoded() {
         MembershipError::Change(ChangeError::BadAddress(id)),
         MembershipError::Change(ChangeError::OtherFolder(id)),
     ] {
-        same(&LeaderAnswer::Error(error));
+        assert_round_trip(&LeaderAnswer::Error(error));
     }
 }
 
@@ -136,7 +136,7 @@ fn errors_of_the_node_itself_are_not_sent() {
 }
 
 /// The largest possible answer: 256 members in all roles, each with a problem.
-fn crowd() -> Members {
+fn largest_members() -> Members {
     let roles = [
         None,
         Some(MemberRole::Voter),
@@ -192,12 +192,12 @@ fn crowd() -> Members {
 
 #[test]
 fn the_description_of_the_largest_cluster_fits() {
-    let outcome = LeaderAnswer::Done(Done::Members(crowd()));
+    let outcome = LeaderAnswer::Done(Done::Members(largest_members()));
     let bytes = outcome.encode().unwrap().unwrap();
     assert!(bytes.len() <= raft_net::MANAGED_LEN_MAX, "{}", bytes.len());
     assert_eq!(LeaderAnswer::decode(&bytes), Ok(outcome));
-    let mut few = crowd();
+    let mut few = largest_members();
     few.members.truncate(6);
     few.tolerance = None;
-    same(&LeaderAnswer::Done(Done::Members(few)));
+    assert_round_trip(&LeaderAnswer::Done(Done::Members(few)));
 }

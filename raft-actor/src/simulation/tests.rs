@@ -1,0 +1,72 @@
+//! Lets unit tests run the group of a simulated node on a protocol state that they have prepared.
+
+use std::io;
+
+use super::*;
+use crate::group::ports::{AfterRecord, Ports, Task};
+use crate::view::Peer;
+use crate::view::tests::{VOTERS, View};
+use crate::{ApplyError, EntryContext, SnapshotWriter, StateMachine};
+
+struct EmptyMachine;
+
+impl StateMachine for EmptyMachine {
+    type Command = ();
+    type Response = ();
+
+    fn apply(&mut self, _: EntryContext, (): ()) -> Result<(), ApplyError> {
+        Ok(())
+    }
+
+    fn snapshot(&self) -> SnapshotWriter {
+        crate::write_snapshot(())
+    }
+
+    fn restore(&mut self, _: &mut dyn io::Read) -> io::Result<()> {
+        Ok(())
+    }
+}
+
+impl Node {
+    /// Creates a node with the time and the peers of `view`, and moves the protocol state of `view` into it.
+    pub(crate) fn take_protocol_of(view: &mut View) -> Self {
+        let config =
+            Config::new(view.id).peers(VOTERS.map(|id| (id, format!("127.0.0.1:700{id}"))));
+        let disk = MemoryDisk::new();
+        let mut node =
+            Self::start_at(config, &disk, EmptyMachine, view.now, 1, UNAPPLIED_BYTES).unwrap();
+        node.swap_protocol(view);
+        node.group.view.leads_since = view.leads_since;
+        for id in view.peers.keys() {
+            let peer = Peer::new(node.group.ports.connect(*id));
+            node.group.view.peers.insert(*id, peer);
+        }
+        node.outputs();
+        node
+    }
+
+    pub(crate) fn swap_protocol(&mut self, view: &mut View) {
+        std::mem::swap(&mut self.group.view.life, &mut view.life);
+    }
+
+    pub(crate) fn group(&mut self) -> &mut Group<World> {
+        &mut self.group
+    }
+
+    /// Marks a peer as connected, so that frames for it appear in [`outputs`](Self::outputs).
+    pub(crate) fn connect_to(&mut self, id: NodeId) {
+        self.group.ports.connected.insert(id);
+        self.group.view.peers.get_mut(&id).unwrap().connected = true;
+    }
+
+    /// Whether the node has started to record a configuration from which it was removed.
+    pub(crate) fn is_recording_departure(&self) -> bool {
+        self.group.ports.tasks.iter().any(|task| match task {
+            Task::Record {
+                record,
+                then: AfterRecord::Depart,
+            } => record.known.as_ref().unwrap().has_departed(self.id()),
+            _ => false,
+        })
+    }
+}
