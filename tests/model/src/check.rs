@@ -12,7 +12,7 @@ use stateright::{Checker, Expectation, HasDiscoveries, Model};
 use crate::action::Action;
 use crate::cluster::{Cluster, State};
 use crate::figures;
-use crate::invariant::InvariantViolation;
+use crate::invariant::Violation;
 use crate::scene::Scene;
 
 /// The result of checking one scene.
@@ -119,7 +119,7 @@ pub fn run(scene: Scene) -> Report {
     let (model, name, quick, begin) = (scene.model, scene.name, scene.quick, Instant::now());
     let cluster = match Cluster::new(scene) {
         Ok(cluster) => cluster,
-        Err(violated_invariant) => return prologue_failed(model, name, violated_invariant),
+        Err(violation) => return prologue_failed(model, name, violation),
     };
     let checker = cluster
         .checker()
@@ -137,15 +137,15 @@ pub fn run(scene: Scene) -> Report {
         }
     });
     let properties: Vec<PropertyResult> = properties.collect();
-    let violated_invariant = properties
+    let violation = properties
         .iter()
         .find(|verdict| verdict.always && !verdict.passed);
-    let violation = violated_invariant.map(|verdict| {
+    let violation = violation.map(|verdict| {
         let path = found[verdict.name].clone();
         let detail = path
             .last_state()
-            .violated_invariant()
-            .map(|violated_invariant| violated_invariant.detail.clone());
+            .violation()
+            .map(|violation| violation.detail.clone());
         let (property, detail) = (verdict.name, detail.unwrap_or_default());
         Counterexample {
             property,
@@ -168,14 +168,10 @@ pub fn run(scene: Scene) -> Report {
 }
 
 /// Returns the report for a scene whose prologue already violates an invariant.
-fn prologue_failed(
-    model: &'static str,
-    scene: &'static str,
-    violated_invariant: InvariantViolation,
-) -> Report {
+fn prologue_failed(model: &'static str, scene: &'static str, violation: Violation) -> Report {
     let violation = Counterexample {
-        property: violated_invariant.invariant.name(),
-        detail: violated_invariant.detail,
+        property: violation.invariant.name(),
+        detail: violation.detail,
         path: vec!["in the prologue, before the scene begins".to_owned()],
     };
     Report {

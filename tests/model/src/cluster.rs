@@ -12,7 +12,7 @@ use crate::action::Action;
 use crate::bounds::Budget;
 use crate::cache::StepCache;
 use crate::history::History;
-use crate::invariant::{Event, Events, Invariant, InvariantViolation};
+use crate::invariant::{Event, Events, Invariant, Violation};
 use crate::node::{Node, NodeInput};
 use crate::packet::{Network, Packet, PacketBody};
 use crate::scene::Scene;
@@ -39,7 +39,7 @@ pub struct State {
     pub budget: Budget,
     /// The events that the last action caused. Not compared or hashed.
     events: Events,
-    violated_invariant: Option<Arc<InvariantViolation>>,
+    violation: Option<Arc<Violation>>,
 }
 
 impl PartialEq for State {
@@ -48,7 +48,7 @@ impl PartialEq for State {
             && self.network == other.network
             && self.history == other.history
             && self.budget == other.budget
-            && self.violated_invariant == other.violated_invariant
+            && self.violation == other.violation
     }
 }
 
@@ -58,15 +58,15 @@ impl Hash for State {
         self.network.hash(state);
         self.history.hash(state);
         self.budget.hash(state);
-        self.violated_invariant.hash(state);
+        self.violation.hash(state);
     }
 }
 
 impl State {
     /// Returns the violation, if this state violates an invariant.
     #[must_use]
-    pub fn violated_invariant(&self) -> Option<&InvariantViolation> {
-        self.violated_invariant.as_deref()
+    pub fn violation(&self) -> Option<&Violation> {
+        self.violation.as_deref()
     }
 
     /// Returns the events that the last action caused.
@@ -81,7 +81,7 @@ impl Cluster {
     ///
     /// # Errors
     /// The prologue violates an invariant.
-    pub fn new(scene: Scene) -> Result<Self, InvariantViolation> {
+    pub fn new(scene: Scene) -> Result<Self, Violation> {
         let nodes: Result<Vec<_>, _> = scene.nodes().map(|node| node.map(Arc::new)).collect();
         let initial_state = State {
             nodes: nodes?,
@@ -89,7 +89,7 @@ impl Cluster {
             history: Arc::new(History::new(scene.initial())),
             budget: scene.budget,
             events: Events::default(),
-            violated_invariant: None,
+            violation: None,
         };
         let mut cluster = Self {
             scene,
@@ -111,7 +111,7 @@ impl Cluster {
     }
 
     /// Runs the actions of the prologue in order. After each, all syncs, reads and deliveries complete.
-    fn run_prologue(&mut self) -> Result<(), InvariantViolation> {
+    fn run_prologue(&mut self) -> Result<(), Violation> {
         let drop_filter = self.scene.drop_filter;
         for (action, unheard) in self.scene.prologue.clone() {
             self.scene.drop_filter = unheard;
@@ -123,7 +123,7 @@ impl Cluster {
         Ok(())
     }
 
-    fn run_to_completion(&mut self, first: Option<Action>) -> Result<(), InvariantViolation> {
+    fn run_to_completion(&mut self, first: Option<Action>) -> Result<(), Violation> {
         let mut next = first;
         while let Some(action) = next {
             self.initial_state.budget = Budget::UNLIMITED;
@@ -132,8 +132,8 @@ impl Cluster {
             } else if let Action::Deliver(packet) = &action {
                 self.initial_state.network.take(packet);
             }
-            if let Some(violated_invariant) = self.initial_state.violated_invariant() {
-                return Err(violated_invariant.clone());
+            if let Some(violation) = self.initial_state.violation() {
+                return Err(violation.clone());
             }
             next = self.scene.next_pending_action(&self.initial_state);
         }
@@ -239,18 +239,15 @@ impl Cluster {
             news |= next.network.send(packet.clone());
         }
         let told = !outcome.answered.is_empty() || !outcome.failed.is_empty();
-        let idle = !news
-            && !told
-            && outcome.violated_invariant.is_none()
-            && outcome.node == state.nodes[at];
+        let idle = !news && !told && outcome.violation.is_none() && outcome.node == state.nodes[at];
         let file =
             matches!(action, Action::Deliver(p) if matches!(p.body(), PacketBody::Snapshot { .. }));
         if idle && !file {
             return None;
         }
         next.events = outcome.events;
-        let result = match &outcome.violated_invariant {
-            Some(violated_invariant) => Err(violated_invariant.clone()),
+        let result = match &outcome.violation {
+            Some(violation) => Err(violation.clone()),
             None => {
                 let (before, lies) = (&state.nodes[at], self.scene.options.skips_durability_check);
                 next.history.record(before, &next.nodes, at, &outcome, lies)
@@ -258,7 +255,7 @@ impl Cluster {
         };
         match result {
             Ok(events) => next.events = events,
-            Err(violated_invariant) => next.violated_invariant = Some(Arc::new(violated_invariant)),
+            Err(violation) => next.violation = Some(Arc::new(violation)),
         }
         self.record_cluster_events(state, &mut next, action);
         self.drop_stale_packets(&mut next);
@@ -314,7 +311,7 @@ impl Model for Cluster {
     }
 
     fn actions(&self, state: &State, actions: &mut Vec<Action>) {
-        if state.violated_invariant.is_none() {
+        if state.violation.is_none() {
             self.scene.actions(state, actions);
         }
     }
@@ -384,12 +381,8 @@ impl fmt::Debug for State {
         writeln!(f, "leaders: {:?}", self.history.leaders)?;
         writeln!(f, "left: {:?}", self.budget)?;
         writeln!(f, "happened: {:?}", self.events)?;
-        match &self.violated_invariant {
-            Some(violated_invariant) => writeln!(
-                f,
-                "BROKEN: {}: {}",
-                violated_invariant.invariant, violated_invariant.detail
-            ),
+        match &self.violation {
+            Some(violation) => writeln!(f, "BROKEN: {}: {}", violation.invariant, violation.detail),
             None => Ok(()),
         }
     }

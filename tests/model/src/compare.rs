@@ -6,7 +6,7 @@ use std::sync::Arc;
 use raft_core::{AppendOutcome, DurableMessage, Envelope, LogIndex, Message, NodeId, Role};
 use sim::Log;
 
-use crate::invariant::{Invariant, InvariantViolation, ensure};
+use crate::invariant::{Invariant, Violation, ensure};
 use crate::node::Node;
 use crate::packet::{Packet, PacketBody};
 
@@ -15,7 +15,7 @@ pub(crate) fn check_message_is_durable(
     nodes: &[Arc<Node>],
     node: &Node,
     packet: &Packet,
-) -> Result<(), InvariantViolation> {
+) -> Result<(), Violation> {
     let PacketBody::Message(Envelope {
         from,
         to,
@@ -73,7 +73,7 @@ fn equal_through(a: &Log, b: &Log, index: LogIndex) -> bool {
 }
 
 /// Checks log matching between the node at `at` and every other node.
-pub(crate) fn check_log_matching(nodes: &[Arc<Node>], at: usize) -> Result<(), InvariantViolation> {
+pub(crate) fn check_log_matching(nodes: &[Arc<Node>], at: usize) -> Result<(), Violation> {
     let own = &nodes[at].view.log;
     for (_, other) in nodes.iter().enumerate().filter(|(i, _)| *i != at) {
         let (log, mut common) = (&other.view.log, false);
@@ -94,7 +94,7 @@ pub(crate) fn check_log_matching(nodes: &[Arc<Node>], at: usize) -> Result<(), I
 }
 
 /// Checks that the match index of each leader for each peer agrees with that peer's disk.
-pub(crate) fn check_match_indexes(nodes: &[Arc<Node>]) -> Result<(), InvariantViolation> {
+pub(crate) fn check_match_indexes(nodes: &[Arc<Node>]) -> Result<(), Violation> {
     for leader in nodes.iter().filter(|node| node.view.role == Role::Leader) {
         for (id, matched) in &leader.view.matched {
             let Some(peer) = nodes.iter().find(|node| node.id() == *id) else {

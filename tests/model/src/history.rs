@@ -15,7 +15,7 @@ use crate::compare::{
     check_log_matching, check_match_indexes, check_message_is_durable, has_uncommitted_older_entry,
     majority,
 };
-use crate::invariant::{Event, Events, Invariant, InvariantViolation, ensure};
+use crate::invariant::{Event, Events, Invariant, Violation, ensure};
 use crate::node::{Node, Outcome};
 use crate::packet::{Packet, PacketBody};
 
@@ -94,16 +94,16 @@ impl History {
         at: usize,
         outcome: &Outcome,
         skips_durability_check: bool,
-    ) -> Result<Events, InvariantViolation> {
+    ) -> Result<Events, Violation> {
         let mut events = outcome.events;
         let node = &nodes[at];
         for packet in &outcome.packets {
             let honest = check_message_is_durable(nodes, node, packet);
-            honest.or_else(|violated_invariant| {
+            honest.or_else(|violation| {
                 if skips_durability_check {
                     Ok(())
                 } else {
-                    Err(violated_invariant)
+                    Err(violation)
                 }
             })?;
             self.record_message(packet, &mut events)?;
@@ -152,7 +152,7 @@ impl History {
         self: &mut Arc<Self>,
         packet: &Packet,
         events: &mut Events,
-    ) -> Result<(), InvariantViolation> {
+    ) -> Result<(), Violation> {
         let PacketBody::Message(Envelope {
             from,
             to,
@@ -187,7 +187,7 @@ impl History {
         voter: NodeId,
         term: Term,
         candidate: NodeId,
-    ) -> Result<(), InvariantViolation> {
+    ) -> Result<(), Violation> {
         match self
             .votes
             .binary_search_by_key(&(voter, term), |(v, t, _)| (*v, *t))
@@ -209,7 +209,7 @@ impl History {
         self: &mut Arc<Self>,
         node: &Node,
         events: &mut Events,
-    ) -> Result<(), InvariantViolation> {
+    ) -> Result<(), Violation> {
         let (id, term) = (node.id(), node.view.term);
         match self.leaders.binary_search_by_key(&term, |(term, _)| *term) {
             Ok(at) => {
@@ -233,7 +233,7 @@ impl History {
         leader: &Node,
         term: Term,
         events: &mut Events,
-    ) -> Result<(), InvariantViolation> {
+    ) -> Result<(), Violation> {
         let view = &leader.view;
         while self.last() < view.commit {
             let next = self.last().next();
@@ -283,7 +283,7 @@ impl History {
     }
 
     /// Checks that a leader has all entries that were committed in earlier terms.
-    fn check_leader_completeness(&self, leader: &Node) -> Result<(), InvariantViolation> {
+    fn check_leader_completeness(&self, leader: &Node) -> Result<(), Violation> {
         let (id, term, log) = (leader.id(), leader.view.term, &leader.view.log);
         let older = self
             .committed
@@ -299,7 +299,7 @@ impl History {
     }
 
     /// Checks that a leader has at most one configuration beyond the highest commit index of any leader.
-    fn check_one_pending_change(&self, leader: &Node) -> Result<(), InvariantViolation> {
+    fn check_one_pending_change(&self, leader: &Node) -> Result<(), Violation> {
         let behind = leader
             .view
             .log
@@ -331,11 +331,7 @@ impl History {
         events.add_if(promoted.next().is_some(), Event::LearnerPromoted);
     }
 
-    fn check_snapshot(
-        &self,
-        id: NodeId,
-        snapshot: &SnapshotMeta,
-    ) -> Result<(), InvariantViolation> {
+    fn check_snapshot(&self, id: NodeId, snapshot: &SnapshotMeta) -> Result<(), Violation> {
         let last = snapshot.last;
         let entry = self.get(last.index).map(|entry| entry.id);
         ensure(entry == Some(last), Invariant::SnapshotIsCommitted, || {
@@ -362,7 +358,7 @@ impl History {
         node: &Node,
         out: &Outcome,
         events: &mut Events,
-    ) -> Result<(), InvariantViolation> {
+    ) -> Result<(), Violation> {
         for (read, index) in &out.answered {
             let Some(at) = self.reads.iter().position(|(id, ..)| id == read) else {
                 continue;

@@ -17,9 +17,9 @@ impl fmt::Display for Invariant {
 
 impl Invariant {
     /// Returns a violation of this invariant.
-    pub(crate) fn violated(self, detail: impl ToString) -> InvariantViolation {
+    pub(crate) fn violated(self, detail: impl ToString) -> Violation {
         let detail = detail.to_string();
-        InvariantViolation {
+        Violation {
             invariant: self,
             detail,
         }
@@ -43,7 +43,7 @@ macro_rules! invariants {
             /// All laws, for the checker.
             pub(crate) fn properties() -> Vec<Property<Cluster>> {
                 vec![$(Property::always($name, |_: &Cluster, state: &State| {
-                    state.violated_invariant().is_none_or(|found| found.invariant != Invariant::$invariant)
+                    state.violation().is_none_or(|found| found.invariant != Invariant::$invariant)
                 }),)*]
             }
         }
@@ -84,7 +84,7 @@ invariants! {
     NoPanic "no-panic"
 }
 
-impl fmt::Display for InvariantViolation {
+impl fmt::Display for Violation {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}: {}", self.invariant, self.detail)
     }
@@ -92,7 +92,7 @@ impl fmt::Display for InvariantViolation {
 
 /// A violation of an invariant.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub struct InvariantViolation {
+pub struct Violation {
     /// The violated invariant.
     pub invariant: Invariant,
     /// A description of the violation.
@@ -104,11 +104,11 @@ pub(crate) fn ensure(
     holds: bool,
     invariant: Invariant,
     detail: impl FnOnce() -> String,
-) -> Result<(), InvariantViolation> {
+) -> Result<(), Violation> {
     if holds {
         Ok(())
     } else {
-        Err(InvariantViolation {
+        Err(Violation {
             invariant,
             detail: detail(),
         })
@@ -234,7 +234,7 @@ events! {
     /// A leader promoted a learner that had caught up.
     LearnerPromoted "a learner is promoted"
     /// A learner that does not know of its promotion voted.
-    VoteBeforeKnownPromotion "a node votes before it knows that it is a voter"
+    VoteAsLearner "a node votes before it knows that it is a voter"
     /// A leader stepped down because it is no longer a voter.
     LeaderRemoved "a leader removes itself"
     /// A read was answered by the leader.

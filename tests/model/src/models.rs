@@ -384,12 +384,7 @@ fn membership(quick: bool) -> Vec<Scene> {
             ..Budget::default()
         },
         changes: vec![Change::Simple(vec![MemberChange::Join(NodeId(3))])],
-        expected_events: vec![
-            LearnerPromoted,
-            VoteBeforeKnownPromotion,
-            VoterAdded,
-            ElectedAgain,
-        ],
+        expected_events: vec![LearnerPromoted, VoteAsLearner, VoterAdded, ElectedAgain],
         ..Scene::new("membership", "learner")
     };
     vec![simple, joint, learner]

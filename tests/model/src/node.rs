@@ -15,7 +15,7 @@ use raft_core::{
 use sim::Log;
 
 use crate::disk::Disk;
-use crate::invariant::{Events, Invariant, InvariantViolation};
+use crate::invariant::{Events, Invariant, Violation};
 use crate::packet::{Packet, digest};
 use crate::step::StepRunner;
 
@@ -115,7 +115,7 @@ pub struct Outcome {
     /// The events that the step caused.
     pub events: Events,
     /// The violation, if the step violated an invariant.
-    pub violated_invariant: Option<InvariantViolation>,
+    pub violation: Option<Violation>,
 }
 
 impl Node {
@@ -123,7 +123,7 @@ impl Node {
     ///
     /// # Errors
     /// The core rejects the configuration or the recovered state.
-    pub fn start(config: Config, disk: Disk) -> Result<Self, InvariantViolation> {
+    pub fn start(config: Config, disk: Disk) -> Result<Self, Violation> {
         let raft = Raft::new(config.clone(), disk.recover());
         let raft = raft.map_err(|error| Invariant::Invariants.violated(error))?;
         let applied = disk.snapshot_last().index;
@@ -164,7 +164,7 @@ impl Node {
             answered: Vec::new(),
             failed: Vec::new(),
             events: Events::default(),
-            violated_invariant: None,
+            violation: None,
         };
         let mut step = StepRunner {
             node: self.clone(),
@@ -177,11 +177,11 @@ impl Node {
             step.node.refresh_view();
             Ok(())
         }));
-        step.out.violated_invariant = match done {
+        step.out.violation = match done {
             Ok(result) => result.err(),
             Err(panic) => Some(Invariant::NoPanic.violated(panic_message(&*panic))),
         };
-        if step.out.violated_invariant.is_none() {
+        if step.out.violation.is_none() {
             step.record_events(self);
         }
         step.out.node = Arc::new(step.node);

@@ -11,7 +11,7 @@ use crate::bounds::Budget;
 use crate::cluster::State;
 use crate::disk::Disk;
 use crate::drop_filter::{self, DropFilter};
-use crate::invariant::{Event, InvariantViolation};
+use crate::invariant::{Event, Violation};
 use crate::node::{Node, NodeOptions};
 use crate::packet::PacketBody;
 
@@ -112,7 +112,7 @@ impl Scene {
     }
 
     /// Creates the nodes, with empty disks.
-    pub(crate) fn nodes(&self) -> impl Iterator<Item = Result<Node, InvariantViolation>> {
+    pub(crate) fn nodes(&self) -> impl Iterator<Item = Result<Node, Violation>> {
         (1..=self.nodes).map(|id| {
             let mut config = Config::new(NodeId(id), []);
             if self.voters.contains(&id) {

@@ -5,7 +5,7 @@ use raft_core::{
     OpenMessage, PreVoteResponse, Role, SnapshotMeta, StepDownReason, Term,
 };
 
-use crate::invariant::{Event, Invariant, InvariantViolation, ensure};
+use crate::invariant::{Event, Invariant, Violation, ensure};
 use crate::node::{Node, NodeInput, NodeOptions, Outcome};
 use crate::packet::{Packet, PacketBody};
 
@@ -18,7 +18,7 @@ pub(crate) struct StepRunner<'a> {
 }
 
 impl StepRunner<'_> {
-    pub(crate) fn handle(&mut self, node_input: &NodeInput) -> Result<(), InvariantViolation> {
+    pub(crate) fn handle(&mut self, node_input: &NodeInput) -> Result<(), Violation> {
         match node_input {
             NodeInput::Receive(packet) => self.receive(packet),
             NodeInput::Step(input) => self.step_core(input.clone()),
@@ -44,7 +44,7 @@ impl StepRunner<'_> {
         }
     }
 
-    fn receive(&mut self, packet: &Packet) -> Result<(), InvariantViolation> {
+    fn receive(&mut self, packet: &Packet) -> Result<(), Violation> {
         match packet.body() {
             PacketBody::Message(envelope) => {
                 self.expire_leader_contact(envelope)?;
@@ -58,10 +58,9 @@ impl StepRunner<'_> {
                         .events
                         .add_if(gave && m.transfer && hears, Event::TransferVote);
                     let own = &self.node.raft.status().configuration;
-                    self.out.events.add_if(
-                        gave && !own.votes(self.node.id()),
-                        Event::VoteBeforeKnownPromotion,
-                    );
+                    self.out
+                        .events
+                        .add_if(gave && !own.votes(self.node.id()), Event::VoteAsLearner);
                 }
                 Ok(())
             }
@@ -81,7 +80,7 @@ impl StepRunner<'_> {
     /// A follower refuses votes until its leader has been silent for an election timeout. The model has no clock, so
     /// this lets that time pass before a vote request is delivered. That omits only refusals, which have the same
     /// effect as lost messages.
-    fn expire_leader_contact(&mut self, envelope: &Envelope) -> Result<(), InvariantViolation> {
+    fn expire_leader_contact(&mut self, envelope: &Envelope) -> Result<(), Violation> {
         let asks = match &envelope.message {
             Message::Durable(DurableMessage::RequestVote(m)) => !m.transfer,
             Message::Open(OpenMessage::PreVote(_)) => true,
@@ -97,7 +96,7 @@ impl StepRunner<'_> {
         Ok(())
     }
 
-    fn crash(&mut self, keep: usize) -> Result<(), InvariantViolation> {
+    fn crash(&mut self, keep: usize) -> Result<(), Violation> {
         let (events, pending) = (&mut self.out.events, &self.node.disk.pending);
         for (at, persist) in pending.iter().enumerate() {
             let kept = at < keep;
@@ -119,7 +118,7 @@ impl StepRunner<'_> {
     }
 
     /// Passes `input` to the core and carries out the effects.
-    fn step_core(&mut self, input: Input) -> Result<(), InvariantViolation> {
+    fn step_core(&mut self, input: Input) -> Result<(), Violation> {
         let own = self.node.id();
         for effect in self.node.raft.step(input) {
             match effect {
@@ -181,7 +180,7 @@ impl StepRunner<'_> {
         result.map_err(|violation| Invariant::Invariants.violated(violation))
     }
 
-    fn apply(&mut self, through: LogIndex, handed: &[Entry]) -> Result<(), InvariantViolation> {
+    fn apply(&mut self, through: LogIndex, handed: &[Entry]) -> Result<(), Violation> {
         while self.node.applied < through {
             let next = self.node.applied.next();
             let durable = self.node.disk.log.get(next);
@@ -202,7 +201,7 @@ impl StepRunner<'_> {
         Ok(())
     }
 
-    fn restore(&mut self, meta: SnapshotMeta) -> Result<(), InvariantViolation> {
+    fn restore(&mut self, meta: SnapshotMeta) -> Result<(), Violation> {
         let (id, applied, last) = (self.node.id(), self.node.applied, meta.last.index);
         ensure(last > applied, Invariant::DurableBeforeApplied, || {
             format!("node {id} has applied {applied} and is restored to {last}")
@@ -219,7 +218,7 @@ impl StepRunner<'_> {
         Ok(())
     }
 
-    fn sync(&mut self, count: usize) -> Result<(), InvariantViolation> {
+    fn sync(&mut self, count: usize) -> Result<(), Violation> {
         self.out.events.add_if(count > 1, Event::Batched);
         let before = self.node.disk.log.clone();
         let Some((through, released)) = self.node.disk.sync(count) else {
@@ -236,7 +235,7 @@ impl StepRunner<'_> {
     }
 
     /// Grants pre-votes and syncs writes within this step, if the scene does not explore them as separate actions.
-    pub(crate) fn finish(&mut self) -> Result<(), InvariantViolation> {
+    pub(crate) fn finish(&mut self) -> Result<(), Violation> {
         loop {
             if self.node.raft.role() != Role::PreCandidate {
                 self.pre_votes.clear();

@@ -8,7 +8,7 @@ use raft_net::{DialError, DisconnectReason, Frame, PeerEvent};
 
 use crate::events::Event;
 use crate::links::{Connection, LinkId};
-use crate::world::{ScheduledEvent, World, host_at};
+use crate::world::{SimEvent, World, host_at};
 
 impl World {
     /// Whether a network partition separates the two hosts.
@@ -49,7 +49,7 @@ impl World {
             let frame = frame.clone();
             self.queue.at(
                 later,
-                ScheduledEvent::FrameArrives {
+                SimEvent::Deliver {
                     link_id,
                     number,
                     frame,
@@ -58,7 +58,7 @@ impl World {
         }
         self.queue.at(
             due,
-            ScheduledEvent::FrameArrives {
+            SimEvent::Deliver {
                 link_id,
                 number,
                 frame,
@@ -78,7 +78,7 @@ impl World {
             let due = self.hosts[to].paused_until;
             self.queue.at(
                 due,
-                ScheduledEvent::FrameArrives {
+                SimEvent::Deliver {
                     link_id,
                     number,
                     frame,
@@ -103,9 +103,7 @@ impl World {
             let receive =
                 |node: &mut Node, now| node.receive_snapshot(now, from, starts, &transfer);
             let used = to.and_then(|to| world.with_node(to, receive)) == Some(true);
-            if used {
-                world.counts.add(Event::SnapshotInstalled);
-            }
+            world.counts.add_if(used, Event::SnapshotInstalled);
             world.call_when_unpaused(at, run, move |node, now| {
                 node.snapshot_sent(now, peer, used)
             });

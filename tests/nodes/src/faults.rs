@@ -92,12 +92,9 @@ impl World {
         };
         trace!(self, "n{at} crashes");
         self.counts.add(Event::Crashed);
-        if self.leader == Some(at) {
-            self.counts.add(Event::LeaderCrashed);
-        }
-        if node.has(Work::Sync) {
-            self.counts.add(Event::WritesLost);
-        }
+        self.counts
+            .add_if(self.leader == Some(at), Event::LeaderCrashed);
+        self.counts.add_if(node.has(Work::Sync), Event::WritesLost);
         self.kill(at);
     }
 
@@ -131,9 +128,8 @@ impl World {
     fn isolate(&mut self, at: usize) {
         trace!(self, "n{at} is cut off");
         self.counts.add(Event::Isolated);
-        if self.leader == Some(at) {
-            self.counts.add(Event::LeaderIsolated);
-        }
+        self.counts
+            .add_if(self.leader == Some(at), Event::LeaderIsolated);
         self.isolated = Some(at);
         for link_id in self.links_of(at) {
             let delay = self.random.between(1, 800);

@@ -12,7 +12,7 @@ use crate::callers::PendingRequest;
 use crate::events::Event;
 use crate::machine::{ApplyDelay, Machine};
 use crate::subscribers::Subscriber;
-use crate::world::{ScheduledEvent, TIMEOUT, World, address_of, host_at, trace};
+use crate::world::{SimEvent, TIMEOUT, World, address_of, host_at, trace};
 
 const TICK: Duration = Duration::from_millis(10);
 
@@ -138,8 +138,7 @@ impl World {
         trace!(self, "n{at} starts as node {id}");
         let count = self.random.below(5);
         let first = Duration::from_micros(self.random.below(10_000));
-        self.queue
-            .after(first, ScheduledEvent::Tick { at, run, count });
+        self.queue.after(first, SimEvent::Tick { at, run, count });
         self.after_call(at);
     }
 
@@ -225,11 +224,10 @@ impl World {
         if self.is_paused(at) {
             return self
                 .queue
-                .at(host.paused_until, ScheduledEvent::Tick { at, run, count });
+                .at(host.paused_until, SimEvent::Tick { at, run, count });
         }
         let count = count + 1;
-        self.queue
-            .after(TICK, ScheduledEvent::Tick { at, run, count });
+        self.queue.after(TICK, SimEvent::Tick { at, run, count });
         let sweeps = count.is_multiple_of(5);
         self.with_node(at, |node, now| node.tick(now, sweeps));
         if sweeps {
@@ -249,7 +247,7 @@ impl World {
             _ => host.paused_until,
         };
         if self.queue.now() < due {
-            return self.queue.at(due, ScheduledEvent::Work { at, run, work });
+            return self.queue.at(due, SimEvent::Work { at, run, work });
         }
         host.scheduled[work as usize] = false;
         self.with_node(at, |node, now| node.run(work, now));
@@ -353,8 +351,7 @@ impl World {
             };
             host.scheduled[work as usize] = true;
             let (delay, run) = (Duration::from_micros(delay), host.run);
-            self.queue
-                .after(delay, ScheduledEvent::Work { at, run, work });
+            self.queue.after(delay, SimEvent::Work { at, run, work });
         }
     }
 

@@ -162,9 +162,7 @@ impl World {
                 let request = |node: &mut Node, now| node.take_snapshot(now);
                 let what = ("a request for a snapshot", DEFAULT_TIMEOUT);
                 self.send_request(at, what, request, |world, result| {
-                    if result.is_ok() {
-                        world.counts.add(Event::SnapshotTaken);
-                    }
+                    world.counts.add_if(result.is_ok(), Event::SnapshotTaken);
                 });
             }
             2 => self.add_node(None),

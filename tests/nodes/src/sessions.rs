@@ -86,9 +86,7 @@ impl World {
                 let check = move |world: &mut Self, result| match result {
                     Ok(committed) => {
                         world.committed(command, &committed);
-                        if was_applied {
-                            world.counts.add(Event::CommandRepeated);
-                        }
+                        world.counts.add_if(was_applied, Event::CommandRepeated);
                         let used = if attempt.is_first_attempt {
                             now
                         } else {

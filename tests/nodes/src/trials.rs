@@ -143,9 +143,7 @@ impl World {
                     "{wrong}, but n{faulty} has applied {applied}, and {commit} was committed {MAX_APPLY_LAG:?} ago"
                 ));
             }
-            if is_stale && !was_stale {
-                world.counts.add(Event::FaultyNodeStale);
-            }
+            world.counts.add_if(is_stale && !was_stale, Event::FaultyNodeStale);
             was_stale = is_stale;
             now < until
         });

@@ -49,7 +49,7 @@ pub struct Outcome {
 }
 
 /// A planned event. An event for a process has no effect after that process has ended.
-pub(crate) enum ScheduledEvent {
+pub(crate) enum SimEvent {
     Tick {
         at: usize,
         run: u64,
@@ -60,7 +60,7 @@ pub(crate) enum ScheduledEvent {
         run: u64,
         work: Work,
     },
-    FrameArrives {
+    Deliver {
         link_id: LinkId,
         number: u64,
         frame: Frame,
@@ -72,7 +72,7 @@ pub(crate) enum ScheduledEvent {
 pub(crate) struct World {
     pub(crate) random: Random,
     pub(crate) base: Instant,
-    pub(crate) queue: Queue<ScheduledEvent>,
+    pub(crate) queue: Queue<SimEvent>,
     pub(crate) hosts: Vec<Host>,
     pub(crate) links: BTreeMap<LinkId, Link>,
     /// The host that is cut off from all others.
@@ -267,20 +267,20 @@ impl World {
                 return trace!(self, "=== the run ends");
             }
             match happening {
-                ScheduledEvent::Tick { at, run, count } => self.tick(at, run, count),
-                ScheduledEvent::Work { at, run, work } => self.work(at, run, work),
-                ScheduledEvent::FrameArrives {
+                SimEvent::Tick { at, run, count } => self.tick(at, run, count),
+                SimEvent::Work { at, run, work } => self.work(at, run, work),
+                SimEvent::Deliver {
                     link_id,
                     number,
                     frame,
                 } => self.arrive(link_id, number, frame),
-                ScheduledEvent::Other(happen) => happen(self),
+                SimEvent::Other(happen) => happen(self),
             }
         }
     }
 
     pub(crate) fn at(&mut self, due: Duration, happen: impl FnOnce(&mut Self) + 'static) {
-        self.queue.at(due, ScheduledEvent::Other(Box::new(happen)));
+        self.queue.at(due, SimEvent::Other(Box::new(happen)));
     }
 
     pub(crate) fn after(&mut self, ms: u64, happen: impl FnOnce(&mut Self) + 'static) {

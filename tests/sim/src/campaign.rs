@@ -12,7 +12,7 @@ use anyhow::{Context as _, Result, bail};
 
 use crate::events::{Counts, Event};
 use crate::run::{Outcome, run};
-use crate::violation::InvariantViolation;
+use crate::violation::Violation;
 
 /// The number of seeds in one chunk. Each finished chunk is one line of the state file.
 const SEEDS_PER_CHUNK: u64 = 25;
@@ -52,7 +52,7 @@ pub struct Report {
     /// How often each event happened, summed over all seeds.
     pub counts: Counts,
     /// The first violation of each failed seed.
-    pub violations: BTreeMap<u64, InvariantViolation>,
+    pub violations: BTreeMap<u64, Violation>,
 }
 
 impl Campaign {
@@ -137,7 +137,7 @@ impl Campaign {
         if self.twice {
             let second = run(seed);
             if outcome.digest != second.digest {
-                outcome.violation = Some(InvariantViolation {
+                outcome.violation = Some(Violation {
                     invariant: "same-seed-same-run",
                     detail: format!("digests {:016x} and {:016x}", outcome.digest, second.digest),
                 });

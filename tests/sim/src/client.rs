@@ -14,9 +14,9 @@ use crate::events::Event;
 use crate::machine::{Command, KEY_COUNT, Response, SESSION_COUNT};
 use crate::node::{PendingRead, PendingWrite, ReadyRead};
 use crate::params::TICK;
-use crate::step::{RequestContext, StepInfo};
-use crate::time::ScheduledEvent;
-use crate::violation::{Check, InvariantViolation, ensure, fail};
+use crate::step::{Origin, StepInfo};
+use crate::time::SimEvent;
+use crate::violation::{Check, Violation, ensure, fail};
 use crate::world::World;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -126,7 +126,7 @@ impl World {
         let client = c;
         self.queue.at(
             self.now + delay,
-            ScheduledEvent::Request {
+            SimEvent::Request {
                 node,
                 client,
                 attempt,
@@ -134,7 +134,7 @@ impl World {
         );
         self.queue.at(
             self.now + patience,
-            ScheduledEvent::ClientTimer { client, attempt },
+            SimEvent::ClientTimer { client, attempt },
         );
     }
 
@@ -152,7 +152,7 @@ impl World {
             Some(Operation::Write(command)) => {
                 let padding = self.padding();
                 let commands = vec![command.encode(padding)];
-                let context = RequestContext::Write { client: c, attempt };
+                let context = Origin::Write { client: c, attempt };
                 self.step(n, Input::Propose(commands), context)
             }
             Some(Operation::Read) => {
@@ -193,12 +193,12 @@ impl World {
             };
             commands.push(command.encode(padding));
         }
-        self.step(n, Input::Propose(commands), RequestContext::Bulk)
+        self.step(n, Input::Propose(commands), Origin::Bulk)
     }
 
     /// Records the index at which a leader has appended a client's write.
     pub(crate) fn appended(&mut self, n: usize, info: &StepInfo, index: LogIndex, term: Term) {
-        let RequestContext::Write { client, attempt } = info.context else {
+        let Origin::Write { client, attempt } = info.context else {
             return;
         };
         let run = self.nodes[n].run.as_mut().unwrap();
@@ -262,17 +262,11 @@ impl World {
         let attempt = client.attempt;
         let at = self.now + self.random.below(self.params.max_think_ticks * TICK) + 1;
         self.queue
-            .at(at, ScheduledEvent::ClientTimer { client: c, attempt });
+            .at(at, SimEvent::ClientTimer { client: c, attempt });
     }
 
     /// Retries a rejected operation: at once if the rejection names a leader, otherwise later on any node.
-    pub(crate) fn retry_after_rejection(
-        &mut self,
-        c: usize,
-        attempt: u64,
-        n: usize,
-        rejection: Rejection,
-    ) {
+    pub(crate) fn on_rejection(&mut self, c: usize, attempt: u64, n: usize, rejection: Rejection) {
         let leader = match rejection {
             Rejection::NotLeader {
                 leader: Some(leader),
@@ -294,14 +288,10 @@ impl World {
         let attempt = client.attempt;
         let at = self.now + self.random.between(1, 6) * TICK;
         self.queue
-            .at(at, ScheduledEvent::ClientTimer { client: c, attempt });
+            .at(at, SimEvent::ClientTimer { client: c, attempt });
     }
 
-    fn take_pending_read(
-        &mut self,
-        n: usize,
-        read: ReadId,
-    ) -> Result<PendingRead, InvariantViolation> {
+    fn take_pending_read(&mut self, n: usize, read: ReadId) -> Result<PendingRead, Violation> {
         let (id, run) = (self.nodes[n].id, self.nodes[n].run.as_mut().unwrap());
         match run.reads.iter().position(|reading| reading.read == read) {
             Some(at) => Ok(run.reads.swap_remove(at)),
@@ -336,7 +326,7 @@ impl World {
                 Rejection::Transferring { .. } => self.count(Event::ReadRefusedInTransfer),
                 _ => {}
             }
-            self.retry_after_rejection(reading.client, reading.attempt, n, reason);
+            self.on_rejection(reading.client, reading.attempt, n, reason);
         }
         Ok(())
     }

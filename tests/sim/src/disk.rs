@@ -14,7 +14,7 @@ use raft_core::{
 };
 
 use crate::log::{Log, drop_outdated_messages};
-use crate::violation::{Check, InvariantViolation, ensure};
+use crate::violation::{Check, Violation, ensure};
 
 /// The result of one sync.
 #[derive(Debug)]
@@ -46,7 +46,7 @@ impl Disk {
     }
 
     /// Makes the first `count` of the pending writes durable as one batch.
-    pub(crate) fn sync(&mut self, count: usize) -> Result<Option<SyncResult>, InvariantViolation> {
+    pub(crate) fn sync(&mut self, count: usize) -> Result<Option<SyncResult>, Violation> {
         let mut batch = self.take(count);
         let Some(through) = batch.last().map(|persist| persist.write) else {
             return Ok(None);

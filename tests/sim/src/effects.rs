@@ -4,7 +4,7 @@ use raft_core::{Commit, Effect, Input, LogIndex, Persist, Rejection, Role, StepD
 
 use crate::events::Event;
 use crate::node::{ApplyTask, ReadyRead};
-use crate::step::{RequestContext, StepInfo};
+use crate::step::{Origin, StepInfo};
 use crate::violation::{Check, ensure, fail};
 use crate::world::World;
 
@@ -59,12 +59,8 @@ impl World {
                         let took = target.is_some_and(|run| {
                             run.raft.role() == Role::Leader || run.raft.role() == Role::Candidate
                         });
-                        if took {
-                            self.count(Event::TransferCompleted);
-                        }
-                        if took && !requested {
-                            self.count(Event::PriorityTakeover);
-                        }
+                        self.count_if(took, Event::TransferCompleted);
+                        self.count_if(took && !requested, Event::PriorityTakeover);
                     }
                     _ => {}
                 }
@@ -95,7 +91,7 @@ impl World {
         if run.raft.role() != Role::Leader {
             return;
         }
-        let requested = info.context == RequestContext::Transfer;
+        let requested = info.context == Origin::Transfer;
         match run.raft.status().transfer {
             Some(to) if run.transfer.is_none() => {
                 run.transfer = Some((to, run.ticks, requested));
@@ -140,9 +136,7 @@ impl World {
         for entry in commit.entries.iter().filter(|entry| entry.id.index > after) {
             run.work.push_back(ApplyTask::Apply(entry.clone()));
         }
-        if in_memory > after.0 {
-            self.count(Event::AppliedFromDisk);
-        }
+        self.count_if(in_memory > after.0, Event::AppliedFromDisk);
         self.schedule_apply(n);
         Ok(())
     }
@@ -150,10 +144,7 @@ impl World {
     /// Checks that a leader accepts no proposal while its uncommitted bytes are at the limit. Entries from before its
     /// election are not counted, because the core counts only those in memory, which is not visible here.
     fn check_uncommitted(&self, n: usize, info: &StepInfo, first: LogIndex) -> Check {
-        if !matches!(
-            info.context,
-            RequestContext::Bulk | RequestContext::Write { .. }
-        ) {
+        if !matches!(info.context, Origin::Bulk | Origin::Write { .. }) {
             return Ok(());
         }
         let (id, run) = (self.nodes[n].id, self.nodes[n].run.as_ref().unwrap());
@@ -171,25 +162,20 @@ impl World {
 
     fn rejected(&mut self, n: usize, info: &StepInfo, rejection: Rejection) {
         match (info.context, rejection) {
-            (RequestContext::Transfer, _) => self.count(Event::TransferRefused),
-            (RequestContext::Change, Rejection::NotReady) => self.count(Event::ChangeNotReady),
-            (RequestContext::Change, Rejection::ChangeUnderWay) => {
-                self.count(Event::ChangeUnderWay)
-            }
-            (RequestContext::Change, Rejection::Change(_)) => self.count(Event::ChangeImpossible),
-            (RequestContext::Bulk | RequestContext::Write { .. }, Rejection::Busy) => {
+            (Origin::Transfer, _) => self.count(Event::TransferRefused),
+            (Origin::Change, Rejection::NotReady) => self.count(Event::ChangeNotReady),
+            (Origin::Change, Rejection::ChangeUnderWay) => self.count(Event::ChangeUnderWay),
+            (Origin::Change, Rejection::Change(_)) => self.count(Event::ChangeImpossible),
+            (Origin::Bulk | Origin::Write { .. }, Rejection::Busy) => {
                 self.count(Event::ProposalBusy);
             }
-            (
-                RequestContext::Bulk | RequestContext::Write { .. },
-                Rejection::Transferring { .. },
-            ) => {
+            (Origin::Bulk | Origin::Write { .. }, Rejection::Transferring { .. }) => {
                 self.count(Event::ProposalRefusedInTransfer);
             }
             _ => {}
         }
-        if let RequestContext::Write { client, attempt } = info.context {
-            self.retry_after_rejection(client, attempt, n, rejection);
+        if let Origin::Write { client, attempt } = info.context {
+            self.on_rejection(client, attempt, n, rejection);
         }
     }
 
@@ -210,6 +196,6 @@ impl World {
 
     /// Steps a node with an input that belongs to no client or operator request.
     pub(crate) fn step_without_context(&mut self, n: usize, input: Input) -> Check {
-        self.step(n, input, RequestContext::None)
+        self.step(n, input, Origin::None)
     }
 }

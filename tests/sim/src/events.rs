@@ -39,6 +39,10 @@ macro_rules! events {
                 self.0[event as usize] += 1;
             }
 
+            pub(crate) fn add_if(&mut self, happened: bool, event: Event) {
+                self.0[event as usize] += u64::from(happened);
+            }
+
             /// Returns how often `event` happened.
             #[must_use]
             pub fn of(&self, event: Event) -> u64 {

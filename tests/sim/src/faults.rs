@@ -9,7 +9,7 @@ use crate::events::Event;
 use crate::machine::Machine;
 use crate::node::Lifecycle;
 use crate::params::TICK;
-use crate::time::ScheduledEvent;
+use crate::time::SimEvent;
 use crate::violation::Check;
 use crate::world::World;
 
@@ -35,7 +35,7 @@ impl World {
         // leaders.
         let joint = run.raft.configuration().is_joint();
         let weight = match run.raft.role() {
-            _ if run.snapshot_install_write.is_some() => 50,
+            _ if run.install_write.is_some() => 50,
             _ if joint => 6,
             Role::Leader => 3,
             _ => 1,
@@ -83,7 +83,7 @@ impl World {
         let timeout = u64::from(self.params.timeout.0) * TICK;
         let longest = self.random.pick(&[TICK, timeout, 5 * timeout]);
         let at = self.now + self.random.between(TICK / 10, longest);
-        self.queue.at(at, ScheduledEvent::Start { node: n });
+        self.queue.at(at, SimEvent::Start { node: n });
         Ok(())
     }
 
@@ -92,10 +92,7 @@ impl World {
         let (id, run) = (node.id, node.run.as_ref().unwrap());
         self.trace_line(format_args!("n{id} CRASHES"));
         let joint = run.raft.configuration().is_joint();
-        let (leads, installs) = (
-            run.raft.role() == Role::Leader,
-            run.snapshot_install_write.is_some(),
-        );
+        let (leads, installs) = (run.raft.role() == Role::Leader, run.install_write.is_some());
         let pending = node.disk.pending().len();
         let keep = self.random.below(pending as u64 + 1) as usize;
         let tear = keep < pending && self.random.permille(400);
@@ -120,27 +117,20 @@ impl World {
         }
         // Snapshot transfers to this node fail, and their senders are notified.
         for what in waiting {
-            if let ScheduledEvent::SnapshotArrives(transfer)
-            | ScheduledEvent::SnapshotStored(transfer) = &what
+            if let SimEvent::SnapshotArrives(transfer) | SimEvent::SnapshotStored(transfer) = &what
             {
                 self.count(Event::SnapshotFailed);
                 self.report_snapshot_result(transfer, false);
             }
         }
         self.record_durable_vote(n)?;
-        for (happened, event) in [
-            (joint, Event::CrashInJointConfiguration),
-            (leads, Event::LeaderCrashed),
-            (installs, Event::CrashDuringInstall),
-            (keep < pending, Event::CrashLostWrites),
-            (keep > 0, Event::CrashKeptWrites),
-            (torn, Event::SnapshotTorn),
-            (lost, Event::MachineLost),
-        ] {
-            if happened {
-                self.count(event);
-            }
-        }
+        self.count_if(joint, Event::CrashInJointConfiguration);
+        self.count_if(leads, Event::LeaderCrashed);
+        self.count_if(installs, Event::CrashDuringInstall);
+        self.count_if(keep < pending, Event::CrashLostWrites);
+        self.count_if(keep > 0, Event::CrashKeptWrites);
+        self.count_if(torn, Event::SnapshotTorn);
+        self.count_if(lost, Event::MachineLost);
         self.notify_peers_of_crash(n);
         Ok(())
     }

@@ -54,10 +54,7 @@ impl World {
             self.permanently_down = self.choose_minority();
         }
         for n in 0..self.nodes.len() {
-            let named = self
-                .history
-                .relevant_configurations()
-                .any(|c| c.contains(self.nodes[n].id));
+            let named = self.history.may_be_member(self.nodes[n].id);
             if named && self.nodes[n].lifecycle == Lifecycle::Retired {
                 self.nodes[n].lifecycle = Lifecycle::Alive;
             }

@@ -20,7 +20,7 @@ use crate::hasher::FastMap;
 use crate::machine::{Command, Machine, entry_hash};
 use crate::sets::{NodeSet, Quorums};
 use crate::shadow::ShadowLog;
-use crate::violation::{Check, InvariantViolation, ensure, fail};
+use crate::violation::{Check, Violation, ensure, fail};
 
 /// One entry of the committed sequence.
 #[derive(Clone, Copy, Debug)]
@@ -139,6 +139,11 @@ impl History {
         std::iter::once(&last.1).chain(open)
     }
 
+    /// Whether the node is in the last committed configuration, or in one that may still follow it.
+    pub(crate) fn may_be_member(&self, id: NodeId) -> bool {
+        self.relevant_configurations().any(|c| c.contains(id))
+    }
+
     /// Records that `node` appends `entry` after `before`, and checks log matching.
     pub(crate) fn appended(&mut self, node: NodeId, before: LogId, entry: &Entry) -> Check {
         let hash = entry_hash(entry);
@@ -159,11 +164,10 @@ impl History {
         };
         self.entries.insert(entry.id, known);
         if entry.kind == EntryKind::Configuration {
-            let configuration =
-                Configuration::decode(&entry.data).map_err(|error| InvariantViolation {
-                    invariant: "configuration-in-effect",
-                    detail: format!("entry {} of node {node}: {error}", entry.id),
-                })?;
+            let configuration = Configuration::decode(&entry.data).map_err(|error| Violation {
+                invariant: "configuration-in-effect",
+                detail: format!("entry {} of node {node}: {error}", entry.id),
+            })?;
             self.open_configurations.push((entry.id, configuration));
         }
         Ok(())
@@ -294,7 +298,7 @@ impl History {
         through: LogIndex,
         configurations: &[Quorums],
         holders: impl Fn(LogId) -> NodeSet,
-    ) -> Result<bool, InvariantViolation> {
+    ) -> Result<bool, Violation> {
         let Some(last) = self.entry_of_leader(term, through) else {
             fail!(
                 "commit-quorum",

@@ -31,7 +31,7 @@ fn set(ids: &[u64]) -> NodeSet {
 }
 
 /// Returns the name of the violated invariant, or "nothing".
-fn violated_invariant<T>(result: Result<T, InvariantViolation>) -> &'static str {
+fn violated_invariant<T>(result: Result<T, Violation>) -> &'static str {
     result
         .err()
         .map_or("nothing", |violation| violation.invariant)

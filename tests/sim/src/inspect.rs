@@ -72,7 +72,7 @@ impl World {
         ensure!(
             new.log_start <= new.snapshot
                 && (new.snapshot <= new.handed_out
-                    || run.snapshot_install_write.is_some()
+                    || run.install_write.is_some()
                     || info.kind == InputKind::Persisted)
                 && new.handed_out <= new.commit
                 && new.commit <= last

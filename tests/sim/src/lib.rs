@@ -3,7 +3,7 @@
 //! between two effects, operators make risky changes, and clients retry. One seed determines everything, so a failure
 //! can be replayed step by step.
 //!
-//! After every step of every node, all invariants are checked over the whole history ([`InvariantViolation`] names the
+//! After every step of every node, all invariants are checked over the whole history ([`Violation`] names the
 //! violated one). The table of [`Event`]s shows that the situations under test did occur.
 //!
 //! Read the modules in this order: `params` (the parameters of a seed), `time` (the schedule), `world` (the main loop),
@@ -54,4 +54,4 @@ pub use log::{Log, drop_outdated_messages};
 pub use random::Random;
 pub use run::{Outcome, run, run_traced};
 pub use text::format_message;
-pub use violation::InvariantViolation;
+pub use violation::Violation;

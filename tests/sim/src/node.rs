@@ -8,7 +8,7 @@ use crate::disk::Disk;
 use crate::machine::Machine;
 use crate::sets::NodeSet;
 use crate::shadow::ShadowLog;
-use crate::time::ScheduledEvent;
+use crate::time::SimEvent;
 
 /// Whether a node is still in use.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -49,7 +49,7 @@ pub(crate) struct Node {
     pub(crate) is_full: bool,
     /// The process is paused until this time. Its events queue up in `waiting`.
     pub(crate) paused_until: Option<u64>,
-    pub(crate) waiting: VecDeque<ScheduledEvent>,
+    pub(crate) waiting: VecDeque<SimEvent>,
     /// The highest term in any message that the node has sent after a sync.
     pub(crate) highest_sent_term: Term,
     /// Whether the node was a member and has been removed.
@@ -111,7 +111,7 @@ pub(crate) struct Process {
     /// The followers with a snapshot transfer in progress.
     pub(crate) snapshot_receivers: NodeSet,
     /// The pending write that installs a received snapshot.
-    pub(crate) snapshot_install_write: Option<WriteId>,
+    pub(crate) install_write: Option<WriteId>,
 
     pub(crate) machine: Machine,
     pub(crate) work: VecDeque<ApplyTask>,
@@ -172,7 +172,7 @@ impl Process {
             last_confirmed_tick: 0,
             is_sync_scheduled: false,
             snapshot_receivers: NodeSet::default(),
-            snapshot_install_write: None,
+            install_write: None,
             machine,
             work: VecDeque::new(),
             is_apply_scheduled: false,

@@ -96,12 +96,8 @@ impl World {
                 let alone = run.shadow.configuration().members().len() == 1;
                 let rivals = self.leaders().len() > 1;
                 self.count(Event::Elected);
-                if alone {
-                    self.count(Event::SingleVoterElected);
-                }
-                if rivals {
-                    self.count(Event::TwoLeaders);
-                }
+                self.count_if(alone, Event::SingleVoterElected);
+                self.count_if(rivals, Event::TwoLeaders);
                 let run = self.nodes[n].run.as_mut().unwrap();
                 run.leader_since = run.ticks;
             }
@@ -141,7 +137,7 @@ impl World {
             }
             run.shadow.install(write);
             if write.replaces_log {
-                run.snapshot_install_write = Some(persist.write);
+                run.install_write = Some(persist.write);
             }
         }
         if let Some(from) = persist.truncate_from {
@@ -237,9 +233,7 @@ impl World {
             let earlier = self
                 .history
                 .leader_committed(term, commit, &configurations, holders)?;
-            if earlier {
-                self.counts.add(Event::OldTermCommitted);
-            }
+            self.counts.add_if(earlier, Event::OldTermCommitted);
             return Ok(());
         }
         let committed = self.history.at(commit).map(|committed| committed.id);

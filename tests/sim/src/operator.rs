@@ -8,7 +8,7 @@ use raft_core::{Input, LogId, NodeId};
 use crate::events::Event;
 use crate::node::Lifecycle;
 use crate::sets::{MAX_IDS, possible_quorums};
-use crate::step::RequestContext;
+use crate::step::Origin;
 use crate::violation::Check;
 use crate::world::World;
 
@@ -48,11 +48,7 @@ impl World {
             0 => None,
             _ => Some(NodeId(1 + self.random.below(count))),
         };
-        self.step(
-            n,
-            Input::TransferLeadership { to },
-            RequestContext::Transfer,
-        )
+        self.step(n, Input::TransferLeadership { to }, Origin::Transfer)
     }
 
     /// Requests a random membership change on a node.
@@ -78,14 +74,12 @@ impl World {
         }
         let joint = configuration.is_joint();
         let leaves = change == Change::LeaveJoint;
-        self.step(n, Input::ChangeMembership(change), RequestContext::Change)?;
+        self.step(n, Input::ChangeMembership(change), Origin::Change)?;
         let left = self.nodes[n]
             .run
             .as_ref()
             .is_some_and(|run| !run.raft.configuration().is_joint());
-        if joint && leaves && left {
-            self.count(Event::JointLeftByOperator);
-        }
+        self.count_if(joint && leaves && left, Event::JointLeftByOperator);
         Ok(())
     }
 
@@ -183,9 +177,7 @@ impl World {
                     node.lifecycle = Lifecycle::Alive;
                     self.start(n)?;
                 }
-                if back {
-                    self.count(Event::RemovedNodeAddedAgain);
-                }
+                self.count_if(back, Event::RemovedNodeAddedAgain);
             }
         }
         Ok(())
@@ -195,10 +187,7 @@ impl World {
     fn retire_removed(&mut self) -> Check {
         for n in 0..self.nodes.len() {
             let id = self.nodes[n].id;
-            let named = self
-                .history
-                .relevant_configurations()
-                .any(|c| c.contains(id));
+            let named = self.history.may_be_member(id);
             if named || self.nodes[n].lifecycle != Lifecycle::Alive || !self.nodes[n].is_up() {
                 continue;
             }

@@ -11,8 +11,8 @@ use crate::machine::{Machine, entry_hash};
 use crate::node::{ApplyTask, Lifecycle, Process};
 use crate::params::TICK;
 use crate::shadow::ShadowLog;
-use crate::time::ScheduledEvent;
-use crate::violation::{Check, InvariantViolation, ensure, fail};
+use crate::time::SimEvent;
+use crate::violation::{Check, Violation, ensure, fail};
 use crate::world::World;
 
 impl World {
@@ -48,18 +48,14 @@ impl World {
         let (id, start) = (node.id, node.config.start);
         self.schedule_tick(n);
         self.trace_line(format_args!("n{id} STARTS, run {start}"));
-        if torn {
-            self.count(Event::TornRecord);
-        }
-        if behind {
-            self.count(Event::MachineBehind);
-        }
+        self.count_if(torn, Event::TornRecord);
+        self.count_if(behind, Event::MachineBehind);
         Ok(())
     }
 
     /// Restores the state machine from its own disk or from the snapshot, whichever is newer. Also returns whether a
     /// state machine with its own disk is behind the log.
-    fn restore_machine(&mut self, n: usize) -> Result<(Machine, bool), InvariantViolation> {
+    fn restore_machine(&mut self, n: usize) -> Result<(Machine, bool), Violation> {
         let (id, node) = (self.nodes[n].id, &self.nodes[n]);
         let of_snapshot = match &node.disk.snapshot {
             None => Machine::default(),
@@ -87,9 +83,8 @@ impl World {
         let pointer = node.disk.snapshot.clone();
         node.files
             .retain(|file| Some(&file.meta) == pointer.as_ref());
-        if node.files.len() < before {
-            self.count(Event::SnapshotOrphan);
-        }
+        let removed = node.files.len() < before;
+        self.count_if(removed, Event::SnapshotOrphan);
     }
 
     /// Schedules the next tick of a node's clock.
@@ -98,8 +93,7 @@ impl World {
         let clock = node.run.as_ref().map_or(0, |run| run.clock) + 1;
         let (start, at) = (node.config.start, node.time_of_tick(clock));
         let node = n;
-        self.queue
-            .at(at, ScheduledEvent::Tick { node, start, clock });
+        self.queue.at(at, SimEvent::Tick { node, start, clock });
     }
 
     /// Passes a tick to the core, unless it was already reported as part of a pause.
@@ -122,8 +116,7 @@ impl World {
         }
         node.paused_until = Some(until);
         let start = node.config.start;
-        self.queue
-            .at(until, ScheduledEvent::Resume { node: n, start });
+        self.queue.at(until, SimEvent::Resume { node: n, start });
         self.trace_line(format_args!("n{} PAUSES", self.nodes[n].id));
     }
 
@@ -222,9 +215,7 @@ impl World {
         let Some(synced) = node.disk.sync(count)? else {
             return Ok(());
         };
-        if synced.dropped > 0 {
-            self.count(Event::OutdatedMessageDropped);
-        }
+        self.count_if(synced.dropped > 0, Event::OutdatedMessageDropped);
         self.record_durable_vote(n)?;
         for (to, message) in synced.released {
             let node = &mut self.nodes[n];
@@ -267,11 +258,8 @@ impl World {
             run.unconfirmed_writes.pop_front();
             run.last_confirmed_tick = run.ticks;
         }
-        if run
-            .snapshot_install_write
-            .is_some_and(|write| write <= through)
-        {
-            run.snapshot_install_write = None;
+        if run.install_write.is_some_and(|write| write <= through) {
+            run.install_write = None;
         }
         self.step_without_context(n, Input::Persisted { through })
     }

@@ -5,7 +5,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Once;
 
 use crate::events::Counts;
-use crate::violation::{Check, InvariantViolation, fail};
+use crate::violation::{Check, Violation, fail};
 use crate::world::World;
 
 /// The result of running one seed.
@@ -20,7 +20,7 @@ pub struct Outcome {
     /// How often each event happened.
     pub counts: Counts,
     /// The violation that ended the run, if there was one.
-    pub violation: Option<InvariantViolation>,
+    pub violation: Option<Violation>,
 }
 
 thread_local! {

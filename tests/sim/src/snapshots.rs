@@ -9,7 +9,7 @@ use raft_core::{Input, InstallSnapshot, NodeId, SnapshotMeta};
 use crate::events::Event;
 use crate::node::SnapshotFile;
 use crate::params::TICK;
-use crate::time::{ScheduledEvent, Transfer};
+use crate::time::{SimEvent, Transfer};
 use crate::violation::{Check, ensure, fail};
 use crate::world::World;
 
@@ -99,7 +99,7 @@ impl World {
         });
         let longest = self.random.pick(&[2, 10, 40]) * TICK;
         let at = self.now + self.random.between(self.params.delay.0, longest);
-        self.queue.at(at, ScheduledEvent::SnapshotArrives(transfer));
+        self.queue.at(at, SimEvent::SnapshotArrives(transfer));
         Ok(())
     }
 
@@ -123,7 +123,7 @@ impl World {
             });
         }
         let at = self.now + self.random.between(100, TICK);
-        self.queue.at(at, ScheduledEvent::SnapshotStored(transfer));
+        self.queue.at(at, SimEvent::SnapshotStored(transfer));
         Ok(())
     }
 
@@ -160,8 +160,7 @@ impl World {
                 .random
                 .between(self.params.delay.0, self.params.delay.1);
         let call = Box::new(move |world: &mut Self| world.snapshot_sent(node, to, arrived));
-        self.queue
-            .at(at, ScheduledEvent::Call { node, start, call });
+        self.queue.at(at, SimEvent::Call { node, start, call });
     }
 
     pub(crate) fn snapshot_sent(&mut self, n: usize, to: NodeId, arrived: bool) -> Check {

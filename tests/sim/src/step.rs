@@ -17,7 +17,7 @@ use crate::world::World;
 
 /// The request that caused an input, so that `Appended` and `Rejected` can be attributed to it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum RequestContext {
+pub(crate) enum Origin {
     None,
     /// A client's write.
     Write {
@@ -68,7 +68,7 @@ pub(crate) struct StepInfo {
     pub(crate) awaits_disk: bool,
     /// The voters before the step, if this node was the leader.
     pub(crate) quorums: Option<Quorums>,
-    pub(crate) context: RequestContext,
+    pub(crate) context: Origin,
 }
 
 impl StepInfo {
@@ -116,7 +116,7 @@ fn kind(input: &Input) -> InputKind {
 
 impl World {
     /// Passes `input` to a running node's core, checks the invariants and carries out the effects.
-    pub(crate) fn step(&mut self, n: usize, input: Input, context: RequestContext) -> Check {
+    pub(crate) fn step(&mut self, n: usize, input: Input, context: Origin) -> Check {
         let node = &mut self.nodes[n];
         let (id, Some(run)) = (node.id, node.run.as_mut()) else {
             return Ok(());

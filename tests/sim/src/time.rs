@@ -22,7 +22,7 @@ pub(crate) struct Frame {
 }
 
 /// A scheduled event. One with a `start` count is dropped if the node has crashed since it was scheduled.
-pub(crate) enum ScheduledEvent {
+pub(crate) enum SimEvent {
     /// A node's clock reaches tick number `clock`.
     Tick { node: usize, start: u64, clock: u64 },
     /// A message arrives.
@@ -64,7 +64,7 @@ pub(crate) struct Transfer {
     pub(crate) machine: Machine,
 }
 
-impl ScheduledEvent {
+impl SimEvent {
     /// Returns the node and start count, if a crash of that node cancels the event.
     pub(crate) fn owning_process(&self) -> Option<(usize, u64)> {
         match self {
@@ -94,17 +94,17 @@ impl ScheduledEvent {
 /// The scheduled events, ordered by their time and then by when they were scheduled.
 #[derive(Default)]
 pub(crate) struct EventQueue {
-    events: BTreeMap<(u64, u64), ScheduledEvent>,
+    events: BTreeMap<(u64, u64), SimEvent>,
     last_sequence: u64,
 }
 
 impl EventQueue {
-    pub(crate) fn at(&mut self, at: u64, what: ScheduledEvent) {
+    pub(crate) fn at(&mut self, at: u64, what: SimEvent) {
         self.last_sequence += 1;
         self.events.insert((at, self.last_sequence), what);
     }
 
-    pub(crate) fn next(&mut self) -> Option<(u64, ScheduledEvent)> {
+    pub(crate) fn next(&mut self) -> Option<(u64, SimEvent)> {
         self.events.pop_first().map(|((at, _), what)| (at, what))
     }
 }

@@ -14,8 +14,8 @@ use crate::node::{Lifecycle, Node};
 use crate::params::{RunParams, TICK};
 use crate::random::Random;
 use crate::sets::{MAX_IDS, NodeSet, possible_quorums};
-use crate::time::{EventQueue, Frame, ScheduledEvent};
-use crate::violation::{Check, InvariantViolation};
+use crate::time::{EventQueue, Frame, SimEvent};
+use crate::violation::{Check, Violation};
 
 /// The maximum number of nodes that are in use at the same time.
 pub(crate) const MAX_NODES: usize = 7;
@@ -45,7 +45,7 @@ pub(crate) struct World {
 }
 
 impl World {
-    pub(crate) fn new(seed: u64, trace: bool) -> Result<Self, InvariantViolation> {
+    pub(crate) fn new(seed: u64, trace: bool) -> Result<Self, Violation> {
         let mut random = Random::new(seed);
         let params = RunParams::draw(&mut random);
         let initial = Configuration::of((1..=params.nodes).map(NodeId));
@@ -77,9 +77,9 @@ impl World {
             let at = world.random.below(20 * TICK);
             world
                 .queue
-                .at(at, ScheduledEvent::ClientTimer { client, attempt: 0 });
+                .at(at, SimEvent::ClientTimer { client, attempt: 0 });
         }
-        world.queue.at(TICK, ScheduledEvent::InjectFaults);
+        world.queue.at(TICK, SimEvent::InjectFaults);
         Ok(world)
     }
 
@@ -128,6 +128,12 @@ impl World {
         self.trace_line(format_args!("* {}", event.description()));
     }
 
+    pub(crate) fn count_if(&mut self, happened: bool, event: Event) {
+        if happened {
+            self.count(event);
+        }
+    }
+
     /// Prints a line of the trace, if tracing is on.
     pub(crate) fn trace_line(&self, words: std::fmt::Arguments<'_>) {
         if self.trace {
@@ -143,8 +149,7 @@ impl World {
         call: impl FnOnce(&mut Self) -> Check + 'static,
     ) {
         let (start, call) = (self.nodes[node].config.start, Box::new(call));
-        self.queue
-            .at(at, ScheduledEvent::Call { node, start, call });
+        self.queue.at(at, SimEvent::Call { node, start, call });
     }
 
     /// Advances the time to the next scheduled event and handles it.
@@ -156,12 +161,12 @@ impl World {
         self.handle_event(what)
     }
 
-    pub(crate) fn handle_event(&mut self, what: ScheduledEvent) -> Check {
+    pub(crate) fn handle_event(&mut self, what: SimEvent) -> Check {
         if let Some(node) = what.node_to_wait_for()
             && self.nodes[node].paused_until.is_some()
         {
             // Ticks are dropped during a pause. `Input::Paused` reports their number afterwards.
-            if !matches!(what, ScheduledEvent::Tick { .. }) {
+            if !matches!(what, SimEvent::Tick { .. }) {
                 self.nodes[node].waiting.push_back(what);
             }
             return Ok(());
@@ -172,23 +177,21 @@ impl World {
             return Ok(());
         }
         match what {
-            ScheduledEvent::Tick { node, clock, .. } => self.tick(node, clock),
-            ScheduledEvent::Arrive(frame) => self.arrive(*frame),
-            ScheduledEvent::Call { call, .. } => call(self),
-            ScheduledEvent::SnapshotArrives(transfer) => self.snapshot_arrives(transfer),
-            ScheduledEvent::SnapshotStored(transfer) => self.snapshot_stored(*transfer),
-            ScheduledEvent::Resume { node, .. } => self.resume(node),
-            ScheduledEvent::Start { node } => self.start(node),
-            ScheduledEvent::Request {
+            SimEvent::Tick { node, clock, .. } => self.tick(node, clock),
+            SimEvent::Arrive(frame) => self.arrive(*frame),
+            SimEvent::Call { call, .. } => call(self),
+            SimEvent::SnapshotArrives(transfer) => self.snapshot_arrives(transfer),
+            SimEvent::SnapshotStored(transfer) => self.snapshot_stored(*transfer),
+            SimEvent::Resume { node, .. } => self.resume(node),
+            SimEvent::Start { node } => self.start(node),
+            SimEvent::Request {
                 node,
                 client,
                 attempt,
             } => self.request(node, client, attempt),
-            ScheduledEvent::ClientTimer { client, attempt } => {
-                self.on_client_timer(client, attempt)
-            }
-            ScheduledEvent::InjectFaults => {
-                self.queue.at(self.now + TICK, ScheduledEvent::InjectFaults);
+            SimEvent::ClientTimer { client, attempt } => self.on_client_timer(client, attempt),
+            SimEvent::InjectFaults => {
+                self.queue.at(self.now + TICK, SimEvent::InjectFaults);
                 self.inject_faults()
             }
         }
@@ -221,10 +224,10 @@ impl World {
         if twice {
             self.counts.add(Event::MessageDuplicated);
             let at = self.arrival_time(from, to);
-            self.queue.at(at, ScheduledEvent::Arrive(frame.clone()));
+            self.queue.at(at, SimEvent::Arrive(frame.clone()));
         }
         let at = self.arrival_time(from, to);
-        self.queue.at(at, ScheduledEvent::Arrive(frame));
+        self.queue.at(at, SimEvent::Arrive(frame));
     }
 
     fn arrival_time(&mut self, from: NodeId, to: NodeId) -> u64 {
@@ -253,9 +256,7 @@ impl World {
         }
         let overtaken = link.arrived > frame.number;
         link.arrived = link.arrived.max(frame.number);
-        if overtaken {
-            self.counts.add(Event::MessageOvertaken);
-        }
+        self.counts.add_if(overtaken, Event::MessageOvertaken);
         if self.nodes[from.0 as usize - 1].config.start != frame.sender_start {
             self.count(Event::MessageFromBeforeRestart);
         }

@@ -313,12 +313,9 @@ impl Node {
                     bytes_max,
                 });
             }
-            Effect::ReadReady(ready) => ready
-                .reads
-                .iter()
-                .for_each(|read| self.record_read_answer(*read)),
+            Effect::ReadReady(ready) => ready.reads.iter().for_each(|read| self.finish_read(*read)),
             Effect::ReadFailed { reads, .. } => {
-                reads.iter().for_each(|read| self.record_read_answer(*read));
+                reads.iter().for_each(|read| self.finish_read(*read));
             }
             Effect::Halt(violation) => {
                 self.ended = true;
@@ -360,7 +357,7 @@ impl Node {
         self.handed_out = commit.through;
     }
 
-    fn record_read_answer(&mut self, read: ReadId) {
+    fn finish_read(&mut self, read: ReadId) {
         assert!(
             self.pending_read_ids.remove(&read),
             "a response without a request"
