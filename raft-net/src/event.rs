@@ -19,7 +19,7 @@ use crate::{DecodeError, DiskState, Frame, Refusal};
 #[derive(Debug, Message)]
 #[rtype(result = "()")]
 pub struct Inbound {
-    /// The peer.
+    /// The id of the peer.
     pub from: NodeId,
     /// How often the peer was started on its data folder.
     pub starts: u64,
@@ -48,43 +48,43 @@ pub struct PeerHello {
 pub enum PeerEvent {
     /// This node has connected to the peer, and can send frames to it from now on.
     Connected {
-        /// The peer.
+        /// The id of the peer.
         peer: NodeId,
         /// What the peer has sent about itself.
         hello: PeerHello,
     },
     /// The main connection to the peer, after its `Connected`, was lost. The frames in its queue were dropped.
     Lost {
-        /// The peer.
+        /// The id of the peer.
         peer: NodeId,
         /// Whether the peer's host has closed the connection, as it does when the process dies. If `Unreachable {
-        /// refused: true }` follows, the process is gone. `false` says nothing about the process.
+        /// refused: true }` follows, the process is gone. If this is `false`, the process may be running or not.
         reset: bool,
-        /// The reason.
+        /// Why the connection ended.
         reason: DisconnectReason,
     },
     /// An attempt to connect to the peer has failed. The delay between attempts grows.
     Unreachable {
-        /// The peer.
+        /// The id of the peer.
         peer: NodeId,
         /// Whether the connection was refused at the address where the peer was connected last, so that no process
         /// listens there any more. Other addresses do not count.
         refused: bool,
-        /// The reason.
+        /// Why the attempt failed.
         reason: DialError,
     },
     /// The peer has refused the connection, or this node has refused the node at that address. The delay before the
     /// next attempt grows.
     Refused {
-        /// The peer.
+        /// The id of the peer.
         peer: NodeId,
-        /// The reason.
+        /// Why the connection was refused.
         reason: Refusal,
     },
     /// This node has accepted the main connection of the peer, whose frames follow as [`Inbound`]. The peer may be a
     /// node that is not a member yet. Sending frames to it needs a [`PeerConnection`](crate::PeerConnection).
     Accepted {
-        /// The peer.
+        /// The id of the peer.
         peer: NodeId,
         /// What the peer has sent about itself.
         hello: PeerHello,
@@ -93,9 +93,9 @@ pub enum PeerEvent {
     /// arrived were delivered first. In that case, the event also waits up to 500 ms for the urgent connection to end.
     /// There may be no `Accepted` before this, if the connection ended too early.
     Closed {
-        /// The peer.
+        /// The id of the peer.
         peer: NodeId,
-        /// The reason.
+        /// Why the connection ended.
         reason: DisconnectReason,
     },
     /// This node has refused a connection. At most ten events in ten seconds are sent for each kind of refusal. The
@@ -105,12 +105,12 @@ pub enum PeerEvent {
         peer: Option<NodeId>,
         /// The address of the other node.
         remote: SocketAddr,
-        /// The reason.
+        /// Why this node refused the connection.
         reason: Refusal,
     },
     /// The listener has failed, and accepts no more connections.
     ListenerFailed {
-        /// The reason.
+        /// The error or the panic that ended the listener.
         reason: DisconnectReason,
     },
 }
@@ -124,7 +124,7 @@ pub enum DialError {
     /// The name cannot be looked up, or the host does not respond.
     #[error("cannot connect to {address}: {source}")]
     Connect {
-        /// The address.
+        /// The address (`host:port`) as it was given.
         address: String,
         /// The error of the operating system or of the lookup.
         source: io::Error,
@@ -132,17 +132,17 @@ pub enum DialError {
     /// There was no response in time.
     #[error("no answer from {address} within {limit:?}")]
     TimedOut {
-        /// The address.
+        /// The address (`host:port`) as it was given.
         address: String,
-        /// The timeout.
+        /// The timeout that was exceeded.
         limit: Duration,
     },
     /// The connection ended during the handshake.
     #[error("the handshake with {address} failed: {source}")]
     Handshake {
-        /// The address.
+        /// The address (`host:port`) as it was given.
         address: String,
-        /// The reason.
+        /// Why the connection ended.
         source: DisconnectReason,
     },
 }

@@ -6,7 +6,7 @@
 //! Invariants:
 //! - An inquiry does not make the sender a peer. Its connection counts as one in its handshake, which new connections
 //!   can replace.
-//! - A node handles at most [`INQUIRIES_MAX`] inquiries at the same time, with limits for the length of data and
+//! - A node handles at most [`MAX_INQUIRIES`] inquiries at the same time, with limits for the length of data and
 //!   answer.
 //! - With TLS, both sides need a certificate from the CA. The receiver can check its names
 //!   ([`PeerCertificate::holds`]), and the sender accepts any name.
@@ -40,7 +40,7 @@ pub const INQUIRY_LEN_MAX: usize = (4 << 10) - 64;
 pub const INQUIRY_ANSWER_LEN_MAX: usize = 256 << 10;
 /// The most inquiries that a node handles at the same time. Further ones are refused
 /// ([`Refusal::TooManyConnections`]).
-pub(crate) const INQUIRIES_MAX: usize = 8;
+pub(crate) const MAX_INQUIRIES: usize = 8;
 
 /// A request from a node that need not be a peer.
 #[derive(Debug, Message)]
@@ -80,7 +80,7 @@ pub enum InquiryError {
     Refused {
         /// The address of the other node.
         address: String,
-        /// The reason.
+        /// Why the connection or the request was refused.
         refusal: Refusal,
     },
     /// The program at the address does not know inquiries, or not this one.
@@ -182,7 +182,7 @@ pub(crate) fn decode(frame: &RawFrame) -> Result<Bytes, DecodeError> {
     Ok(data)
 }
 
-/// Passes received inquiries on.
+/// Forwards received inquiries to the node, and limits their number.
 #[derive(Debug)]
 pub(crate) struct Inquiries {
     receiver: Receiver,
@@ -195,7 +195,7 @@ enum Receiver {
     JoiningNode(mpsc::Sender<Inquiry>),
 }
 
-/// The response to an inquiry, which counts as being handled until the response was sent.
+/// The response to an inquiry. It holds one of the [`MAX_INQUIRIES`] permits until it is sent.
 pub(crate) struct Response {
     frame: EncodedFrame,
     _permit: OwnedSemaphorePermit,
@@ -211,7 +211,7 @@ impl Inquiries {
     }
 
     fn new(receiver: Receiver) -> Self {
-        let permits = Arc::new(Semaphore::new(INQUIRIES_MAX));
+        let permits = Arc::new(Semaphore::new(MAX_INQUIRIES));
         Self { receiver, permits }
     }
 

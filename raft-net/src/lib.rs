@@ -105,3 +105,5 @@ pub use tls::{
     TlsNameError, TlsStats,
 };
 pub use transport::in_process::is_within_process;
+#[doc(hidden)]
+pub use util::{lock, unpoisoned};

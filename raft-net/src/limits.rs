@@ -11,23 +11,23 @@ use std::time::Duration;
 pub const ITEMS_MAX: usize = 4096;
 
 /// The most items for which memory is reserved before they are read, because the announced length may be wrong.
-pub(crate) const ITEMS_RESERVED_MAX: usize = 512;
+pub(crate) const MAX_RESERVED_ITEMS: usize = 512;
 
 /// In frames up to this length, payloads are copied. In longer ones, they share the buffer into which they were read,
 /// and keep it in memory. So a payload keeps at most 16 times the length of its frame in memory.
-pub(crate) const COPIED_LEN_MAX: usize = 16 << 10;
+pub(crate) const MAX_COPIED_LEN: usize = 16 << 10;
 
 /// The longest chunk of a snapshot, in bytes. [`Limits::frame_len_max`] does not apply to snapshots.
 pub const SNAPSHOT_CHUNK_LEN_MAX: usize = 1 << 20;
 
 /// The longest frame of a snapshot connection. The list of members in an offer is far shorter.
-pub(crate) const SNAPSHOT_FRAME_LEN_MAX: usize = SNAPSHOT_CHUNK_LEN_MAX + FRAME_OVERHEAD_LEN;
+pub(crate) const MAX_SNAPSHOT_FRAME_LEN: usize = SNAPSHOT_CHUNK_LEN_MAX + FRAME_OVERHEAD_LEN;
 
-/// The most bytes of a frame without the payloads of its items and 32 bytes for each further item.
+/// The longest frame with one item, not counting its payload, in bytes. Each further item adds up to 32 bytes.
 pub(crate) const FRAME_OVERHEAD_LEN: usize = 128;
 
 /// The longest frame on an urgent connection.
-pub(crate) const URGENT_FRAME_LEN_MAX: usize = 128;
+pub(crate) const MAX_URGENT_FRAME_LEN: usize = 128;
 
 /// The limits of listeners and connections.
 #[derive(Clone, Debug)]

@@ -3,7 +3,7 @@
 use std::time::{Duration, Instant};
 
 const WINDOW: Duration = Duration::from_secs(10);
-const LINES_MAX: u32 = 10;
+const MAX_LINES: u32 = 10;
 /// After this time, a repeated line is logged again.
 const REPEAT_AFTER: Duration = Duration::from_secs(30);
 
@@ -25,7 +25,7 @@ impl LogRateLimiter {
             self.window = Some(now);
             self.logged = 0;
         }
-        if self.logged == LINES_MAX {
+        if self.logged == MAX_LINES {
             self.suppressed += 1;
             return None;
         }
@@ -69,7 +69,7 @@ mod tests {
     fn the_first_line_of_a_window_counts_the_suppressed_ones() {
         let mut limiter = LogRateLimiter::default();
         let start = Instant::now();
-        for _ in 0..LINES_MAX {
+        for _ in 0..MAX_LINES {
             assert_eq!(limiter.allow(start), Some(0));
         }
         assert_eq!(limiter.allow(start), None);

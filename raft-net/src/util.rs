@@ -3,14 +3,14 @@
 use std::hash::{BuildHasher, Hasher, RandomState};
 use std::sync::{LockResult, Mutex, MutexGuard, PoisonError};
 
-/// Returns the guard of a lock, even if a thread has panicked while it held the lock. No update in this crate can panic
-/// halfway, so the data is still consistent.
-pub(crate) fn unpoisoned<Guard>(result: LockResult<Guard>) -> Guard {
+/// Returns the guard of a lock, even if a thread has panicked while it held the lock. Use it only for data whose
+/// updates cannot panic halfway.
+pub fn unpoisoned<Guard>(result: LockResult<Guard>) -> Guard {
     result.unwrap_or_else(PoisonError::into_inner)
 }
 
 /// Locks `mutex`, even if it is poisoned.
-pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+pub fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     unpoisoned(mutex.lock())
 }
 

@@ -193,15 +193,15 @@ fn record(flags: u8, bytes: &[u8], fix_checksums: bool) {
     let value = with_checksum(&key, bytes, fix_checksums);
     let fine = records::check(&key, &value).is_ok();
     let read = match name {
-        "identity" => same_again::<FolderOwner>(&key, &value),
-        "hard_state" => same_again::<HardState>(&key, &value),
-        "cluster" => same_again::<ClusterId>(&key, &value),
-        "known" => same_again::<Configuration>(&key, &value),
-        "members" => same_again::<MemberFolders>(&key, &value),
-        "snapshot" => same_again::<SnapshotPointer>(&key, &value),
-        "forced" => same_again::<ForcedConfiguration>(&key, &value),
-        "records" => same_again::<RecordCount>(&key, &value),
-        cursor => cursor.starts_with(CURSOR) && same_again::<LogIndex>(&key, &value),
+        "identity" => round_trips::<FolderOwner>(&key, &value),
+        "hard_state" => round_trips::<HardState>(&key, &value),
+        "cluster" => round_trips::<ClusterId>(&key, &value),
+        "known" => round_trips::<Configuration>(&key, &value),
+        "members" => round_trips::<MemberFolders>(&key, &value),
+        "snapshot" => round_trips::<SnapshotPointer>(&key, &value),
+        "forced" => round_trips::<ForcedConfiguration>(&key, &value),
+        "records" => round_trips::<RecordCount>(&key, &value),
+        cursor => cursor.starts_with(CURSOR) && round_trips::<LogIndex>(&key, &value),
     };
     assert_eq!(fine, read);
     // Keys are decoded, too, and can contain any bytes.
@@ -210,7 +210,7 @@ fn record(flags: u8, bytes: &[u8], fix_checksums: bool) {
 }
 
 /// Returns whether the record can be decoded, and checks that it is encoded as the same value again.
-fn same_again<T: Field + Debug + PartialEq>(key: &[u8], value: &[u8]) -> bool {
+fn round_trips<T: Field + Debug + PartialEq>(key: &[u8], value: &[u8]) -> bool {
     let Ok(record) = records::decode::<T>(key, value) else {
         return false;
     };
@@ -238,7 +238,7 @@ fn slot(bytes: &[u8], fix_checksums: bool) {
 fn snapshot(bytes: &[u8], fix_checksums: bool) {
     let mut file = bytes.to_vec();
     if fix_checksums {
-        fixed_file(&mut file);
+        fix_snapshot_checksums(&mut file);
     }
     let info = |source: &SnapshotReader| source.info().clone();
     let Some(source) = in_memory(&file) else {
@@ -275,7 +275,7 @@ fn in_memory(bytes: &[u8]) -> Option<SnapshotReader> {
 }
 
 /// Corrects the checksums of a snapshot file with one chunk, if it has the parts that contain them.
-fn fixed_file(file: &mut [u8]) {
+fn fix_snapshot_checksums(file: &mut [u8]) {
     let Some((start, rest)) = file.split_first_chunk_mut::<12>() else {
         return;
     };
@@ -325,19 +325,22 @@ fn list(flags: u8, bytes: &[u8], fix_checksums: bool) {
     }
     list.extend_from_slice(bytes);
     if fix_checksums {
-        fixed_list(&mut list);
+        fix_manifest_checksums(&mut list);
     }
     let scanned = |list: &[u8]| scan(list).expect("memory can be read");
-    let ScanResult { end, bad } = scanned(&list);
+    let ScanResult { end, invalid_at } = scanned(&list);
     let len = list.len() as u64;
-    assert!(end <= len && bad.is_none_or(|bad| (end..len).contains(&bad)));
+    assert!(end <= len && invalid_at.is_none_or(|invalid_at| (end..len).contains(&invalid_at)));
     // Truncated after its last complete record, the list contains nothing else.
-    let bad = None;
-    assert_eq!(scanned(&list[..end as usize]), ScanResult { end, bad });
+    let invalid_at = None;
+    assert_eq!(
+        scanned(&list[..end as usize]),
+        ScanResult { end, invalid_at }
+    );
 }
 
 /// Corrects the checksums of the records, block by block.
-fn fixed_list(list: &mut [u8]) {
+fn fix_manifest_checksums(list: &mut [u8]) {
     for mut block in list.chunks_mut(manifest::BLOCK_LEN) {
         while let Some((header, rest)) = block.split_first_chunk_mut::<{ manifest::HEADER_LEN }>() {
             let len = usize::from(u16::from_le_bytes([header[4], header[5]]));

@@ -34,7 +34,7 @@ enum Op {
 
 #[derive(Clone, Debug)]
 struct Push {
-    term_up: bool,
+    raises_term: bool,
     vote: bool,
     snapshot: Option<Snapshot>,
     /// The index at which to truncate. It can be slightly after the end of the log.
@@ -69,8 +69,8 @@ fn push() -> impl Strategy<Value = Push> {
         prop::option::weighted(0.25, any::<Index>()),
         append,
     )
-        .prop_map(|(term_up, vote, snapshot, cut, append)| Push {
-            term_up,
+        .prop_map(|(raises_term, vote, snapshot, cut, append)| Push {
+            raises_term,
             vote,
             snapshot,
             cut,
@@ -90,7 +90,7 @@ fn op() -> impl Strategy<Value = Op> {
 }
 
 /// Returns the configuration in entry `index` of the model, if there is one.
-fn alone(index: u64) -> Configuration {
+fn configuration_at(index: u64) -> Configuration {
     Configuration::of([NodeId(index)])
 }
 
@@ -160,7 +160,7 @@ impl Model {
         self.start = log_start;
         let meta = SnapshotMeta {
             last,
-            configuration: alone(last.index.0).into(),
+            configuration: configuration_at(last.index.0).into(),
         };
         self.snapshot = Some(meta.clone());
         Some(SnapshotWrite {
@@ -173,7 +173,7 @@ impl Model {
     /// Applies a write, adds it to the batch, and returns the snapshot that it needs.
     fn push(&mut self, push: &Push, batch: &mut Batch) -> Option<SnapshotMeta> {
         let before = self.hard_state;
-        if push.term_up || self.hard_state.term == Term(0) {
+        if push.raises_term || self.hard_state.term == Term(0) {
             self.hard_state.term = self.hard_state.term.next();
             self.hard_state.voted_for = None;
         }
@@ -202,7 +202,7 @@ impl Model {
                 let command = || vec![(index % 256) as u8; length].into();
                 let (kind, data) = match length {
                     0 => (EntryKind::Noop, command()),
-                    1 => (EntryKind::Configuration, alone(index).encode()),
+                    1 => (EntryKind::Configuration, configuration_at(index).encode()),
                     _ => (EntryKind::Command, command()),
                 };
                 Entry::new(self.hard_state.term, LogIndex(index), kind, data)
@@ -229,7 +229,7 @@ impl Model {
         let configurations = self.log.iter().map(|entry| (entry.kind, entry.id.index));
         let configurations = configurations
             .filter(|(kind, _)| *kind == EntryKind::Configuration)
-            .map(|(_, index)| (index, alone(index.0)));
+            .map(|(_, index)| (index, configuration_at(index.0)));
         assert_eq!(recovered.configurations, configurations.collect::<Vec<_>>());
         assert!(self.log.ends_with(&recovered.tail));
         self.check_read(opened, self.start.index.next(), usize::MAX);

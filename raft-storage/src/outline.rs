@@ -57,13 +57,13 @@ impl LogOutline {
         if index < self.start.index || index > self.last.index {
             return None;
         }
-        let behind = self.terms.partition_point(|first| first.index <= index);
-        let term = self.terms.get(behind.checked_sub(1)?)?.term;
+        let after = self.terms.partition_point(|first| first.index <= index);
+        let term = self.terms.get(after.checked_sub(1)?)?.term;
         Some(LogId::new(term, index))
     }
 
     /// Returns whether the log contains the entry, or did so before it was compacted.
-    pub(crate) fn contained(&self, id: LogId) -> bool {
+    pub(crate) fn contains_or_compacted(&self, id: LogId) -> bool {
         id.index < self.start.index || self.id_at(id.index) == Some(id)
     }
 
@@ -91,11 +91,11 @@ impl LogOutline {
 
     /// Removes all entries up to `start`, which the log contains.
     fn compact(&mut self, start: LogId) {
-        let behind = self
+        let after = self
             .terms
             .partition_point(|first| first.index <= start.index);
-        if let Some(of_start) = behind.checked_sub(1) {
-            let next = self.terms.get(behind).map(|next| next.index);
+        if let Some(of_start) = after.checked_sub(1) {
+            let next = self.terms.get(after).map(|next| next.index);
             self.terms.drain(..of_start);
             if next.unwrap_or(self.last.index.next()) == start.index.next() {
                 self.terms.remove(0);

@@ -91,8 +91,8 @@ pub struct MetadataUpdate {
 }
 
 impl MetadataUpdate {
-    const CURSOR_NAME_BYTES_MAX: usize = 255;
-    const CURSORS_MAX: usize = 1000;
+    const MAX_CURSOR_NAME_BYTES: usize = 255;
+    const MAX_CURSORS: usize = 1000;
 
     /// Checks whether a store that belongs to `node` and `cluster` can accept this update. It does not check the
     /// cursors.
@@ -115,13 +115,13 @@ impl MetadataUpdate {
     }
 
     /// Returns the cursors after this update of `stored`.
-    pub(crate) fn cursors_over(
+    pub(crate) fn updated_cursors(
         &self,
         stored: &BTreeMap<String, LogIndex>,
     ) -> Result<BTreeMap<String, LogIndex>, InvalidWrite> {
         let mut cursors = stored.clone();
         for (name, at) in &self.cursors {
-            if name.is_empty() || name.len() > Self::CURSOR_NAME_BYTES_MAX {
+            if name.is_empty() || name.len() > Self::MAX_CURSOR_NAME_BYTES {
                 return Err(InvalidWrite::CursorName { len: name.len() });
             }
             match at {
@@ -129,8 +129,8 @@ impl MetadataUpdate {
                 None => cursors.remove(name),
             };
         }
-        if cursors.len() > Self::CURSORS_MAX {
-            let max = Self::CURSORS_MAX;
+        if cursors.len() > Self::MAX_CURSORS {
+            let max = Self::MAX_CURSORS;
             return Err(InvalidWrite::TooManyCursors { max });
         }
         Ok(cursors)
@@ -195,7 +195,7 @@ pub(crate) fn check_node(
 
 /// A store after it was opened.
 pub struct OpenedStore {
-    /// The store.
+    /// The open store, ready for writes.
     pub store: Box<dyn LogStore>,
     /// The state for [`raft_core`].
     pub recovered: Recovered,

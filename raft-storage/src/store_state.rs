@@ -33,7 +33,7 @@ const RECORD: &str = "state";
 /// membership changes in the log and with the number of cursors, but not with the number of entries.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct StoreState {
-    /// The place of the store, for errors.
+    /// The path of the store, for error messages.
     pub(crate) path: PathBuf,
     node: Option<NodeId>,
     pub(crate) incarnation: Option<Incarnation>,
@@ -161,7 +161,7 @@ impl StoreState {
             && self.hard_state == HardState::default()
             && self.outline == LogOutline::default();
         let checked = update.check(self.node.filter(|_| !is_unused), self.cluster);
-        let cursors = checked.and_then(|()| update.cursors_over(&self.cursors));
+        let cursors = checked.and_then(|()| update.updated_cursors(&self.cursors));
         self.cursors = cursors.map_err(StorageError::Refused)?;
         self.node = update.node.or(self.node);
         self.known = update.known.clone().or(self.known.take());

@@ -1,4 +1,4 @@
-//! What is wrong with an address (`host:port`), and which addresses other nodes cannot reach.
+//! Detects invalid addresses (`host:port`), and addresses that other nodes cannot reach.
 //!
 //! [`is_address`] decides which addresses nodes can send to each other, and never changes. The checks here are for
 //! addresses that a person has written. They find typical mistakes, and say what to write instead.
@@ -8,7 +8,7 @@ use std::net::{IpAddr, SocketAddr};
 use crate::{is_address, is_within_process};
 
 /// Characters that host names never contain, but URLs, lists and templates do.
-const NOT_IN_HOSTS: [char; 14] = [
+const INVALID_HOST_CHARS: [char; 14] = [
     '/', '\\', '$', '{', '}', '<', '>', '=', ',', '@', '?', '#', '"', '\'',
 ];
 
@@ -34,7 +34,7 @@ pub enum AddressProblem {
     /// It is a multicast or broadcast address, which TCP does not support.
     #[error("is a multicast or broadcast address, which TCP does not support")]
     Multicast,
-    /// It is an IPv6 link-local address without a zone: it says nothing about the network that it is in.
+    /// It is an IPv6 link-local address without a zone, so it does not identify a network.
     #[error(
         "is a link-local address, which is valid only within one network segment: use an address at which all other nodes \
          can reach this host"
@@ -49,7 +49,7 @@ impl AddressProblem {
         if is_within_process(address) {
             return (!is_address(address)).then_some(Self::Form);
         }
-        if let Some(problem) = Self::of_form(address) {
+        if let Some(problem) = Self::check_form(address) {
             return Some(problem);
         }
         if address.is_empty() || !is_address(address) {
@@ -59,27 +59,28 @@ impl AddressProblem {
             SocketAddr::V6(at) if at.ip().is_unicast_link_local() && at.scope_id() == 0 => {
                 Some(Self::LinkLocal)
             }
-            at => Self::of_host(at.ip()),
+            at => Self::check_host(at.ip()),
         }
     }
 
     /// Returns what is wrong with the form of `address`, except for the port.
-    pub(crate) fn of_form(address: &str) -> Option<Self> {
+    pub(crate) fn check_form(address: &str) -> Option<Self> {
         if let Some((_, rest)) = address.split_once("://") {
             let host = rest.split(['/', '?', '#']).next().unwrap_or_default();
-            let is_whole = !host.is_empty() && is_address(host) && Self::of_form(host).is_none();
-            let expected = if is_whole { host } else { "host:port" };
+            let is_complete =
+                !host.is_empty() && is_address(host) && Self::check_form(host).is_none();
+            let expected = if is_complete { host } else { "host:port" };
             return Some(Self::Url(expected.to_owned()));
         }
         let is_template = address.contains('$') || address.contains(['{', '}']);
         if is_template {
             return Some(Self::Placeholder);
         }
-        address.contains(NOT_IN_HOSTS).then_some(Self::Form)
+        address.contains(INVALID_HOST_CHARS).then_some(Self::Form)
     }
 
     /// Returns why other nodes cannot connect to a host with the address `ip`.
-    pub(crate) fn of_host(ip: IpAddr) -> Option<Self> {
+    pub(crate) fn check_host(ip: IpAddr) -> Option<Self> {
         let ip = ip.to_canonical();
         let is_broadcast = matches!(ip, IpAddr::V4(ip) if ip.is_broadcast());
         match ip {
@@ -95,7 +96,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn addresses_that_nodes_can_have() {
+    fn valid_addresses_are_accepted() {
         for good in [
             "10.0.0.2:7001",
             "[2001:db8::1]:7001",
@@ -109,7 +110,7 @@ mod tests {
     }
 
     #[test]
-    fn typical_mistakes_are_told_apart() {
+    fn typical_mistakes_are_distinguished() {
         use AddressProblem as P;
         let url = |host: &str| P::Url(host.into());
         for (bad, expected) in [
@@ -139,7 +140,7 @@ mod tests {
     }
 
     #[test]
-    fn what_to_write_in_place_of_a_url_is_an_address() {
+    fn the_suggestion_for_a_url_is_a_valid_address() {
         let Some(AddressProblem::Url(instead)) = AddressProblem::of("http://node-2:7002/") else {
             panic!("it is a URL");
         };

@@ -1,6 +1,6 @@
 //! Connecting to an address, and the dialling node's side of the handshake.
 //!
-//! Invariant: both have a timeout, and leave nothing behind when they fail.
+//! Invariant: connecting and the handshake each have a timeout, and release their socket when they fail.
 //!
 //! | module | content |
 //! |---|---|
@@ -25,8 +25,8 @@ use crate::transport::in_process::{self, is_within_process};
 use crate::transport::socket::configure;
 use crate::transport::stream::Stream;
 use crate::{DialError, DisconnectReason, FrameDecoder, Limits, LocalNode, PeerHello, Refusal};
-use names::{Names, Search};
-use race::{connect, note_handshake};
+use names::{Names, PendingLookup};
+use race::{connect, record_handshake};
 
 pub use address::AddressProblem;
 pub use names::LookupError;
@@ -82,7 +82,7 @@ pub(crate) async fn dial(address: &str, limits: &Limits) -> Result<Stream, DialE
 }
 
 /// Starts the lookup of `address`.
-fn search(address: &str) -> Search {
+fn search(address: &str) -> PendingLookup {
     #[cfg(test)]
     let address = &crate::tests::address_of(address);
     Names::system().search(address)
@@ -158,7 +158,7 @@ pub(crate) async fn connect_peer(
     let result = result.map_err(|reason| failed(HandshakeError::Ended(reason)))?;
     let result = result.unwrap_or(Err(HandshakeError::Ended(DisconnectReason::Stalled(limit))));
     if let Some(remote) = remote {
-        note_handshake(remote, result.is_ok());
+        record_handshake(remote, result.is_ok());
     }
     result.map_err(failed)
 }

@@ -21,11 +21,11 @@ use super::address::AddressProblem;
 use crate::util::lock;
 
 /// The most addresses of a name that are used.
-const ADDRESSES_MAX: usize = 16;
+const MAX_ADDRESSES: usize = 16;
 /// The most names that are remembered. When the limit is reached, all names without a running lookup are forgotten.
-const NAMES_MAX: usize = 1024;
+const MAX_NAMES: usize = 1024;
 /// How long a result is kept if no caller waits for it. After that, the next caller starts a new lookup.
-const UNUSED_TIMEOUT: Duration = Duration::from_secs(30);
+const UNUSED_RESULT_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Why the addresses of a name are not known.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -37,7 +37,7 @@ pub enum LookupError {
     /// The operating system knows no address of the name.
     #[error("cannot look up the host name {host}: {why}")]
     Unknown {
-        /// The host name.
+        /// The host name, without the port.
         host: String,
         /// The error of the operating system.
         why: String,
@@ -47,9 +47,9 @@ pub enum LookupError {
         "looking up the host name {host} took longer than {limit:?}: check the name servers of this host"
     )]
     Slow {
-        /// The host name.
+        /// The host name, without the port.
         host: String,
-        /// The timeout.
+        /// The timeout that was exceeded.
         limit: Duration,
     },
 }
@@ -73,38 +73,38 @@ impl From<LookupError> for io::Error {
 }
 
 /// The result of a lookup.
-pub(crate) type Found = Result<Vec<SocketAddr>, LookupError>;
+pub(crate) type LookupResult = Result<Vec<SocketAddr>, LookupError>;
 
 /// Looks up the addresses of a name (`host:port`). It can block.
 type Lookup = dyn Fn(&str) -> io::Result<Vec<SocketAddr>> + Send + Sync;
 
-/// The names that were looked up. Clones share them.
+/// A resolver with a cache of the names that it has looked up. Clones share the cache.
 #[derive(Clone)]
 pub(crate) struct Names {
     lookup: Arc<Lookup>,
-    names: Arc<Mutex<BTreeMap<String, Name>>>,
+    names: Arc<Mutex<BTreeMap<String, NameState>>>,
 }
 
 #[derive(Default)]
-struct Name {
+struct NameState {
     /// The addresses from the last successful lookup.
     last: Vec<SocketAddr>,
     /// The running lookup. It contains `None` until there is a result.
-    running: Option<watch::Receiver<Option<Found>>>,
+    running: Option<watch::Receiver<Option<LookupResult>>>,
     /// A result for which no caller was waiting, with its time.
-    unused: Option<(Instant, Found)>,
+    unused: Option<(Instant, LookupResult)>,
 }
 
 /// A lookup that is running or has ended.
-pub(crate) struct Search {
+pub(crate) struct PendingLookup {
     /// The addresses from the last successful lookup, which can be out of date.
     pub(crate) last: Vec<SocketAddr>,
-    result: watch::Receiver<Option<Found>>,
+    result: watch::Receiver<Option<LookupResult>>,
 }
 
-impl Search {
+impl PendingLookup {
     /// Waits for the result. If the future is dropped, the lookup continues.
-    pub(crate) async fn result(&mut self) -> Found {
+    pub(crate) async fn result(&mut self) -> LookupResult {
         let result = self.result.wait_for(Option::is_some).await;
         let found = result.ok().and_then(|found| found.clone());
         found.unwrap_or_else(|| {
@@ -126,52 +126,52 @@ impl Names {
         }
     }
 
-    /// The names of this process, which the operating system looks up.
+    /// Returns the resolver of this process, which asks the operating system.
     pub(crate) fn system() -> Self {
         static SYSTEM: LazyLock<Names> =
             LazyLock::new(|| Names::new(|name| Ok(name.to_socket_addrs()?.collect())));
         #[cfg(test)]
-        if let Some(names) = IN_TEST.with_borrow(Clone::clone) {
+        if let Some(names) = TEST_RESOLVER.with_borrow(Clone::clone) {
             return names;
         }
         SYSTEM.clone()
     }
 
     /// Starts the lookup of `name` (`host:port`), unless it is running already.
-    pub(crate) fn search(&self, name: &str) -> Search {
+    pub(crate) fn search(&self, name: &str) -> PendingLookup {
         if let Some(found) = Self::without_lookup(name) {
-            return Search {
+            return PendingLookup {
                 last: Vec::new(),
                 result: watch::channel(Some(found)).1,
             };
         }
         let mut names = self.names();
-        if names.len() >= NAMES_MAX && !names.contains_key(name) {
+        if names.len() >= MAX_NAMES && !names.contains_key(name) {
             names.retain(|_, name| name.running.is_some());
         }
         let entry = names.entry(name.to_owned()).or_default();
         let last = entry.last.clone();
         if let Some((at, found)) = entry.unused.take()
-            && at.elapsed() < UNUSED_TIMEOUT
+            && at.elapsed() < UNUSED_RESULT_TIMEOUT
         {
             let result = watch::channel(Some(found)).1;
-            return Search { last, result };
+            return PendingLookup { last, result };
         }
         // If the lookup has panicked, its channel is closed.
         if let Some(running) = &entry.running
             && running.has_changed().is_ok()
         {
             let result = running.clone();
-            return Search { last, result };
+            return PendingLookup { last, result };
         }
-        let (tell, result) = watch::channel(None);
+        let (sender, result) = watch::channel(None);
         entry.running = Some(result.clone());
         drop(names);
         let (this, owned) = (self.clone(), name.to_owned());
         let thread = thread::Builder::new().name("raft-lookup".to_owned());
         let started = thread.spawn(move || {
             let found = this.look_up(&owned);
-            this.ended(&owned, found, &tell);
+            this.finish_lookup(&owned, found, &sender);
         });
         if let Err(error) = started {
             if let Some(entry) = self.names().get_mut(name) {
@@ -181,22 +181,22 @@ impl Names {
             let host = host(name).to_owned();
             let failed = Err(LookupError::Unknown { host, why });
             let result = watch::channel(Some(failed)).1;
-            return Search { last, result };
+            return PendingLookup { last, result };
         }
-        Search { last, result }
+        PendingLookup { last, result }
     }
 
-    /// The result if `name` is an address, or cannot be a name.
-    fn without_lookup(name: &str) -> Option<Found> {
+    /// Returns the result if no lookup is needed, because `name` is an IP address or is invalid.
+    fn without_lookup(name: &str) -> Option<LookupResult> {
         if let Ok(address) = name.parse() {
             return Some(Ok(vec![address]));
         }
-        let problem = AddressProblem::of_form(name)?;
+        let problem = AddressProblem::check_form(name)?;
         Some(Err(LookupError::Address(problem)))
     }
 
     /// Looks up `name` on this thread.
-    pub(crate) fn look_up(&self, name: &str) -> Found {
+    pub(crate) fn look_up(&self, name: &str) -> LookupResult {
         if let Some(found) = Self::without_lookup(name) {
             return found;
         }
@@ -206,7 +206,7 @@ impl Names {
         };
         let mut addresses = Vec::new();
         for address in (self.lookup)(name).map_err(|error| unknown(error.to_string()))? {
-            if !addresses.contains(&address) && addresses.len() < ADDRESSES_MAX {
+            if !addresses.contains(&address) && addresses.len() < MAX_ADDRESSES {
                 addresses.push(address);
             }
         }
@@ -216,21 +216,26 @@ impl Names {
         }
     }
 
-    fn ended(&self, name: &str, found: Found, tell: &watch::Sender<Option<Found>>) {
+    fn finish_lookup(
+        &self,
+        name: &str,
+        found: LookupResult,
+        sender: &watch::Sender<Option<LookupResult>>,
+    ) {
         let mut names = self.names();
         if let Some(entry) = names.get_mut(name) {
             entry.running = None;
             if let Ok(addresses) = &found {
                 entry.last.clone_from(addresses);
             }
-            if tell.receiver_count() == 0 {
+            if sender.receiver_count() == 0 {
                 entry.unused = Some((Instant::now(), found.clone()));
             }
         }
-        tell.send_replace(Some(found));
+        sender.send_replace(Some(found));
     }
 
-    fn names(&self) -> MutexGuard<'_, BTreeMap<String, Name>> {
+    fn names(&self) -> MutexGuard<'_, BTreeMap<String, NameState>> {
         lock(&self.names)
     }
 }
@@ -238,15 +243,15 @@ impl Names {
 #[cfg(test)]
 thread_local! {
     /// Replaces the resolver of the operating system in this test.
-    static IN_TEST: std::cell::RefCell<Option<Names>> = const { std::cell::RefCell::new(None) };
+    static TEST_RESOLVER: std::cell::RefCell<Option<Names>> = const { std::cell::RefCell::new(None) };
 }
 
 /// Replaces the resolver of the operating system in this test.
 #[cfg(test)]
-pub(crate) fn look_up_by(
+pub(crate) fn set_resolver(
     lookup: impl Fn(&str) -> io::Result<Vec<SocketAddr>> + Send + Sync + 'static,
 ) {
-    IN_TEST.set(Some(Names::new(lookup)));
+    TEST_RESOLVER.set(Some(Names::new(lookup)));
 }
 
 /// The host of `host:port`.
@@ -276,12 +281,12 @@ mod tests {
         (names, answers, asks)
     }
 
-    fn at(port: u16) -> Vec<SocketAddr> {
+    fn loopback(port: u16) -> Vec<SocketAddr> {
         vec![([127, 0, 0, 1], port).into()]
     }
 
     /// Waits until no lookup of `name` is running.
-    async fn idle(names: &Names, name: &str) {
+    async fn wait_until_idle(names: &Names, name: &str) {
         while names.names()[name].running.is_some() {
             tokio::time::sleep(Duration::from_millis(1)).await;
         }
@@ -291,10 +296,10 @@ mod tests {
     async fn callers_share_a_lookup() {
         let (names, answers, asks) = controlled_resolver();
         let (mut one, mut two) = (names.search("a:1"), names.search("a:1"));
-        answers.send(Ok(at(1))).unwrap();
+        answers.send(Ok(loopback(1))).unwrap();
         assert_eq!(
             (one.result().await, two.result().await),
-            (Ok(at(1)), Ok(at(1)))
+            (Ok(loopback(1)), Ok(loopback(1)))
         );
         asks.recv().unwrap();
         assert!(asks.try_recv().is_err(), "one lookup for both");
@@ -304,29 +309,29 @@ mod tests {
     async fn a_late_result_is_used_once_and_the_last_addresses_stay_known() {
         let (names, answers, asks) = controlled_resolver();
         drop(names.search("a:1"));
-        answers.send(Ok(at(1))).unwrap();
-        idle(&names, "a:1").await;
-        assert_eq!(names.search("a:1").result().await, Ok(at(1)));
+        answers.send(Ok(loopback(1))).unwrap();
+        wait_until_idle(&names, "a:1").await;
+        assert_eq!(names.search("a:1").result().await, Ok(loopback(1)));
         assert_eq!(asks.iter().take(1).count(), 1);
         // The next caller starts a new lookup.
         let mut search = names.search("a:1");
-        assert_eq!(search.last, at(1));
+        assert_eq!(search.last, loopback(1));
         answers.send(Err(io::ErrorKind::TimedOut.into())).unwrap();
         assert!(matches!(
             search.result().await,
             Err(LookupError::Unknown { host, .. }) if host == "a"
         ));
         assert_eq!(asks.iter().take(1).count(), 1);
-        idle(&names, "a:1").await;
+        wait_until_idle(&names, "a:1").await;
         let search = names.search("a:1");
-        assert_eq!(search.last, at(1), "a failure removes no address");
-        answers.send(Ok(at(2))).unwrap();
+        assert_eq!(search.last, loopback(1), "a failure removes no address");
+        answers.send(Ok(loopback(2))).unwrap();
     }
 
     #[actix_rt::test]
     async fn addresses_and_urls_are_not_looked_up() {
         let names = Names::new(|name| panic!("{name} is looked up"));
-        assert_eq!(names.search("127.0.0.1:1").result().await, Ok(at(1)));
+        assert_eq!(names.search("127.0.0.1:1").result().await, Ok(loopback(1)));
         let url = names.search("http://host:1").result().await.unwrap_err();
         assert_eq!(url.to_string(), "it is a URL: write host:1");
     }

@@ -1,9 +1,9 @@
 //! Connecting to a name with several addresses, some of which may not respond ("Happy Eyeballs", RFC 8305).
 //!
 //! Invariants:
-//! - Each address has its own timeout, and the next one is tried after [`STAGGER`] at the latest. So an address that
-//!   drops all packets only delays the connection.
-//! - If a lookup takes longer than [`STAGGER`], the addresses from the previous one are tried.
+//! - Each address has its own timeout, and the next one is tried after [`ATTEMPT_DELAY`] at the latest. So an address
+//!   that drops all packets only delays the connection.
+//! - If a lookup takes longer than [`ATTEMPT_DELAY`], the addresses from the previous one are tried.
 //! - Addresses at which a handshake has failed are tried last, because another program may listen there.
 //! - The first connection is used. The other attempts end when the future is dropped.
 
@@ -17,30 +17,30 @@ use futures_util::stream::{FuturesUnordered, StreamExt};
 use tokio::net::TcpStream;
 use tokio::time::{Instant, sleep_until, timeout};
 
-use super::names::{Found, LookupError, Search};
+use super::names::{LookupError, LookupResult, PendingLookup};
 use crate::DialError;
 use crate::util::lock;
 
-/// How long an attempt runs alone: the "Connection Attempt Delay" that RFC 8305 recommends.
-const STAGGER: Duration = Duration::from_millis(250);
+/// The delay before the next address is tried in parallel: the "Connection Attempt Delay" that RFC 8305 recommends.
+const ATTEMPT_DELAY: Duration = Duration::from_millis(250);
 /// The most addresses with a failed handshake that are remembered.
-const FAILED_MAX: usize = 256;
+const MAX_FAILED_ADDRESSES: usize = 256;
 
 /// The addresses at which a handshake has failed, and when.
-static FAILED: Mutex<BTreeMap<SocketAddr, Instant>> = Mutex::new(BTreeMap::new());
+static FAILED_HANDSHAKES: Mutex<BTreeMap<SocketAddr, Instant>> = Mutex::new(BTreeMap::new());
 
 fn failed() -> MutexGuard<'static, BTreeMap<SocketAddr, Instant>> {
-    lock(&FAILED)
+    lock(&FAILED_HANDSHAKES)
 }
 
 /// Remembers the result of a handshake, for the order in which addresses are tried.
-pub(crate) fn note_handshake(address: SocketAddr, has_succeeded: bool) {
+pub(crate) fn record_handshake(address: SocketAddr, has_succeeded: bool) {
     let mut failed = failed();
     if has_succeeded {
         failed.remove(&address);
         return;
     }
-    if failed.len() >= FAILED_MAX {
+    if failed.len() >= MAX_FAILED_ADDRESSES {
         let oldest = failed.iter().min_by_key(|(_, at)| **at);
         let oldest = oldest.map(|(address, _)| *address);
         oldest.map(|address| failed.remove(&address));
@@ -48,8 +48,8 @@ pub(crate) fn note_handshake(address: SocketAddr, has_succeeded: bool) {
     failed.insert(address, Instant::now());
 }
 
-/// The progress of the attempts.
-struct Race {
+/// The state of the attempts to connect to the addresses of one name.
+struct ConnectAttempts {
     limit: Duration,
     /// The addresses that were not tried yet.
     waiting: VecDeque<SocketAddr>,
@@ -61,11 +61,11 @@ struct Race {
 /// take `limit`.
 pub(crate) async fn connect(
     target: &str,
-    mut search: Search,
+    mut search: PendingLookup,
     limit: Duration,
 ) -> Result<TcpStream, DialError> {
     let last = std::mem::take(&mut search.last);
-    let mut race = Race {
+    let mut race = ConnectAttempts {
         limit,
         waiting: VecDeque::new(),
         tried: Vec::new(),
@@ -73,7 +73,7 @@ pub(crate) async fn connect(
     let mut attempts = FuturesUnordered::new();
     let began = Instant::now();
     let mut next_at = began;
-    let mut found: Option<Found> = None;
+    let mut found: Option<LookupResult> = None;
     let mut is_slow = false;
     loop {
         if attempts.is_empty() && race.waiting.is_empty() && (found.is_some() || is_slow) {
@@ -93,8 +93,8 @@ pub(crate) async fn connect(
             },
             result = search.result(), if found.is_none() => {
                 match &result {
-                    Ok(addresses) => race.take(addresses),
-                    Err(_) if race.tried.is_empty() => race.take(&last),
+                    Ok(addresses) => race.set_addresses(addresses),
+                    Err(_) if race.tried.is_empty() => race.set_addresses(&last),
                     Err(_) => {}
                 }
                 found = Some(result);
@@ -103,11 +103,11 @@ pub(crate) async fn connect(
                 if let Some(address) = race.waiting.pop_front() {
                     race.tried.push((address, None));
                     attempts.push(attempt(address, limit));
-                    next_at = Instant::now() + STAGGER;
+                    next_at = Instant::now() + ATTEMPT_DELAY;
                 }
             }
-            () = sleep_until(began + STAGGER.min(limit)), if falls_back && found.is_none() => {
-                race.take(&last);
+            () = sleep_until(began + ATTEMPT_DELAY.min(limit)), if falls_back && found.is_none() => {
+                race.set_addresses(&last);
             }
             () = sleep_until(began + limit), if found.is_none() && !is_slow => is_slow = true,
         }
@@ -129,9 +129,9 @@ async fn attempt(address: SocketAddr, limit: Duration) -> (SocketAddr, io::Resul
     (address, connected)
 }
 
-impl Race {
-    /// Sets the addresses. Those that were not tried yet are waiting from now on.
-    fn take(&mut self, addresses: &[SocketAddr]) {
+impl ConnectAttempts {
+    /// Queues the addresses that were not tried yet. Those at which a handshake has failed come last.
+    fn set_addresses(&mut self, addresses: &[SocketAddr]) {
         let is_new = |address: &&SocketAddr| !self.tried.iter().any(|(tried, _)| tried == *address);
         let mut waiting: Vec<_> = addresses.iter().filter(is_new).copied().collect();
         let failed = failed();

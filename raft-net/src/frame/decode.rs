@@ -12,7 +12,7 @@ use bytes::{Buf, Bytes, BytesMut};
 
 use super::header::{HEADER_LEN, Header};
 use super::{Frame, FrameKind};
-use crate::limits::COPIED_LEN_MAX;
+use crate::limits::MAX_COPIED_LEN;
 use crate::{DecodeError, Limits};
 
 /// A frame with a valid header and checksum. Its body is not decoded yet.
@@ -89,7 +89,7 @@ impl FrameDecoder {
             return Ok(None);
         }
         header.verify(&self.buffer[..frame_len])?;
-        let body = if frame_len <= COPIED_LEN_MAX {
+        let body = if frame_len <= MAX_COPIED_LEN {
             let body = Bytes::copy_from_slice(&self.buffer[HEADER_LEN..frame_len]);
             self.buffer.advance(frame_len);
             body

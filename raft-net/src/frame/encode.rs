@@ -12,11 +12,11 @@ use raft_core::{AppendEntries, Message, OpenMessage};
 use super::field::{Field, put_body};
 use super::header::{HEADER_LEN, Header};
 use super::{Frame, FrameKind, Outgoing};
-use crate::limits::{FRAME_OVERHEAD_LEN, ITEMS_MAX, Limits, SNAPSHOT_FRAME_LEN_MAX};
+use crate::limits::{FRAME_OVERHEAD_LEN, ITEMS_MAX, Limits, MAX_SNAPSHOT_FRAME_LEN};
 use crate::{EncodeError, ForwardOutcome, INQUIRY_ANSWER_LEN_MAX, PeerSender};
 
 /// Frames up to this length are encoded into a reused buffer, and copied to memory of their exact length.
-const SCRATCH_LEN_MAX: usize = 8 << 10;
+const MAX_SCRATCH_LEN: usize = 8 << 10;
 /// The longest encoding of an entry, a proposal or an answer, without its payload.
 const ITEM_OVERHEAD_LEN: usize = 40;
 
@@ -56,7 +56,7 @@ impl EncodedFrame {
 
 /// What a frame contains, for an estimate of its length.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Content {
+pub(crate) struct FrameContent {
     pub(crate) kind: FrameKind,
     /// The number of entries, proposals or answers, or 1 in other frames.
     items: usize,
@@ -64,7 +64,7 @@ pub(crate) struct Content {
     payload_len: usize,
 }
 
-impl Content {
+impl FrameContent {
     fn of(frame: &Frame) -> Self {
         let (items, payload_len) = match frame {
             Frame::Raft(Message::Open(OpenMessage::AppendEntries(message))) => {
@@ -103,8 +103,8 @@ impl Content {
 }
 
 /// Fails if the receiver would reject the frame, also if it is in the same process.
-pub(crate) fn check(frame: &Frame, frame_len_max: usize) -> Result<Content, EncodeError> {
-    let content = Content::of(frame);
+pub(crate) fn check(frame: &Frame, frame_len_max: usize) -> Result<FrameContent, EncodeError> {
+    let content = FrameContent::of(frame);
     let items = content.items;
     if items > ITEMS_MAX {
         return Err(EncodeError::TooManyItems { items });
@@ -143,7 +143,7 @@ impl FrameEncoder {
 
     /// Creates an encoder for a snapshot connection.
     pub(crate) fn for_snapshots() -> Self {
-        Self::with_max(SNAPSHOT_FRAME_LEN_MAX)
+        Self::with_max(MAX_SNAPSHOT_FRAME_LEN)
     }
 
     fn with_max(frame_len_max: usize) -> Self {
@@ -202,7 +202,7 @@ impl FrameEncoder {
         payload_len: usize,
     ) -> Result<EncodedFrame, EncodeError> {
         fields.check(kind)?;
-        let content = Content {
+        let content = FrameContent {
             kind,
             items: 1,
             payload_len,
@@ -212,7 +212,7 @@ impl FrameEncoder {
 
     fn write(
         &mut self,
-        content: Content,
+        content: FrameContent,
         put: impl FnOnce(&mut Vec<u8>) -> Result<(), EncodeError>,
     ) -> Result<EncodedFrame, EncodeError> {
         let (kind, len_max) = (content.kind, content.len_max());
@@ -223,7 +223,7 @@ impl FrameEncoder {
             Header::write(frame, kind);
             Ok::<_, EncodeError>(())
         };
-        let bytes = if len_max <= SCRATCH_LEN_MAX {
+        let bytes = if len_max <= MAX_SCRATCH_LEN {
             write(&mut self.scratch)?;
             Bytes::copy_from_slice(&self.scratch)
         } else {

@@ -13,7 +13,7 @@ pub enum EncodeError {
     TooLong {
         /// The length of the frame, in bytes.
         len: usize,
-        /// The limit.
+        /// The highest value that is allowed.
         max: usize,
     },
     /// The frame contains more than [`ITEMS_MAX`](crate::ITEMS_MAX) entries, proposals or answers.
@@ -38,13 +38,13 @@ pub enum EncodeError {
         members: usize,
         /// The length of the frame, in bytes.
         len: usize,
-        /// The limit.
+        /// The highest value that is allowed.
         max: usize,
     },
     /// The address that this node advertises is invalid.
     #[error("the advertised address {address:?} is invalid: it must be host:port with at most {max} bytes", max = ADDRESS_LEN_MAX)]
     Address {
-        /// The address.
+        /// The address (`host:port`) as it was given.
         address: String,
     },
     /// The entries of an AppendEntries are not consecutive, or their terms decrease or exceed the term of the message.
@@ -56,7 +56,7 @@ pub enum EncodeError {
     /// A term, an index or a round is 2^63 or more.
     #[error("number {number} is out of range")]
     Number {
-        /// The number.
+        /// The number that is out of range.
         number: u64,
     },
     /// The reason of a refused command is longer than [`REASON_LEN_MAX`](crate::REASON_LEN_MAX), or is not UTF-8.
@@ -72,13 +72,13 @@ pub enum EncodeError {
         kind: FrameKind,
         /// The length of the data, in bytes.
         len: usize,
-        /// The limit.
+        /// The highest value that is allowed.
         max: usize,
     },
     /// No leader can offer this snapshot, or its chunks have an invalid length.
     #[error("the offer of the snapshot is invalid: {why}")]
     Offer {
-        /// The reason.
+        /// What is wrong with the offer.
         why: String,
     },
     /// MessagePack failed, for example because memory ran out.
@@ -115,7 +115,7 @@ pub enum DecodeError {
     /// The header has flags. None are defined.
     #[error("unknown flags {flags:#06x}")]
     Flags {
-        /// The flags.
+        /// The flags in the header, which must be 0.
         flags: u16,
     },
     /// The header names another group than 0.
@@ -129,7 +129,7 @@ pub enum DecodeError {
     TooLong {
         /// The announced length of the whole frame, in bytes.
         len: u64,
-        /// The limit.
+        /// The highest value that is allowed.
         max: usize,
     },
     /// The frame was damaged on its way.
@@ -159,7 +159,7 @@ pub enum DecodeError {
     Number {
         /// What the number is.
         what: &'static str,
-        /// The number.
+        /// The number that is out of range.
         number: u64,
     },
     /// This program does not know the kind of a log entry.
@@ -195,7 +195,7 @@ pub enum DecodeError {
         kind: FrameKind,
         /// The length of the data, in bytes.
         len: usize,
-        /// The limit.
+        /// The highest value that is allowed.
         max: usize,
     },
     /// The address that the sender advertises is invalid.

@@ -20,12 +20,12 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use serde_bytes::ByteArray;
 
-use crate::limits::ITEMS_RESERVED_MAX;
+use crate::limits::MAX_RESERVED_ITEMS;
 use crate::refusal::printable;
 use crate::{DecodeError, EncodeError, FrameKind};
 
 /// The highest valid term, index or round.
-pub(crate) const NUMBER_MAX: u64 = (1 << 63) - 1;
+pub(crate) const MAX_NUMBER: u64 = (1 << 63) - 1;
 
 /// A field of a frame's body.
 pub(crate) trait Field: Sized {
@@ -78,7 +78,7 @@ macro_rules! body {
 }
 pub(crate) use body;
 
-/// The length of the field that `_field` returns. It lets [`body!`] infer the types of the fields.
+/// Returns [`Field::LEN`] of the field that `_field` selects. It lets [`body!`] infer the types of the fields.
 pub(crate) const fn len_of<T, F: Field>(_field: fn(&T) -> &F) -> usize {
     F::LEN
 }
@@ -186,7 +186,7 @@ impl<'a> Reader<'a> {
         if len > max {
             return Err(self.invalid(format_args!("expected at most {max} items, found {len}")));
         }
-        let mut items = Vec::with_capacity(len.min(ITEMS_RESERVED_MAX));
+        let mut items = Vec::with_capacity(len.min(MAX_RESERVED_ITEMS));
         for _ in 0..len {
             items.push(take(self)?);
         }
@@ -316,7 +316,7 @@ fn from_bytes(bytes: ByteArray<16>) -> u128 {
 }
 
 fn in_range(what: &'static str, number: u64) -> Result<u64, DecodeError> {
-    if number > NUMBER_MAX {
+    if number > MAX_NUMBER {
         return Err(DecodeError::Number { what, number });
     }
     Ok(number)
@@ -405,7 +405,7 @@ impl Field for Vec<NodeId> {
     }
 }
 
-/// Text for people. Received text is cut to the length of a log line.
+/// Human-readable text. Received text is cut to the length of a log line.
 impl Field for String {
     const LEN: usize = 1;
 

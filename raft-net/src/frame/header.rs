@@ -15,14 +15,14 @@ pub(crate) const HEADER_LEN: usize = 24;
 /// The protocol version in the header of frames of the handshake.
 pub(crate) const HANDSHAKE_VERSION: u8 = 0;
 /// The oldest protocol version that this program supports.
-pub(crate) const VERSION_MIN: u8 = 1;
+pub(crate) const MIN_VERSION: u8 = 1;
 /// The newest protocol version that this program supports.
-pub(crate) const VERSION_MAX: u8 = 1;
+pub(crate) const MAX_VERSION: u8 = 1;
 
 const MAGIC: [u8; 4] = *b"rAFt";
-const KIND_AT: usize = 5;
+const KIND_OFFSET: usize = 5;
 /// The offset of the checksum.
-pub(crate) const CRC_AT: usize = 20;
+pub(crate) const CRC_OFFSET: usize = 20;
 
 /// A valid header.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -87,15 +87,15 @@ impl Header {
         let body_len = u32::try_from(frame.len() - HEADER_LEN).unwrap_or(u32::MAX);
         frame[..4].copy_from_slice(&MAGIC);
         frame[4] = kind.version();
-        frame[KIND_AT] = kind as u8;
+        frame[KIND_OFFSET] = kind as u8;
         frame[6..16].fill(0);
-        frame[16..CRC_AT].copy_from_slice(&body_len.to_be_bytes());
+        frame[16..CRC_OFFSET].copy_from_slice(&body_len.to_be_bytes());
         let crc = checksum(frame);
-        frame[CRC_AT..HEADER_LEN].copy_from_slice(&crc.to_be_bytes());
+        frame[CRC_OFFSET..HEADER_LEN].copy_from_slice(&crc.to_be_bytes());
     }
 }
 
 /// Calculates the checksum of `frame`, the header with its body.
 pub(crate) fn checksum(frame: &[u8]) -> u32 {
-    crc32c::crc32c_append(crc32c::crc32c(&frame[..CRC_AT]), &frame[HEADER_LEN..])
+    crc32c::crc32c_append(crc32c::crc32c(&frame[..CRC_OFFSET]), &frame[HEADER_LEN..])
 }

@@ -15,7 +15,7 @@ use raft_core::{
 };
 
 use super::field::{Field, Reader, body, put_body, put_list, take_body};
-use super::header::{HANDSHAKE_VERSION, VERSION_MIN};
+use super::header::{HANDSHAKE_VERSION, MIN_VERSION};
 use super::{Frame, MANAGE_LEN_MAX, MANAGED_LEN_MAX, entries, proposals};
 use crate::{DecodeError, EncodeError, INQUIRY_ANSWER_LEN_MAX, INQUIRY_LEN_MAX, ITEMS_MAX};
 
@@ -53,7 +53,7 @@ kinds! {
     SnapshotHello = 4,
     /// Begins the urgent connection to a peer.
     UrgentHello = 5,
-    /// Returns the random number of a `Welcome`.
+    /// Echoes the nonce of a `Welcome`.
     Confirm = 6,
     /// Asks a node that need not be a peer, see [`inquire`](crate::inquire()).
     Visit = 7,
@@ -115,7 +115,7 @@ impl FrameKind {
     pub(crate) fn version(self) -> u8 {
         match self {
             kind if kind.is_handshake() => HANDSHAKE_VERSION,
-            _ => VERSION_MIN,
+            _ => MIN_VERSION,
         }
     }
 

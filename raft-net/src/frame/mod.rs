@@ -23,7 +23,7 @@ use raft_core::{LogIndex, Message, NodeId, Term};
 
 pub use decode::FrameDecoder;
 pub(crate) use decode::RawFrame;
-pub(crate) use encode::Content;
+pub(crate) use encode::FrameContent;
 #[cfg(test)]
 pub(crate) use encode::check;
 pub use encode::{EncodedFrame, FrameEncoder};
@@ -54,7 +54,7 @@ pub enum Frame {
     Digest {
         /// The last entry that the digest covers.
         index: LogIndex,
-        /// The digest.
+        /// A hash that is equal on nodes that have applied the same entries.
         digest: u128,
         /// Whether the sender is the leader and asks the receiver for its own digest at `index`. Otherwise this is the
         /// answer.
@@ -81,7 +81,7 @@ pub enum Frame {
 pub struct Forwarded {
     /// An id that the follower has chosen. The [`Answer`] repeats it.
     pub request: u64,
-    /// The command.
+    /// The command, in the format of a log entry's data.
     pub data: Bytes,
 }
 
@@ -117,7 +117,7 @@ pub enum ForwardOutcome {
     },
     /// It was committed, but not applied at this index because of the state of its session.
     NotApplied {
-        /// The reason.
+        /// The state of the session that prevented it.
         why: NotApplied,
     },
     /// It is not in the log, because the receiver is not the leader.

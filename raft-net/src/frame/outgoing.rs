@@ -1,32 +1,36 @@
-//! Frames for one peer: encoded or, for a peer in the same process, as they are.
+//! Frames for one peer. They are encoded, unless the peer is in the same process.
 
 use std::sync::Arc;
 
 use tokio::sync::mpsc;
 
-use super::Content;
+use super::FrameContent;
 use crate::peer::queue::Queue;
 use crate::{EncodedFrame, Frame, FrameKind};
 
-/// A frame for one peer. Its length in the queue is about the same in both forms.
+/// A frame for one peer. It counts for about the same number of bytes in the queue, whether it is encoded or not.
 #[derive(Debug)]
 pub struct Outgoing {
-    pub(crate) form: Form,
+    pub(crate) encoding: Encoding,
     pub(crate) len: usize,
     pub(crate) kind: FrameKind,
 }
 
 #[derive(Debug)]
-pub(crate) enum Form {
+pub(crate) enum Encoding {
     Encoded(EncodedFrame),
     /// For a peer in this process.
     Unencoded(Frame),
 }
 
 impl Outgoing {
-    pub(crate) fn within_process(frame: Frame, content: Content, frame_len_max: usize) -> Self {
+    pub(crate) fn within_process(
+        frame: Frame,
+        content: FrameContent,
+        frame_len_max: usize,
+    ) -> Self {
         Self {
-            form: Form::Unencoded(frame),
+            encoding: Encoding::Unencoded(frame),
             // The estimate can exceed the limit although the frame does not.
             len: content.len_max().min(frame_len_max),
             kind: content.kind,
@@ -39,7 +43,7 @@ impl From<EncodedFrame> for Outgoing {
         Self {
             len: frame.len(),
             kind: frame.kind(),
-            form: Form::Encoded(frame),
+            encoding: Encoding::Encoded(frame),
         }
     }
 }
@@ -49,7 +53,7 @@ impl From<EncodedFrame> for Outgoing {
 pub(crate) struct InProcessFrame {
     pub(crate) frame: Frame,
     pub(crate) len: usize,
-    /// The queue and the number of the connection in which the frame counts.
+    /// The queue whose limits the frame counts against. `connection` is the number of the connection that sent it.
     pub(crate) queue: Arc<Queue>,
     pub(crate) connection: u64,
 }

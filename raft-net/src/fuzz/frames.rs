@@ -2,7 +2,7 @@
 
 use raft_core::{Config, Effect, Envelope, Input, Message, NodeId, Raft, Recovered, Violation};
 
-use super::{Choices, Pieces, heal, raw};
+use super::{Choices, Pieces, fix_checksums, raw};
 use crate::frame::RawFrame;
 use crate::frame::field::take_body;
 use crate::frame::header::HEADER_LEN;
@@ -11,22 +11,23 @@ use crate::{
     DecodeError, EncodeError, Frame, FrameDecoder, FrameEncoder, FrameKind, Limits, inquiry,
 };
 
-/// How many lengths of pieces precede the stream.
-const PIECES: usize = 7;
+/// The number of piece lengths at the start of the input.
+const PIECE_COUNT: usize = 7;
 /// How much memory a buffer can always reserve.
-const BUFFER_MIN: usize = 64 << 10;
+const BASE_BUFFER_LEN: usize = 64 << 10;
 
 /// `FrameDecoder`: the pieces in which bytes arrive make no difference, and memory is reserved only for received bytes.
 ///
 /// Bit 0 of the first byte says whether the checksums are corrected, and bit 1 whether the decoder is for a handshake.
 /// The lengths of the pieces follow, and then the stream.
 pub fn frame_pieces(data: &[u8]) {
-    let Some(([flags, lengths @ ..], stream)) = data.split_first_chunk::<{ 1 + PIECES }>() else {
+    let Some(([flags, lengths @ ..], stream)) = data.split_first_chunk::<{ 1 + PIECE_COUNT }>()
+    else {
         return;
     };
     let mut stream = stream.to_vec();
     if flags & 1 != 0 {
-        heal(&mut stream);
+        fix_checksums(&mut stream);
     }
     let decoder = || match flags & 2 {
         0 => FrameDecoder::new(&Limits::default()),
@@ -43,12 +44,12 @@ pub fn frame_pieces(data: &[u8]) {
 
 /// The frames of a stream, and the error that ended it.
 #[derive(Debug, PartialEq)]
-struct Read {
+struct DecodedStream {
     frames: Vec<(FrameKind, Vec<u8>)>,
     error: Option<String>,
 }
 
-fn read(mut decoder: FrameDecoder, mut stream: Pieces<'_>, piece_max: usize) -> Read {
+fn read(mut decoder: FrameDecoder, mut stream: Pieces<'_>, piece_max: usize) -> DecodedStream {
     let (mut frames, mut fed) = (Vec::new(), 0);
     loop {
         let piece = match piece_max {
@@ -57,19 +58,22 @@ fn read(mut decoder: FrameDecoder, mut stream: Pieces<'_>, piece_max: usize) -> 
         };
         if piece.is_empty() {
             let error = None;
-            return Read { frames, error };
+            return DecodedStream { frames, error };
         }
         decoder.feed(piece);
         fed += piece.len();
         loop {
             let room = decoder.buffer_mut().capacity();
-            assert!(room <= BUFFER_MIN + 2 * fed, "room for {room} of {fed}");
+            assert!(
+                room <= BASE_BUFFER_LEN + 2 * fed,
+                "room for {room} of {fed}"
+            );
             match decoder.next_raw() {
                 Ok(Some(RawFrame { kind, body })) => frames.push((kind, body.to_vec())),
                 Ok(None) => break,
                 Err(error) => {
                     let error = Some(error.to_string());
-                    return Read { frames, error };
+                    return DecodedStream { frames, error };
                 }
             }
         }
@@ -85,9 +89,9 @@ pub fn message(data: &[u8]) {
     let frame = raw(kind, choices.0);
     if let Ok(decoded) = Frame::take(kind, &frame.body) {
         assert!(!kind.is_handshake());
-        same_again(&decoded);
+        check_round_trip(&decoded);
         if let Frame::Raft(message) = decoded {
-            taken_by_the_core(message);
+            check_core_accepts(message);
         }
     }
     if matches!(kind, FrameKind::Ping | FrameKind::Pong | FrameKind::Confirm) {
@@ -102,11 +106,11 @@ pub fn message(data: &[u8]) {
         assert_eq!(inquiry::decode(&body).ok(), Some(data));
     }
     if let Ok(decoded) = SnapshotFrame::decode(&frame) {
-        snapshot_same_again(&decoded);
+        check_snapshot_round_trip(&decoded);
     }
 }
 
-fn same_again(frame: &Frame) {
+fn check_round_trip(frame: &Frame) {
     let limits = Limits::default();
     let encoded = FrameEncoder::new(&limits).encode(frame);
     let encoded = encoded.expect("what was decoded can be encoded");
@@ -116,7 +120,7 @@ fn same_again(frame: &Frame) {
     assert_eq!(again.as_ref(), Some(frame));
 }
 
-fn snapshot_same_again(frame: &SnapshotFrame) {
+fn check_snapshot_round_trip(frame: &SnapshotFrame) {
     let mut encoder = FrameEncoder::for_snapshots();
     let encoded = match frame.encode(&mut encoder) {
         Ok(encoded) => encoded,
@@ -134,7 +138,7 @@ fn snapshot_same_again(frame: &SnapshotFrame) {
     );
 }
 
-fn taken_by_the_core(message: Message) {
+fn check_core_accepts(message: Message) {
     let (id, from) = (NodeId(1), NodeId(2));
     let config = Config::new(id, [1, 2, 3].map(NodeId));
     let mut core = Raft::new(config, Recovered::default()).expect("a new node");

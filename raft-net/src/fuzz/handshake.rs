@@ -8,16 +8,16 @@ use tokio_util::sync::CancellationToken;
 
 use super::{Choices, Pieces, framed};
 use crate::frame::RawFrame;
-use crate::frame::header::{VERSION_MAX, VERSION_MIN};
+use crate::frame::header::{MAX_VERSION, MIN_VERSION};
 use crate::handshake::{Address, Extra, Introduction, read_frame};
-use crate::local::{PROVISIONAL_PEERS_MAX, Purpose, Registration, Side};
+use crate::local::{MAX_PROVISIONAL_PEERS, Purpose, Registration, Side};
 use crate::transport::close::Closer;
 use crate::{
     Abilities, Claim, DisconnectReason, DiskState, FrameDecoder, FrameKind, KnownMember, Limits,
     LocalNode, Refusal,
 };
 
-const US: NodeId = NodeId(1);
+const LOCAL_ID: NodeId = NodeId(1);
 const CLUSTER: ClusterId = ClusterId(7);
 const KINDS: [FrameKind; 5] = [
     FrameKind::Hello,
@@ -27,7 +27,7 @@ const KINDS: [FrameKind; 5] = [
     FrameKind::Refuse,
 ];
 /// When more connections are open, the oldest one is closed.
-const OPEN_MAX: usize = 12;
+const MAX_OPEN_CONNECTIONS: usize = 12;
 
 /// Handshakes at a node, and the claims of its peers in between: what can be decoded can be encoded again, each refusal
 /// can be sent, and only known nodes are accepted.
@@ -36,7 +36,7 @@ pub fn handshake(data: &[u8]) {
     let Some(flags) = choices.byte() else { return };
     let mut node = Node::new(flags);
     while let Some(what) = choices.byte() {
-        if node.one(what, &mut choices).is_none() {
+        if node.step(what, &mut choices).is_none() {
             return;
         }
     }
@@ -51,7 +51,7 @@ fn known(incarnation: Option<Incarnation>) -> KnownMember {
 }
 
 /// An established connection.
-struct Open {
+struct OpenConnection {
     side: Side,
     purpose: Purpose,
     peer: NodeId,
@@ -64,7 +64,7 @@ struct Node {
     cluster: Option<ClusterId>,
     members: BTreeMap<NodeId, KnownMember>,
     highest_id: NodeId,
-    open: Vec<Open>,
+    open: Vec<OpenConnection>,
     limits: Limits,
 }
 
@@ -77,7 +77,7 @@ impl Node {
             term: Term(3),
             last: LogId::new(Term(2), LogIndex(9)),
         };
-        let local = LocalNode::new(US, Incarnation(1), 5, cluster, members.clone(), held);
+        let local = LocalNode::new(LOCAL_ID, Incarnation(1), 5, cluster, members.clone(), held);
         Self {
             local,
             cluster,
@@ -89,7 +89,7 @@ impl Node {
     }
 
     /// Performs an action, or returns `None` if there are no choices left.
-    fn one(&mut self, what: u8, choices: &mut Choices<'_>) -> Option<()> {
+    fn step(&mut self, what: u8, choices: &mut Choices<'_>) -> Option<()> {
         match what {
             0..128 => {
                 let kind = KINDS[usize::from(what) % KINDS.len()];
@@ -112,7 +112,7 @@ impl Node {
                 assert!(lost.iter().all(|id| self.knows(*id)));
             }
             240..244 => {
-                let ids = (1..=4).filter(|id| what & 3 != (*id & 3) as u8 || *id == US.0);
+                let ids = (1..=4).filter(|id| what & 3 != (*id & 3) as u8 || *id == LOCAL_ID.0);
                 let members = ids.map(|id| (NodeId(id), known(Some(Incarnation(id.into())))));
                 self.members = members.collect();
                 self.highest_id = NodeId(if what & 1 == 0 { 4 } else { 2 });
@@ -165,7 +165,7 @@ impl Node {
         match read.expect("bytes are there, or the connection ends") {
             Ok(frame) if frame.kind == FrameKind::Refuse => {
                 if let Ok(refusal) = Refusal::decode(&frame) {
-                    self.check_again(&refusal);
+                    self.check_refusal_round_trip(&refusal);
                 }
             }
             Ok(frame) => {
@@ -202,21 +202,22 @@ impl Node {
             Err(refusal) => return self.check_refusal(&refusal),
         };
         let from = theirs.from;
-        assert!(from != US && theirs.to == US);
+        assert!(from != LOCAL_ID && theirs.to == LOCAL_ID);
         assert!(side == Side::Accepted || side == Side::Dialled(from));
-        assert!(theirs.version_min <= VERSION_MAX && theirs.version_max >= VERSION_MIN);
+        assert!(theirs.version_min <= MAX_VERSION && theirs.version_max >= MIN_VERSION);
         let known = self.members.get(&from).and_then(|its| its.incarnation);
         assert!(known.is_none_or(|known| known == theirs.incarnation));
         if let (Some(theirs), Some(ours)) = (theirs.cluster, self.cluster) {
             assert_eq!(theirs, ours);
         }
         if side == Side::Accepted {
-            let replaced =
-                |open: &Open| open.side == side && open.peer == from && open.purpose == purpose;
+            let replaced = |open: &OpenConnection| {
+                open.side == side && open.peer == from && open.purpose == purpose
+            };
             let mut replaced = self.open.iter().filter(|open| replaced(open));
             assert!(replaced.all(|open| open.closer.closed().now_or_never().is_some()));
         }
-        self.open.push(Open {
+        self.open.push(OpenConnection {
             side,
             purpose,
             peer: from,
@@ -228,8 +229,8 @@ impl Node {
         let guests = guests.filter(|peer| !self.members.contains_key(peer));
         let admitted = guests.collect::<BTreeSet<_>>().len();
         // Up to four members may have become provisional peers.
-        assert!(self.members.contains_key(&from) || admitted <= PROVISIONAL_PEERS_MAX + 4);
-        if self.open.len() > OPEN_MAX {
+        assert!(self.members.contains_key(&from) || admitted <= MAX_PROVISIONAL_PEERS + 4);
+        if self.open.len() > MAX_OPEN_CONNECTIONS {
             self.open.remove(0);
         }
     }
@@ -238,12 +239,12 @@ impl Node {
     fn check_refusal(&self, refusal: &Refusal) {
         let frame = refusal.encode(&self.limits).expect("a refusal is short");
         let read = Refusal::decode(&self.frame(frame.as_bytes()));
-        self.check_again(&read.expect("a refusal can be read"));
+        self.check_refusal_round_trip(&read.expect("a refusal can be read"));
     }
 
     /// A received refusal can be encoded and decoded again. Decoding exchanges `ours` and `theirs`, so after two
     /// rounds, the refusal is the same.
-    fn check_again(&self, refusal: &Refusal) {
+    fn check_refusal_round_trip(&self, refusal: &Refusal) {
         let turned = |refusal: &Refusal| {
             let frame = refusal.encode(&self.limits).expect("a refusal is short");
             Refusal::decode(&self.frame(frame.as_bytes())).expect("a refusal can be read")
@@ -272,12 +273,12 @@ fn introduction(choices: &mut Choices<'_>) -> Option<Introduction> {
         version_min: if flags & 1 != 0 {
             choices.byte()?
         } else {
-            VERSION_MIN
+            MIN_VERSION
         },
         version_max: if flags & 2 != 0 {
             choices.byte()?
         } else {
-            VERSION_MAX
+            MAX_VERSION
         },
         cluster: match flags & 12 {
             0 => None,
@@ -288,7 +289,7 @@ fn introduction(choices: &mut Choices<'_>) -> Option<Introduction> {
         to: if flags & 16 != 0 {
             NodeId(choices.number()?)
         } else {
-            US
+            LOCAL_ID
         },
         incarnation: incarnation(if flags & 32 != 0 {
             choices.number()?

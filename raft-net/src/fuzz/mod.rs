@@ -18,9 +18,9 @@ use tokio::io::{AsyncRead, ReadBuf};
 
 use crate::FrameKind;
 use crate::frame::RawFrame;
-use crate::frame::header::{CRC_AT, HEADER_LEN, Header, checksum};
+use crate::frame::header::{CRC_OFFSET, HEADER_LEN, Header, checksum};
 
-/// Bytes that determine what a target does.
+/// The fuzzer's input, from which a target reads its choices.
 pub(crate) struct Choices<'a>(pub(crate) &'a [u8]);
 
 impl<'a> Choices<'a> {
@@ -57,15 +57,15 @@ impl<'a> Choices<'a> {
 }
 
 /// Corrects the checksum of each complete frame, because a fuzzer cannot find it.
-fn heal(stream: &mut [u8]) {
+fn fix_checksums(stream: &mut [u8]) {
     let mut rest = stream;
-    while let Some(len) = rest.get(16..CRC_AT) {
+    while let Some(len) = rest.get(16..CRC_OFFSET) {
         let body_len = u32::from_be_bytes(len.try_into().unwrap_or_default()) as usize;
         let Some((frame, behind)) = rest.split_at_mut_checked(HEADER_LEN + body_len) else {
             return;
         };
         let crc = checksum(frame);
-        frame[CRC_AT..HEADER_LEN].copy_from_slice(&crc.to_be_bytes());
+        frame[CRC_OFFSET..HEADER_LEN].copy_from_slice(&crc.to_be_bytes());
         rest = behind;
     }
 }

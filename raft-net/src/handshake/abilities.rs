@@ -93,7 +93,7 @@ mod tests {
     }
 
     #[test]
-    fn a_node_has_features_only_together() {
+    fn has_requires_all_features() {
         let node = Abilities {
             features: 0b101,
             ..Abilities::default()

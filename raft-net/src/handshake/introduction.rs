@@ -29,7 +29,7 @@ pub(crate) struct Introduction {
     pub(crate) starts: u64,
     /// A random number that identifies the sender's process.
     pub(crate) run: u64,
-    /// The incarnation by which the sender knows the receiver.
+    /// The incarnation that the sender expects the receiver to have.
     pub(crate) known: Option<Incarnation>,
     /// What the sender's disk contained when its process started.
     pub(crate) held: DiskState,
@@ -86,7 +86,7 @@ impl Field for Address {
     }
 }
 
-/// What is encoded without MessagePack, so that later versions can add to it.
+/// The end of an introduction. It is encoded without MessagePack, so that later versions can append fields.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Extra {
     /// In a `Welcome`, the random number that the other side must return. 0 in a hello.

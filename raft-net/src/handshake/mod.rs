@@ -37,7 +37,7 @@ use crate::{
     FrameKind, Limits, Refusal,
 };
 
-/// How much is read at once.
+/// The most bytes that one read takes during a handshake.
 const READ_LEN: usize = 512;
 
 /// Why a handshake failed.
@@ -103,7 +103,7 @@ pub(crate) async fn read_welcome(
     }
 }
 
-/// Returns the random number of a `Welcome`.
+/// Echoes the nonce of a `Welcome`.
 pub(crate) async fn confirm(
     stream: &mut (impl AsyncWrite + Unpin),
     nonce: u64,

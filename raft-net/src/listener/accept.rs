@@ -32,7 +32,7 @@ const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
 /// How long connections may take to end after a stop, before their tasks are dropped.
 const STOP_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Where connections arrive.
+/// A listening socket: TCP, or within this process.
 #[derive(Debug)]
 pub(crate) enum Socket {
     Tcp(Sockets),
@@ -76,7 +76,7 @@ impl OpenSocket {
     }
 }
 
-/// What happens to accepted connections.
+/// Handles the connections that [`accept`] has accepted.
 pub(crate) trait ConnectionHandler: 'static {
     fn limits(&self) -> &Limits;
 
@@ -214,7 +214,7 @@ pub(super) async fn read_first_frame<'a>(
 }
 
 /// The error for a handshake that exceeds [`Limits::handshake_timeout`].
-pub(crate) fn too_slow(limits: &Limits) -> HandshakeError {
+pub(crate) fn timeout_error(limits: &Limits) -> HandshakeError {
     let limit_ms = u64::try_from(limits.handshake_timeout.as_millis()).unwrap_or(u64::MAX);
     HandshakeError::Refused(Refusal::Slow { limit_ms })
 }

@@ -17,7 +17,7 @@ use super::limiter::ConnectionPermit;
 use crate::inquiry::Inquiries;
 use crate::local::Purpose;
 use crate::log_limit::{LogRateLimiter, RepeatFilter};
-use crate::snapshot::Receptions;
+use crate::snapshot::IncomingTransfers;
 use crate::transport::close::Closer;
 use crate::transport::stream::Stream;
 use crate::util::lock;
@@ -26,7 +26,7 @@ use crate::{
     SnapshotReceiver,
 };
 
-/// See the [module](self).
+/// The state that all connections from peers share.
 #[derive(Debug)]
 pub(crate) struct Acceptor {
     pub(crate) local: LocalNode,
@@ -34,7 +34,7 @@ pub(crate) struct Acceptor {
     pub(crate) events: Recipient<PeerEvent>,
     pub(super) inbound: Recipient<Inbound>,
     pub(super) inquiries: Inquiries,
-    pub(crate) receptions: Arc<Receptions>,
+    pub(crate) incoming_transfers: Arc<IncomingTransfers>,
     stats: Mutex<ListenerStats>,
     /// Separate for each number of a refusal, so that many refusals for one reason do not hide another one.
     refusal_log: Mutex<BTreeMap<u8, (LogRateLimiter, RepeatFilter)>>,
@@ -49,14 +49,14 @@ impl Acceptor {
         recipients: Recipients,
         receiver: Arc<dyn SnapshotReceiver>,
     ) -> Self {
-        let receptions = Receptions::new(receiver, recipients.arrived, &limits);
+        let incoming_transfers = IncomingTransfers::new(receiver, recipients.arrived, &limits);
         Self {
             local,
             limits,
             events: recipients.events,
             inbound: recipients.inbound,
             inquiries: Inquiries::to_node(recipients.visits),
-            receptions: Arc::new(receptions),
+            incoming_transfers: Arc::new(incoming_transfers),
             stats: Mutex::default(),
             refusal_log: Mutex::default(),
             peer_log: Mutex::default(),
@@ -109,7 +109,7 @@ impl Acceptor {
     }
 
     /// Counts and logs the end of an established connection, and reports it if it was a main connection.
-    fn closed(&self, peer: NodeId, purpose: Purpose, reason: DisconnectReason) {
+    fn record_close(&self, peer: NodeId, purpose: Purpose, reason: DisconnectReason) {
         let is_malformed = if let DisconnectReason::Malformed(error) = &reason {
             *self.stats().malformed.entry(error.name()).or_default() += 1;
             true
@@ -172,7 +172,7 @@ impl ConnectionHandler for Acceptor {
             tracing::error!("the connection's task panicked");
         }
         if let Some((peer, purpose)) = connection.established.get() {
-            self.closed(peer, purpose, reason);
+            self.record_close(peer, purpose, reason);
         }
     }
 }

@@ -10,7 +10,7 @@ use std::time::Duration;
 use raft_core::NodeId;
 use tokio::time::timeout;
 
-use super::accept::{ConnectionHandler, FirstFrame, read_first_frame, too_slow};
+use super::accept::{ConnectionHandler, FirstFrame, read_first_frame, timeout_error};
 use super::acceptor::Acceptor;
 use super::limiter::ConnectionPermit;
 use crate::handshake::{HandshakeError, Introduction, read_confirm, write_frame};
@@ -18,7 +18,7 @@ use crate::inquiry::Response;
 use crate::local::{Purpose, Registration, Side};
 use crate::snapshot::IncomingSnapshot;
 use crate::transport::close::Closer;
-use crate::transport::socket::{DRAIN_LEN_MAX, configure, write_last};
+use crate::transport::socket::{MAX_DRAIN_LEN, configure, write_final_frame};
 use crate::transport::stream::Stream;
 use crate::util::random_u64;
 use crate::{DisconnectReason, FrameDecoder, FrameKind, PeerEvent};
@@ -34,19 +34,19 @@ pub(super) struct Connection<'a> {
     pub(super) established: Cell<Option<(NodeId, Purpose)>>,
 }
 
-/// How a connection has begun.
-enum Begun {
+/// The result of a successful handshake, or of an inquiry.
+enum HandshakeOutcome {
     Peer(Registration, Purpose, Box<Introduction>),
     Inquiry(Response),
 }
 
 /// Why a connection was not established, and the peer if it is known.
-struct Failure {
+struct HandshakeFailure {
     peer: Option<NodeId>,
     error: HandshakeError,
 }
 
-impl<E: Into<HandshakeError>> From<E> for Failure {
+impl<E: Into<HandshakeError>> From<E> for HandshakeFailure {
     fn from(error: E) -> Self {
         let error = error.into();
         Self { peer: None, error }
@@ -65,23 +65,23 @@ impl Connection<'_> {
         let mut slot = Some(stream);
         let handshake = self.handshake(&mut slot, &mut decoder);
         let handshake = timeout(limits.handshake_timeout, handshake);
-        let begun = match self.closer.run(handshake).await {
-            Ok(begun) => begun.unwrap_or_else(|_| Err(too_slow(limits).into())),
+        let outcome = match self.closer.run(handshake).await {
+            Ok(outcome) => outcome.unwrap_or_else(|_| Err(timeout_error(limits).into())),
             Err(DisconnectReason::Evicted) => {
                 acceptor.refuse(slot, self.remote);
                 return DisconnectReason::Evicted;
             }
             Err(reason) => return reason,
         };
-        match (begun, slot) {
-            (Ok(Begun::Peer(registration, purpose, theirs)), Some(stream)) => {
+        match (outcome, slot) {
+            (Ok(HandshakeOutcome::Peer(registration, purpose, theirs)), Some(stream)) => {
                 if !permit.establish() {
                     return DisconnectReason::Evicted;
                 }
                 self.serve(stream, decoder, registration, purpose, &theirs)
                     .await
             }
-            (Ok(Begun::Inquiry(response)), Some(stream)) => {
+            (Ok(HandshakeOutcome::Inquiry(response)), Some(stream)) => {
                 acceptor.stats().visits += 1;
                 let sent = self.closer.run(response.send(stream, limits)).await;
                 sent.flatten().err().unwrap_or(DisconnectReason::Closed)
@@ -97,15 +97,15 @@ impl Connection<'_> {
         &self,
         slot: &mut Option<Stream>,
         decoder: &mut FrameDecoder,
-    ) -> Result<Begun, Failure> {
+    ) -> Result<HandshakeOutcome, HandshakeFailure> {
         let (local, limits) = (&self.acceptor.local, &self.acceptor.limits);
         let inquiries = &self.acceptor.inquiries;
         let first = read_first_frame(slot, decoder, local.tls(), inquiries, self.remote);
         let (stream, purpose, theirs) = match first.await? {
-            (_, FirstFrame::Inquiry(response)) => return Ok(Begun::Inquiry(response)),
+            (_, FirstFrame::Inquiry(response)) => return Ok(HandshakeOutcome::Inquiry(response)),
             (stream, FirstFrame::Hello(purpose, theirs)) => (stream, purpose, theirs),
         };
-        let failure = |error| Failure {
+        let failure = |error| HandshakeFailure {
             peer: Some(theirs.from),
             error,
         };
@@ -123,11 +123,11 @@ impl Connection<'_> {
         let certificate = stream.peer_certificate();
         let registered = local.register(Side::Accepted, purpose, &theirs, certificate, self.closer);
         let registration = registered.map_err(refused)?;
-        Ok(Begun::Peer(registration, purpose, theirs))
+        Ok(HandshakeOutcome::Peer(registration, purpose, theirs))
     }
 
     /// Closes a connection that was not established, and tells the other side the reason if possible.
-    async fn refuse(&self, stream: Option<Stream>, failure: Failure) -> DisconnectReason {
+    async fn refuse(&self, stream: Option<Stream>, failure: HandshakeFailure) -> DisconnectReason {
         let acceptor = self.acceptor;
         let refusal = match failure.error.into_refusal() {
             Ok(refusal) => refusal,
@@ -141,7 +141,7 @@ impl Connection<'_> {
         let event = acceptor.refused(failure.peer, self.remote, refusal.clone());
         let refuse = async {
             if let Some(mut stream) = stream {
-                write_last(&mut stream, frame, DRAIN_LEN_MAX).await;
+                write_final_frame(&mut stream, frame, MAX_DRAIN_LEN).await;
             }
             if let Some(event) = event {
                 let _ = acceptor.events.send(event).await;
@@ -173,7 +173,7 @@ impl Connection<'_> {
                 closer: self.closer.clone(),
             };
             // The registration ends after the transfer.
-            let reason = acceptor.receptions.serve(incoming).await;
+            let reason = acceptor.incoming_transfers.serve(incoming).await;
             drop(registration);
             return reason;
         }

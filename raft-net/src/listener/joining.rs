@@ -1,7 +1,7 @@
 //! Accepts connections to a node that has no id yet, because it is still joining a cluster.
 //!
 //! Members that know its address may connect before the node knows its own id. They are refused for now
-//! ([`Refusal::Joining`]), and try again. Their hellos already tell the node which id they expect.
+//! ([`Refusal::Joining`]), and try again. Their hellos contain the id that they expect the node to have.
 //!
 //! Invariant: when a [`JoiningListener`] has stopped, no connection and no task is left. The socket stays open, so that
 //! new connections wait in its backlog.
@@ -17,13 +17,14 @@ use tokio_util::sync::{CancellationToken, DropGuard};
 use tracing::Instrument;
 
 use super::accept::{
-    ConnectionHandler, FirstFrame, accept, read_first_frame, refuse_at_once, too_slow, watch_files,
+    ConnectionHandler, FirstFrame, accept, read_first_frame, refuse_at_once, timeout_error,
+    watch_files,
 };
 use super::limiter::ConnectionPermit;
 use crate::handshake::HandshakeError;
 use crate::inquiry::{Inquiries, Response};
 use crate::transport::close::Closer;
-use crate::transport::socket::{DRAIN_LEN_MAX, configure, write_last};
+use crate::transport::socket::{MAX_DRAIN_LEN, configure, write_final_frame};
 use crate::transport::stream::Stream;
 use crate::{
     BoundListener, DisconnectReason, FrameDecoder, Inquiry, Limits, ListenError, Refusal, Tls,
@@ -32,7 +33,7 @@ use crate::{
 /// A member has tried to connect to this node, which has no id yet.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ConnectionAttempt {
-    /// The member.
+    /// The id of the member that has connected.
     pub from: NodeId,
     /// The id that the member expects this node to have.
     pub to: NodeId,
@@ -159,7 +160,7 @@ impl JoiningNode {
         tracing::debug!(%refusal, "refused a connection");
         if let Some(mut stream) = stream {
             let frame = refusal.encode(&self.limits);
-            write_last(&mut stream, frame, DRAIN_LEN_MAX).await;
+            write_final_frame(&mut stream, frame, MAX_DRAIN_LEN).await;
         }
     }
 }
@@ -190,7 +191,7 @@ impl ConnectionHandler for JoiningNode {
         let limit = self.limits.handshake_timeout;
         let receive = timeout(limit, self.receive(&mut slot, &mut decoder, remote));
         let received = match closer.run(receive).await {
-            Ok(received) => received.unwrap_or_else(|_| Err(too_slow(&self.limits))),
+            Ok(received) => received.unwrap_or_else(|_| Err(timeout_error(&self.limits))),
             Err(DisconnectReason::Evicted) => return self.refuse(slot, remote),
             Err(_) => return,
         };

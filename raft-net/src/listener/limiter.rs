@@ -13,7 +13,7 @@ use crate::Limits;
 use crate::transport::close::{CloseReason, Closer};
 use crate::util::lock;
 
-/// Counts the accepted connections of a listener. Clones share the numbers.
+/// Counts the accepted connections of a listener. Clones share the counts.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct ConnectionLimiter(Arc<Mutex<State>>);
 

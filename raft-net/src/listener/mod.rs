@@ -62,7 +62,7 @@ pub enum ListenError {
     },
 }
 
-/// The actors that receive what arrives.
+/// The actors that receive a listener's frames, events, snapshots and inquiries.
 #[derive(Clone, Debug)]
 pub struct Recipients {
     /// Frames from peers. If the actor stops, the connections are closed.
@@ -253,7 +253,7 @@ impl Handler<GetListenerStats> for Listener {
 
     fn handle(&mut self, _: GetListenerStats, _: &mut Self::Context) -> Self::Result {
         ListenerStats {
-            snapshots: self.acceptor.receptions.stats().clone(),
+            snapshots: self.acceptor.incoming_transfers.stats().clone(),
             tls: self.acceptor.local.tls().map(Tls::stats),
             ..self.acceptor.stats().clone()
         }
@@ -265,9 +265,9 @@ async fn run(socket: Socket, acceptor: &Arc<Acceptor>, stop: &CancellationToken)
     tokio::select! {
         biased;
         ended = accept(socket, acceptor, stop) => ended?,
-        never = acceptor.receptions.interrupted.expire() => match never {},
+        never = acceptor.incoming_transfers.interrupted.expire() => match never {},
         never = watch_files(acceptor.local.tls()) => match never {},
     }
-    acceptor.receptions.interrupted.close().await;
+    acceptor.incoming_transfers.interrupted.close().await;
     Ok(())
 }

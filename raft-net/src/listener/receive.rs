@@ -24,10 +24,10 @@ use crate::{
 
 /// How much memory is reserved for reading. It grows while reads fill it. Payloads share this memory, so it is reserved
 /// when little is left, and not for each read.
-const READ_LEN_MIN: usize = 8 << 10;
-const READ_LEN_MAX: usize = 256 << 10;
+const MIN_READ_LEN: usize = 8 << 10;
+const MAX_READ_LEN: usize = 256 << 10;
 /// New memory is reserved when less than this is left.
-const ROOM_LEN_MIN: usize = 2 << 10;
+const MIN_FREE_LEN: usize = 2 << 10;
 
 /// Frames that were decoded together.
 #[derive(Default)]
@@ -51,14 +51,14 @@ impl Connection<'_> {
             Stream::Process(pipe) => pipe.take_receiver(),
             Stream::Plain(_) | Stream::Tls(_) => None,
         };
-        let mut read_len = READ_LEN_MIN;
+        let mut read_len = MIN_READ_LEN;
         // The timer is not reset for each read. When it fires, the time since the last received data is checked.
         let mut idle = pin!(sleep(limits.idle_timeout));
         loop {
             self.deliver_decoded(stream, decoder, &mut encoder, theirs)
                 .await?;
             let buffer = decoder.buffer_mut();
-            if buffer.capacity() - buffer.len() < ROOM_LEN_MIN {
+            if buffer.capacity() - buffer.len() < MIN_FREE_LEN {
                 buffer.reserve(read_len);
             }
             let room = buffer.capacity() - buffer.len();
@@ -68,7 +68,7 @@ impl Connection<'_> {
                     biased;
                     // First, so that pings do not wait for frames.
                     read = stream.read_buf(buffer) => break read?,
-                    Some(first) = next(&mut in_process) => {
+                    Some(first) = next_in_process(&mut in_process) => {
                         let frames = self.batch_in_process(first, &mut in_process);
                         self.deliver(theirs, frames).await?;
                         since = Instant::now();
@@ -84,9 +84,9 @@ impl Connection<'_> {
                 return Err(DisconnectReason::Closed);
             }
             if read == room {
-                read_len = (read_len * 2).min(READ_LEN_MAX);
+                read_len = (read_len * 2).min(MAX_READ_LEN);
             } else if read < read_len / 8 {
-                read_len = (read_len / 2).max(READ_LEN_MIN);
+                read_len = (read_len / 2).max(MIN_READ_LEN);
             }
         }
     }
@@ -186,7 +186,7 @@ impl Connection<'_> {
         };
         let decoded = decode();
         if !batch.frames.is_empty() {
-            self.count(batch.frames.len(), bytes);
+            self.count_batch(batch.frames.len(), bytes);
         }
         decoded
     }
@@ -210,11 +210,11 @@ impl Connection<'_> {
             let more = more.as_mut().filter(|_| !is_full);
             next = more.and_then(|more| more.try_recv().ok());
         }
-        self.count(frames.len(), bytes);
+        self.count_batch(frames.len(), bytes);
         frames
     }
 
-    fn count(&self, frames: usize, bytes: usize) {
+    fn count_batch(&self, frames: usize, bytes: usize) {
         let mut stats = self.acceptor.stats();
         stats.batches += 1;
         stats.frames += frames as u64;
@@ -244,7 +244,7 @@ fn check_idle(
 }
 
 /// Waits for the next frame from a peer in this process, or forever if the peer is in another one.
-async fn next(receiver: &mut Option<InProcessReceiver>) -> Option<InProcessFrame> {
+async fn next_in_process(receiver: &mut Option<InProcessReceiver>) -> Option<InProcessFrame> {
     match receiver {
         Some(receiver) => receiver.recv().await,
         None => None,

@@ -15,9 +15,9 @@ use tokio::net::TcpStream;
 use crate::AddressProblem;
 use crate::dial::names::Names;
 
-/// How often a port is chosen. With port 0, the operating system chooses one for the first address. If it is in use at
-/// another address, it must choose again.
-const PORT_CHOICES_MAX: usize = 8;
+/// The most attempts to find a free port. With port 0, the operating system chooses one for the first address. If it is
+/// in use at another address, it must choose again.
+const MAX_PORT_CHOICES: usize = 8;
 /// The error `EAFNOSUPPORT`, which the standard library does not name: the operating system does not support IPv6.
 const FAMILY_NOT_SUPPORTED: i32 = 97;
 
@@ -39,7 +39,7 @@ impl Sockets {
         let is_name = address.parse::<SocketAddr>().is_err();
         let addresses = names.look_up(address)?;
         let unusable = |address: &SocketAddr| {
-            let problem = AddressProblem::of_host(address.ip())?;
+            let problem = AddressProblem::check_host(address.ip())?;
             let address = *address;
             Some(io::Error::new(
                 io::ErrorKind::InvalidInput,
@@ -51,10 +51,10 @@ impl Sockets {
         {
             return Err(error);
         }
-        let chooses = addresses.iter().any(|address| address.port() == 0);
-        for _ in 1..PORT_CHOICES_MAX {
+        let has_port_zero = addresses.iter().any(|address| address.port() == 0);
+        for _ in 1..MAX_PORT_CHOICES {
             match Self::bind_all(&addresses) {
-                Err(error) if chooses && error.kind() == io::ErrorKind::AddrInUse => {}
+                Err(error) if has_port_zero && error.kind() == io::ErrorKind::AddrInUse => {}
                 bound => return bound,
             }
         }

@@ -42,7 +42,7 @@ impl State {
 
     /// Closes the connections to an earlier start of a node that has introduced itself. Its old host may not respond
     /// any more, which would be noticed much later.
-    pub(super) fn close_dialled_before(&self, theirs: &Introduction) {
+    pub(super) fn close_dialled_to_earlier_start(&self, theirs: &Introduction) {
         for connection in self.connections.values() {
             let is_earlier = connection.peer == theirs.from
                 && connection.hello.incarnation == theirs.incarnation
@@ -88,7 +88,7 @@ impl State {
             return Err(Refusal::WrongCluster { theirs, ours });
         }
         let Some(member) = self.members.get(&connection.peer) else {
-            return self.check_unknown(connection.peer, hello.cluster);
+            return self.check_non_member(connection.peer, hello.cluster);
         };
         if let Some(known) = member.incarnation
             && known != hello.incarnation
@@ -159,7 +159,7 @@ impl Drop for Registration {
 pub(crate) enum Side {
     /// This node, to reach the node with this id.
     Dialled(NodeId),
-    /// The peer.
+    /// The id of the peer.
     Accepted,
 }
 

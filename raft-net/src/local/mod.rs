@@ -30,7 +30,7 @@ use raft_core::{ClusterId, Incarnation, LogIndex, NodeId, Term};
 use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
 
-use crate::frame::header::{VERSION_MAX, VERSION_MIN};
+use crate::frame::header::{MAX_VERSION, MIN_VERSION};
 use crate::handshake::{Address, Extra, Introduction};
 use crate::util::lock;
 use crate::util::random_u64;
@@ -41,14 +41,14 @@ use connections::Connection;
 pub use claims::{Claim, DiskState};
 pub(crate) use connections::{Purpose, Registration, Side};
 #[cfg(any(test, feature = "fuzzing"))]
-pub(crate) use validate::PROVISIONAL_PEERS_MAX;
+pub(crate) use validate::MAX_PROVISIONAL_PEERS;
 
 /// The state of this node that its connections share, and against which handshakes are validated. Clones share it, too.
 #[derive(Clone, Debug)]
-pub struct LocalNode(Arc<Shared>, Option<Tls>);
+pub struct LocalNode(Arc<LocalNodeInner>, Option<Tls>);
 
 #[derive(Debug)]
-struct Shared {
+struct LocalNodeInner {
     node: NodeId,
     incarnation: Incarnation,
     starts: u64,
@@ -96,8 +96,8 @@ struct Peer {
     incarnation: Incarnation,
     starts: u64,
     run: u64,
-    /// Whether this start has ended, because a later one has connected, even if that was refused.
-    is_over: bool,
+    /// Whether a later start of the peer has connected, even if it was refused.
+    is_superseded: bool,
     /// What the peer has claimed about the disk with this folder.
     claims: Claims,
     /// The last address that it has advertised.
@@ -132,7 +132,7 @@ impl LocalNode {
             members,
             ..State::default()
         };
-        let shared = Shared {
+        let shared = LocalNodeInner {
             node,
             incarnation,
             starts,
@@ -232,7 +232,7 @@ impl LocalNode {
         (state.members, state.highest_id) = (members, highest_id);
         let mut kept: BTreeSet<_> = state.members.keys().copied().collect();
         let provisional = state.provisional_peers().into_iter();
-        kept.extend(provisional.filter(|id| state.check_unknown(*id, state.cluster).is_ok()));
+        kept.extend(provisional.filter(|id| state.check_non_member(*id, state.cluster).is_ok()));
         state.peers.retain(|id, _| kept.contains(id));
         // If the peer still has a connector, the connector owns another clone.
         let connected = &mut state.peer_connected;
@@ -256,7 +256,7 @@ impl LocalNode {
         let Some(peer) = state.peers.get_mut(&peer) else {
             return false; // It has no connection any more.
         };
-        if peer.is_over || peer.starts != starts {
+        if peer.is_superseded || peer.starts != starts {
             return false;
         }
         if let Some(claim) = claim {
@@ -265,8 +265,8 @@ impl LocalNode {
         true
     }
 
-    /// Records that this node leads `term`, and that its log is committed up to `commit`. What a peer has claimed of it
-    /// in this term must stay on its disk forever.
+    /// Records that this node leads `term`, and that its log is committed up to `commit`. The committed entries that a
+    /// peer has acknowledged in this term must stay on its disk forever.
     pub fn committed(&self, term: Term, commit: LogIndex) {
         for peer in self.state().peers.values_mut() {
             peer.claims.commit(term, commit);
@@ -295,8 +295,8 @@ impl LocalNode {
         let state = self.state();
         let known = state.members.get(&peer);
         Introduction {
-            version_min: VERSION_MIN,
-            version_max: VERSION_MAX,
+            version_min: MIN_VERSION,
+            version_max: MAX_VERSION,
             cluster: state.cluster,
             from: self.0.node,
             to: peer,
@@ -326,7 +326,7 @@ impl LocalNode {
         urgent.map(|connection| connection.ended.clone())
     }
 
-    /// Returns what is notified when `peer` has connected to this node, so that connecting back need not wait.
+    /// Returns a `Notify` that fires when `peer` connects to this node, so that this node can connect back at once.
     pub(crate) fn peer_connected(&self, peer: NodeId) -> Arc<Notify> {
         Arc::clone(self.state().peer_connected.entry(peer).or_default())
     }

@@ -3,7 +3,7 @@
 //! A node whose log is behind may not know a new member yet, even if that is the leader. So it accepts *provisional
 //! peers*: nodes of its cluster that are not members, and whose ids are higher than any that was assigned as far as it
 //! knows. Their data folders and TLS names are checked when the log names them. There are at most
-//! [`PROVISIONAL_PEERS_MAX`].
+//! [`MAX_PROVISIONAL_PEERS`].
 
 use raft_core::membership::MEMBERS_MAX;
 use raft_core::{ClusterId, Incarnation, NodeId};
@@ -13,14 +13,14 @@ use tokio_util::sync::CancellationToken;
 use super::claims::Claims;
 use super::connections::{Connection, Registration};
 use super::{LocalNode, Peer, Purpose, Side, State};
-use crate::frame::header::{VERSION_MAX, VERSION_MIN};
+use crate::frame::header::{MAX_VERSION, MIN_VERSION};
 use crate::handshake::Introduction;
 use crate::transport::close::{CloseReason, Closer};
 use crate::{Claim, Refusal};
 
 /// The most provisional peers with a connection. Further ones are refused ([`Refusal::TooManyConnections`]), and try
 /// again.
-pub(crate) const PROVISIONAL_PEERS_MAX: usize = 24;
+pub(crate) const MAX_PROVISIONAL_PEERS: usize = 24;
 
 impl LocalNode {
     /// Validates the introduction of a peer that has not confirmed it yet. From then on, claims of the peer's earlier
@@ -35,10 +35,10 @@ impl LocalNode {
         certificate: Option<&CertificateDer<'static>>,
     ) -> Result<(), Refusal> {
         let mut state = self.state();
-        self.validate_in(&mut state, side, theirs, certificate)?;
+        self.validate_locked(&mut state, side, theirs, certificate)?;
         // Provisional peers are remembered only when they have confirmed. Otherwise, any host could fill the memory.
         if state.members.contains_key(&theirs.from) || state.peers.contains_key(&theirs.from) {
-            state.remember(theirs);
+            state.remember_start(theirs);
         }
         Ok(())
     }
@@ -54,8 +54,8 @@ impl LocalNode {
         closer: &Closer,
     ) -> Result<Registration, Refusal> {
         let mut state = self.state();
-        self.validate_in(&mut state, side, theirs, certificate)?;
-        let peer = state.remember(theirs);
+        self.validate_locked(&mut state, side, theirs, certificate)?;
+        let peer = state.remember_start(theirs);
         peer.abilities = Some(theirs.extra.abilities);
         if !theirs.address.0.is_empty() {
             peer.address.clone_from(&theirs.address.0);
@@ -87,7 +87,7 @@ impl LocalNode {
         })
     }
 
-    fn validate_in(
+    fn validate_locked(
         &self,
         state: &mut State,
         side: Side,
@@ -102,12 +102,12 @@ impl LocalNode {
         }
         self.check_ids(state, side, theirs)?;
         if member.is_none() {
-            state.check_unknown(theirs.from, theirs.cluster)?;
+            state.check_non_member(theirs.from, theirs.cluster)?;
         }
         self.check_folders(state, theirs)?;
         if let Err(refusal) = state.check_start(theirs) {
             if let Refusal::LostAcknowledged { .. } = refusal {
-                state.has_lost_data(theirs.from, &refusal);
+                state.mark_data_lost(theirs.from, &refusal);
             }
             return Err(refusal);
         }
@@ -121,12 +121,12 @@ impl LocalNode {
     /// Checks the protocol versions, the cluster and the ids of both nodes.
     fn check_ids(&self, state: &State, side: Side, theirs: &Introduction) -> Result<(), Refusal> {
         let (node, from) = (self.0.node, theirs.from);
-        if theirs.version_max.min(VERSION_MAX) < theirs.version_min.max(VERSION_MIN) {
+        if theirs.version_max.min(MAX_VERSION) < theirs.version_min.max(MIN_VERSION) {
             return Err(Refusal::Version {
                 theirs_min: theirs.version_min,
                 theirs_max: theirs.version_max,
-                ours_min: VERSION_MIN,
-                ours_max: VERSION_MAX,
+                ours_min: MIN_VERSION,
+                ours_max: MAX_VERSION,
             });
         }
         if let (Some(theirs), Some(ours)) = (theirs.cluster, state.cluster)
@@ -155,7 +155,7 @@ impl LocalNode {
         Ok(())
     }
 
-    /// Checks that each node has the data folder by which the other one knows it.
+    /// Checks that each node has the data folder that the other one expects.
     fn check_folders(&self, state: &State, theirs: &Introduction) -> Result<(), Refusal> {
         let (ours, folder) = (self.0.incarnation, state.folder_of(theirs.from));
         for (node, known, shown) in [
@@ -183,7 +183,7 @@ impl State {
             connection.purpose != Purpose::Snapshot || connection.purpose == purpose
         });
         let awaited = awaited.map(|connection| connection.ended.clone()).collect();
-        self.close_dialled_before(theirs);
+        self.close_dialled_to_earlier_start(theirs);
         if let Some(notify) = self.peer_connected.get(&theirs.from) {
             notify.notify_one();
         }
@@ -203,7 +203,7 @@ impl State {
     /// Checks whether `node`, which is not a member, can be a provisional peer. `cluster` is the cluster to which it
     /// claims to belong. Ids are assigned in order, so an id that was assigned, and is not a member's, will never be
     /// one again.
-    pub(super) fn check_unknown(
+    pub(super) fn check_non_member(
         &self,
         node: NodeId,
         cluster: Option<ClusterId>,
@@ -270,8 +270,8 @@ impl State {
     /// Whether both nodes must list the same members, because at least one of them could form another cluster with its
     /// list.
     ///
-    /// That is not possible if the other node, which belongs to a cluster, knows the folder of this one. Then it has
-    /// taken part in forming the cluster, and was stopped before it had recorded that.
+    /// That is not possible if the other node, which belongs to a cluster, knows the folder of this one. Then this node
+    /// helped to form the cluster, and stopped before it could record that.
     fn must_list_same_members(&self, theirs: &Introduction) -> bool {
         match (self.cluster, theirs.cluster) {
             (Some(_), Some(_)) => false,
@@ -296,7 +296,7 @@ impl State {
             return Ok(());
         }
         let provisional = self.provisional_peers();
-        if provisional.len() >= PROVISIONAL_PEERS_MAX && !provisional.contains(&node) {
+        if provisional.len() >= MAX_PROVISIONAL_PEERS && !provisional.contains(&node) {
             return Err(Refusal::TooManyConnections);
         }
         Ok(())
@@ -307,12 +307,12 @@ impl State {
     }
 
     /// Remembers the start of a peer that was accepted.
-    fn remember(&mut self, theirs: &Introduction) -> &mut Peer {
+    fn remember_start(&mut self, theirs: &Introduction) -> &mut Peer {
         let new = || Peer {
             incarnation: theirs.incarnation,
             starts: theirs.starts,
             run: theirs.run,
-            is_over: false,
+            is_superseded: false,
             claims: Claims::default(),
             address: String::new(),
             abilities: None,
@@ -325,17 +325,17 @@ impl State {
         }
         peer.starts = theirs.starts;
         peer.run = theirs.run;
-        peer.is_over = false;
+        peer.is_superseded = false;
         peer
     }
 
     /// Ignores further messages of the earlier start of `peer`, and closes its connections, because the later start has
     /// lost data. If the earlier process is still running, the later one uses a copy of its folder. Then the earlier
     /// one connects again, and is accepted.
-    fn has_lost_data(&mut self, peer: NodeId, refusal: &Refusal) {
+    fn mark_data_lost(&mut self, peer: NodeId, refusal: &Refusal) {
         let reason = CloseReason::Contradicted(refusal.clone());
         if let Some(state) = self.peers.get_mut(&peer)
-            && !std::mem::replace(&mut state.is_over, true)
+            && !std::mem::replace(&mut state.is_superseded, true)
         {
             state.has_lost_data = true;
             self.close_accepted(peer, &reason, |_| true);

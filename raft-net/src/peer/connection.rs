@@ -33,9 +33,9 @@ use crate::{
 /// After a connection that existed for this time, the next attempt to connect follows without a delay.
 pub(super) const STABLE_AFTER: Duration = Duration::from_secs(1);
 /// Frames up to this length are copied into one buffer. Longer ones are written from where they are.
-const COPIED_LEN_MAX: usize = 16 << 10;
-/// The size of the buffer.
-const BUFFER_LEN_MAX: usize = 64 << 10;
+const MAX_COPIED_LEN: usize = 16 << 10;
+/// The size of the buffer into which short frames are copied.
+const MAX_BUFFER_LEN: usize = 64 << 10;
 
 /// One of the two links to a peer, connected or not.
 #[derive(Clone, Debug)]
@@ -89,7 +89,7 @@ impl Link {
             let kind = frame.kind;
             match kind {
                 FrameKind::Pong => match take_body(kind, &frame.body) {
-                    Ok((number,)) if self.queue.answered(number) => continue,
+                    Ok((number,)) if self.queue.handle_pong(number) => continue,
                     Ok(_) => {}
                     Err(error) => return DisconnectReason::Malformed(error),
                 },
@@ -163,15 +163,15 @@ impl Link {
         while let Some(frame) = batch.pop_front() {
             #[cfg(test)]
             crate::tests::panic_if_requested(crate::tests::Panic::Write);
-            let is_short = frame.len() <= COPIED_LEN_MAX;
+            let is_short = frame.len() <= MAX_COPIED_LEN;
             if is_short {
                 buffer.extend_from_slice(frame.as_bytes());
                 copied += 1;
             }
-            let next = batch.front().map_or(BUFFER_LEN_MAX, EncodedFrame::len);
-            let next_fits = next <= COPIED_LEN_MAX && buffer.len() + next <= BUFFER_LEN_MAX;
+            let next = batch.front().map_or(MAX_BUFFER_LEN, EncodedFrame::len);
+            let next_fits = next <= MAX_COPIED_LEN && buffer.len() + next <= MAX_BUFFER_LEN;
             // A long frame is written together with the short ones before it.
-            let next_is_long = next > COPIED_LEN_MAX && !batch.is_empty();
+            let next_is_long = next > MAX_COPIED_LEN && !batch.is_empty();
             if is_short && (next_fits || next_is_long) {
                 continue;
             }
@@ -251,7 +251,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn delays_stay_below_an_upper_end_that_doubles_up_to_the_bound() {
+    fn the_delay_limit_doubles_up_to_the_maximum() {
         let limits = Limits {
             backoff_min: Duration::from_millis(20),
             backoff_max: Duration::from_millis(50),

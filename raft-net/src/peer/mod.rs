@@ -45,10 +45,10 @@ pub use stats::{PeerStats, RoundTrip};
 
 /// When a peer has connected to this node, the node connects back after a random time up to this one, in microseconds.
 /// Without it, two nodes that cannot keep their connections could make each other reconnect in a loop.
-const CONNECT_BACK_MICROS: u64 = 10_000;
+const MAX_CONNECT_BACK_MICROS: u64 = 10_000;
 /// How long after the loss of a connection failures are only logged at the debug level, because the peer is probably
 /// being restarted.
-const RESTART_TIME: Duration = Duration::from_secs(10);
+const RESTART_GRACE_PERIOD: Duration = Duration::from_secs(10);
 
 /// Connects to a peer, and sends it the frames from its [`PeerSender`].
 pub struct PeerConnection {
@@ -114,7 +114,7 @@ impl Actor for PeerConnection {
             let address = ctx.address();
             let task = async move {
                 connector.run().await;
-                address.do_send(Ended);
+                address.do_send(ConnectorEnded);
             };
             actix_rt::spawn(task.instrument(span));
         }
@@ -128,12 +128,12 @@ impl Actor for PeerConnection {
 /// The connector's task has ended.
 #[derive(Message)]
 #[rtype(result = "()")]
-struct Ended;
+struct ConnectorEnded;
 
-impl Handler<Ended> for PeerConnection {
+impl Handler<ConnectorEnded> for PeerConnection {
     type Result = ();
 
-    fn handle(&mut self, _: Ended, ctx: &mut Self::Context) {
+    fn handle(&mut self, _: ConnectorEnded, ctx: &mut Self::Context) {
         ctx.stop();
     }
 }
@@ -178,7 +178,7 @@ impl Connector {
                 self.address = self.next_address();
             }
             if !self.address.is_empty() {
-                self.main.queue.dialled(&self.address);
+                self.main.queue.count_dial(&self.address);
             }
             let closer = Closer::child_of(&self.stop);
             let outcome = catch_panic(self.attempt(&closer)).await;
@@ -203,7 +203,7 @@ impl Connector {
                 () = self.stop.cancelled() => return,
                 () = tokio::time::sleep(delay) => {}
                 () = peer_connected.notified() => {
-                    let pause = Duration::from_micros(random_u64() % CONNECT_BACK_MICROS);
+                    let pause = Duration::from_micros(random_u64() % MAX_CONNECT_BACK_MICROS);
                     tokio::time::sleep(delay.min(pause)).await;
                 }
             }
@@ -258,7 +258,7 @@ impl Connector {
         let peer = self.main.peer;
         let event = match outcome {
             ConnectionError::Refused(reason) => {
-                self.main.queue.refused();
+                self.main.queue.count_refusal();
                 PeerEvent::Refused { peer, reason }
             }
             ConnectionError::Unreachable(reason) => PeerEvent::Unreachable {
@@ -293,7 +293,10 @@ impl Connector {
         let now = Instant::now();
         match outcome {
             ConnectionError::Unreachable(error)
-                if self.lost_at.get().is_some_and(|at| now - at < RESTART_TIME) =>
+                if self
+                    .lost_at
+                    .get()
+                    .is_some_and(|at| now - at < RESTART_GRACE_PERIOD) =>
             {
                 tracing::debug!(%error, "cannot reach the peer");
             }

@@ -23,8 +23,8 @@ use tokio::sync::Notify;
 
 use super::sender::SendError;
 use super::stats::{PeerStats, RoundTrip};
-use crate::frame::outgoing::{Form, InProcessFrame, InProcessSender};
-use crate::limits::URGENT_FRAME_LEN_MAX;
+use crate::frame::outgoing::{Encoding, InProcessFrame, InProcessSender};
+use crate::limits::MAX_URGENT_FRAME_LEN;
 use crate::util::lock;
 use crate::{EncodedFrame, Limits, Outgoing};
 
@@ -36,7 +36,7 @@ pub(crate) struct Queue {
     bytes_max: usize,
     frame_len_max: usize,
     /// How long a ping may stay unanswered before the urgent connection is avoided.
-    responsive_for: Duration,
+    responsive_timeout: Duration,
     state: Mutex<State>,
     wake: Notify,
 }
@@ -44,12 +44,12 @@ pub(crate) struct Queue {
 /// How frames can bypass the task of a connection.
 #[derive(Debug, Default)]
 pub(crate) enum FastPath {
-    /// Not at all, because there is no connection, or it uses TLS.
+    /// There is no fast path, because there is no connection, or it uses TLS.
     #[default]
     None,
-    /// By writing to the socket.
+    /// The sender's thread writes to the socket.
     Socket(Arc<TcpStream>),
-    /// Without encoding, because the peer is in this process.
+    /// The peer is in this process, and receives unencoded frames through a channel.
     InProcess(InProcessSender),
 }
 
@@ -59,7 +59,7 @@ pub(super) struct State {
     /// Whether a thread is writing.
     writing: bool,
     /// Whether the connection's task waits until the other thread has written.
-    task_waits: bool,
+    task_is_waiting: bool,
     fast_path: FastPath,
     /// The newest protocol version that the peer supports.
     version_max: u8,
@@ -96,7 +96,7 @@ impl Queue {
             frames_max: limits.queue_frames_max,
             bytes_max: limits.queue_bytes_max,
             frame_len_max: limits.frame_len_max.min(limits.queue_bytes_max),
-            responsive_for: limits.ping_interval * 2,
+            responsive_timeout: limits.ping_interval * 2,
             state: Mutex::default(),
             wake: Notify::new(),
         }
@@ -106,15 +106,15 @@ impl Queue {
     pub(crate) fn urgent(peer: NodeId, limits: &Limits) -> Self {
         Self {
             frames_max: limits.urgent_frames_max,
-            bytes_max: limits.urgent_frames_max * URGENT_FRAME_LEN_MAX,
-            frame_len_max: URGENT_FRAME_LEN_MAX,
+            bytes_max: limits.urgent_frames_max * MAX_URGENT_FRAME_LEN,
+            frame_len_max: MAX_URGENT_FRAME_LEN,
             ..Self::new(peer, limits)
         }
     }
 
     /// Whether there is a connection, and the peer answers pings on it.
     pub(super) fn is_responsive(&self, state: &State) -> bool {
-        let silent = |(_, since): (u64, Instant)| since.elapsed() > self.responsive_for;
+        let silent = |(_, since): (u64, Instant)| since.elapsed() > self.responsive_timeout;
         state.stats.connected && !state.pending_ping.is_some_and(silent)
     }
 
@@ -127,7 +127,7 @@ impl Queue {
         now: bool,
     ) -> Result<(), SendError> {
         let in_process = matches!(state.fast_path, FastPath::InProcess(_));
-        if in_process != matches!(frame.form, Form::Unencoded(_)) {
+        if in_process != matches!(frame.encoding, Encoding::Unencoded(_)) {
             // The frame was encoded for another kind of connection than there is now.
             state.stats.dropped_not_connected += 1;
             return Err(SendError::NotConnected { peer: self.peer });
@@ -137,10 +137,10 @@ impl Queue {
             return Err(SendError::NotConnected { peer: self.peer });
         }
         self.reserve(&mut state, frame.len)?;
-        match frame.form {
-            Form::Encoded(frame) if now => self.write_now(state, frame),
-            Form::Encoded(frame) => self.enqueue(state, frame),
-            Form::Unencoded(unencoded) => {
+        match frame.encoding {
+            Encoding::Encoded(frame) if now => self.write_now(state, frame),
+            Encoding::Encoded(frame) => self.enqueue(state, frame),
+            Encoding::Unencoded(unencoded) => {
                 let frame = InProcessFrame {
                     frame: unencoded,
                     len: frame.len,
@@ -179,7 +179,7 @@ impl Queue {
         drop(state);
         // The connection's task will notice the error, too.
         let written = (&*socket).write(frame.as_bytes()).unwrap_or(0);
-        self.written_now(connection, frame, written);
+        self.finish_direct_write(connection, frame, written);
     }
 
     /// The peer in this process has received a frame of `len` bytes from the connection with this number.
@@ -194,14 +194,14 @@ impl Queue {
     }
 
     /// The sender's thread has written the first `written` bytes of `frame`.
-    fn written_now(&self, connection: u64, frame: EncodedFrame, written: usize) {
+    fn finish_direct_write(&self, connection: u64, frame: EncodedFrame, written: usize) {
         let mut state = self.state();
         if state.stats.connects != connection || !state.writing {
             return; // The connection was lost, and the frame with it.
         }
         state.writing = false;
         let is_complete = state.count_written(frame, written);
-        let is_needed = state.task_waits || !state.waiting.is_empty();
+        let is_needed = state.task_is_waiting || !state.waiting.is_empty();
         drop(state);
         if !is_complete || is_needed {
             self.wake.notify_one();
@@ -260,11 +260,11 @@ impl Queue {
             {
                 let mut state = self.state();
                 if !state.writing && wanted(&state) {
-                    (state.writing, state.task_waits) = (true, false);
+                    (state.writing, state.task_is_waiting) = (true, false);
                     return;
                 }
                 // The other thread wakes the task when it has written.
-                state.task_waits = state.writing;
+                state.task_is_waiting = state.writing;
             }
             self.wake.notified().await;
         }
@@ -310,7 +310,7 @@ impl Queue {
 
     /// Handles the answer to a ping. Returns `false` if the ping was answered before, or never sent.
     #[must_use]
-    pub(crate) fn answered(&self, number: u64) -> bool {
+    pub(crate) fn handle_pong(&self, number: u64) -> bool {
         let mut state = self.state();
         match state.pending_ping {
             Some((pending_ping, since)) if pending_ping == number => {
@@ -337,7 +337,7 @@ impl Queue {
         stats
     }
 
-    pub(crate) fn dialled(&self, address: &str) {
+    pub(crate) fn count_dial(&self, address: &str) {
         let mut state = self.state();
         state.stats.dials += 1;
         if state.address != address {
@@ -345,7 +345,7 @@ impl Queue {
         }
     }
 
-    pub(crate) fn refused(&self) {
+    pub(crate) fn count_refusal(&self) {
         self.state().stats.refusals += 1;
     }
 
@@ -366,12 +366,12 @@ impl Queue {
     }
 }
 
-/// What to do about pings.
+/// The next step in the exchange of pings.
 #[derive(Debug)]
 pub(crate) enum Ping {
     /// Send a ping with this number.
     Due(u64),
-    /// Nothing. The last ping has been unanswered for this time.
+    /// Send nothing. The last ping has been unanswered for this time.
     Unanswered(Duration),
 }
 
@@ -383,7 +383,7 @@ impl Drop for OpenQueue<'_> {
     fn drop(&mut self) {
         let mut state = self.0.state();
         state.waiting = VecDeque::new();
-        (state.writing, state.task_waits, state.fast_path) = (false, false, FastPath::None);
+        (state.writing, state.task_is_waiting, state.fast_path) = (false, false, FastPath::None);
         state.pending_ping = None;
         let stats = &mut state.stats;
         stats.connected = false;
@@ -401,7 +401,7 @@ mod tests {
     use super::*;
     use crate::FrameKind;
     use crate::frame::check;
-    use crate::frame::header::VERSION_MAX;
+    use crate::frame::header::MAX_VERSION;
     use crate::tests::{commit, encode};
 
     #[test]
@@ -422,14 +422,14 @@ mod tests {
     #[actix_rt::test]
     async fn the_task_continues_when_another_thread_has_written() {
         let queue = Queue::new(NodeId(2), &Limits::default());
-        let _opened = queue.open(FastPath::None, VERSION_MAX);
+        let _opened = queue.open(FastPath::None, MAX_VERSION);
         let frame = encode(&commit(1));
         queue.reserve(&mut queue.state(), frame.len()).unwrap();
         queue.state().writing = true;
         let mut begin = Box::pin(queue.begin_writing());
         let waits = timeout(Duration::from_millis(10), &mut begin).await;
         assert!(waits.is_err(), "another thread is writing");
-        queue.written_now(1, frame.clone(), frame.len());
+        queue.finish_direct_write(1, frame.clone(), frame.len());
         let begun = timeout(Duration::from_secs(5), begin).await;
         assert!(begun.is_ok(), "the task was not woken");
         queue.end_writing();
@@ -445,7 +445,7 @@ mod tests {
             let frame = Outgoing::within_process(commit(1), content, 1000);
             queue.send(queue.state(), frame, false).unwrap();
         };
-        let opened = queue.open(FastPath::InProcess(sender.clone()), VERSION_MAX);
+        let opened = queue.open(FastPath::InProcess(sender.clone()), MAX_VERSION);
         send();
         send();
         receiver.recv().await.unwrap().take();
@@ -453,7 +453,7 @@ mod tests {
         let stats = queue.stats();
         assert_eq!((stats.frames, stats.dropped_lost), (1, 1));
         let late = receiver.recv().await.unwrap();
-        let _opened = queue.open(FastPath::InProcess(sender), VERSION_MAX);
+        let _opened = queue.open(FastPath::InProcess(sender), MAX_VERSION);
         send();
         let before = queue.stats();
         late.take();

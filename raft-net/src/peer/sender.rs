@@ -14,13 +14,13 @@ pub enum SendError {
     /// There is no connection to the peer.
     #[error("node {peer} is not connected")]
     NotConnected {
-        /// The peer.
+        /// The id of the peer.
         peer: NodeId,
     },
     /// The queue is full.
     #[error("the queue to node {peer} is full: {frames} frames, {bytes} bytes")]
     Full {
-        /// The peer.
+        /// The id of the peer.
         peer: NodeId,
         /// The number of frames in the queue.
         frames: usize,
@@ -30,28 +30,28 @@ pub enum SendError {
     /// The frame is longer than frames or the whole queue may be.
     #[error("a frame of {len} bytes is too long for the queue to node {peer}: the limit is {max}")]
     TooLarge {
-        /// The peer.
+        /// The id of the peer.
         peer: NodeId,
         /// The length of the frame, in bytes.
         len: usize,
-        /// The limit.
+        /// The highest value that is allowed.
         max: usize,
     },
 }
 
 /// Sends frames to a peer. Clones share the connections, which are closed when the last clone is dropped.
 #[derive(Clone, Debug)]
-pub struct PeerSender(Arc<Shared>);
+pub struct PeerSender(Arc<PeerQueues>);
 
 #[derive(Debug)]
-struct Shared {
+struct PeerQueues {
     main: Arc<Queue>,
     urgent: Arc<Queue>,
     stop: CancellationToken,
     ended: CancellationToken,
 }
 
-impl Drop for Shared {
+impl Drop for PeerQueues {
     fn drop(&mut self) {
         self.stop.cancel();
     }
@@ -65,7 +65,7 @@ impl PeerSender {
         stop: CancellationToken,
         ended: CancellationToken,
     ) -> Self {
-        Self(Arc::new(Shared {
+        Self(Arc::new(PeerQueues {
             main,
             urgent,
             stop,
@@ -73,7 +73,7 @@ impl PeerSender {
         }))
     }
 
-    /// The peer.
+    /// The id of the peer.
     #[must_use]
     pub fn peer(&self) -> NodeId {
         self.0.main.peer()
@@ -113,7 +113,7 @@ impl PeerSender {
     }
 
     fn send(&self, frame: Outgoing, now: bool) -> Result<(), SendError> {
-        let Shared { main, urgent, .. } = &*self.0;
+        let PeerQueues { main, urgent, .. } = &*self.0;
         if frame.kind.is_urgent() {
             let state = urgent.state();
             if urgent.is_responsive(&state) {

@@ -12,13 +12,13 @@ use bytes::Bytes;
 use super::Refusal;
 use crate::frame::RawFrame;
 use crate::frame::field::{Field, Reader, Scalar, put_body, take_body};
-use crate::tls::{time, unix_seconds};
+use crate::tls::{from_unix_seconds, unix_seconds};
 use crate::{
     CertificateProblem, DecodeError, EncodeError, EncodedFrame, FrameEncoder, FrameKind, Limits,
 };
 
 /// The most ids that are sent of each list of peers. With the text, they fit a frame of a handshake.
-const IDS_MAX: usize = 128;
+const MAX_IDS: usize = 128;
 
 macro_rules! reasons {
     (
@@ -143,7 +143,7 @@ impl Scalar for SystemTime {
     }
 
     fn decode(seconds: u64) -> Result<Self, DecodeError> {
-        Ok(time(seconds))
+        Ok(from_unix_seconds(seconds))
     }
 }
 
@@ -168,19 +168,19 @@ impl Refusal {
     /// Decodes a `Refuse` from the view of this node.
     pub(crate) fn decode(frame: &RawFrame) -> Result<Self, DecodeError> {
         let (number, text, details) = take_body(frame.kind, &frame.body)?;
-        Ok(Self::from_details(number, text, &details)?.into_other_view())
+        Ok(Self::from_details(number, text, &details)?.swap_sides())
     }
 
     fn with_short_lists(mut self) -> Self {
         if let Self::OtherPeers { theirs, ours } = &mut self {
-            theirs.truncate(IDS_MAX);
-            ours.truncate(IDS_MAX);
+            theirs.truncate(MAX_IDS);
+            ours.truncate(MAX_IDS);
         }
         self
     }
 
     /// The same refusal from the view of the other node: `ours` and `theirs` are exchanged.
-    fn into_other_view(mut self) -> Self {
+    fn swap_sides(mut self) -> Self {
         match &mut self {
             Self::Version {
                 theirs_min,

@@ -1,6 +1,6 @@
 //! Why a node refuses a connection or a request of another node.
 //!
-//! Invariant: text from other nodes is cut to [`TEXT_LEN_MAX`], and contains no control characters.
+//! Invariant: text from other nodes is cut to [`MAX_TEXT_LEN`], and contains no control characters.
 
 use std::fmt;
 
@@ -12,12 +12,12 @@ use crate::{CertificateProblem, DecodeError};
 mod encode;
 
 /// The longest text that is shown of what another node has sent, in bytes.
-const TEXT_LEN_MAX: usize = 1024;
+const MAX_TEXT_LEN: usize = 1024;
 /// When the text of a list of ids exceeds this length, in bytes, the other ids are only counted.
-const IDS_TEXT_LEN_MAX: usize = 384;
+const MAX_IDS_TEXT_LEN: usize = 384;
 
 /// What to do if the right folder is lost. With the old id and an empty folder, the node could vote twice.
-const ANEW: &str =
+const REJOIN_ADVICE: &str =
     "if that is lost, move this one away and `join` the cluster again from the same address";
 
 /// Why a node refuses a connection or a request from another node. Both nodes know the reason, and the error message
@@ -48,7 +48,7 @@ pub enum Refusal {
     #[error(
         "the other node belongs to cluster {}, and this one to cluster {}: check the addresses of both nodes, and that each \
          runs on its own data folder",
-        Short(theirs.0), Short(ours.0)
+        ShortId(theirs.0), ShortId(ours.0)
     )]
     WrongCluster {
         /// The cluster of the other node.
@@ -87,8 +87,8 @@ pub enum Refusal {
     /// vote twice, or lack entries that it has acknowledged.
     #[error(
         "node {node} is known by data folder {}, but runs on data folder {}: its disk was wiped, or it was started on another \
-         folder. Start it on its own folder or, {ANEW}",
-        Short(known.0), Short(shown.0)
+         folder. Start it on its own folder or, {REJOIN_ADVICE}",
+        ShortId(known.0), ShortId(shown.0)
     )]
     WrongIncarnation {
         /// The node with the other data folder.
@@ -101,7 +101,7 @@ pub enum Refusal {
     /// The node runs on an old copy of its data folder. This is detected because each folder records how many times its
     /// node has started.
     #[error(
-        "node {node} runs on an old copy of its data folder: start it on the newest one or, {ANEW}"
+        "node {node} runs on an old copy of its data folder: start it on the newest one or, {REJOIN_ADVICE}"
     )]
     OldCopy {
         /// The node with the old copy.
@@ -123,8 +123,8 @@ pub enum Refusal {
     /// could otherwise form two clusters. If the other node refuses, it sends only the first 128 ids of each list.
     #[error(
         "the other node's list of peers names nodes {}, and this node's list names nodes {}: use the same list on all nodes",
-        Ids(theirs),
-        Ids(ours)
+        IdList(theirs),
+        IdList(ours)
     )]
     OtherPeers {
         /// The list of the other node, including itself, in ascending order.
@@ -259,9 +259,9 @@ pub enum Refusal {
 
 /// Displays the id of a cluster or a folder. In a refusal from another node, only the first eight digits are known: see
 /// [`Refusal::without_secrets`].
-struct Short(u128);
+struct ShortId(u128);
 
-impl fmt::Display for Short {
+impl fmt::Display for ShortId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         if self.0 == first_digits(self.0) {
             write!(f, "{:08x}…", self.0 >> 96)
@@ -277,13 +277,13 @@ fn first_digits(id: u128) -> u128 {
 }
 
 /// Displays as many ids as fit a log line.
-struct Ids<'a>(&'a [NodeId]);
+struct IdList<'a>(&'a [NodeId]);
 
-impl fmt::Display for Ids<'_> {
+impl fmt::Display for IdList<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let mut text = String::new();
         for (shown, id) in self.0.iter().enumerate() {
-            if text.len() > IDS_TEXT_LEN_MAX {
+            if text.len() > MAX_IDS_TEXT_LEN {
                 let more = self.0.len() - shown;
                 return write!(f, "{{{text} and {more} more}}");
             }
@@ -329,11 +329,11 @@ impl Refusal {
     }
 }
 
-/// Removes control characters from `text`, and cuts it to [`TEXT_LEN_MAX`].
+/// Removes control characters from `text`, and cuts it to [`MAX_TEXT_LEN`].
 pub(crate) fn printable(text: &str) -> String {
     let mut printable = String::new();
     for c in text.chars().filter(|c| !c.is_control()) {
-        if printable.len() + c.len_utf8() > TEXT_LEN_MAX {
+        if printable.len() + c.len_utf8() > MAX_TEXT_LEN {
             break;
         }
         printable.push(c);

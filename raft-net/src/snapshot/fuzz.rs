@@ -10,7 +10,7 @@ use super::interrupted::{InterruptedTransfers, PartialSnapshot};
 use super::wire::SnapshotFrame;
 use super::{ChunkSink, SnapshotOffer};
 use crate::fuzz::{Choices, framed};
-use crate::limits::SNAPSHOT_FRAME_LEN_MAX;
+use crate::limits::MAX_SNAPSHOT_FRAME_LEN;
 use crate::{FrameDecoder, FrameEncoder, Limits};
 
 /// Two nodes send snapshots over connections that are interrupted. A sink receives the chunks of its offer once and in
@@ -19,7 +19,7 @@ pub fn snapshot_chunk(data: &[u8]) {
     let mut choices = Choices(data);
     let mut receiver = Receiver::default();
     while let Some(what) = choices.byte() {
-        if receiver.one(what, &mut choices).is_none() {
+        if receiver.step(what, &mut choices).is_none() {
             return;
         }
     }
@@ -83,7 +83,7 @@ impl Default for Receiver {
 
 impl Receiver {
     /// Performs an action, or returns `None` if there are no choices left.
-    fn one(&mut self, what: u8, choices: &mut Choices<'_>) -> Option<()> {
+    fn step(&mut self, what: u8, choices: &mut Choices<'_>) -> Option<()> {
         match what {
             0..40 => self.connect(NodeId(2 + u64::from(what % 3))),
             40..80 => {
@@ -189,7 +189,7 @@ impl Receiver {
 /// A decoder for a connection after its handshake.
 fn decoder(limits: &Limits) -> FrameDecoder {
     let mut decoder = FrameDecoder::for_handshake(limits);
-    decoder.set_frame_len_max(SNAPSHOT_FRAME_LEN_MAX);
+    decoder.set_frame_len_max(MAX_SNAPSHOT_FRAME_LEN);
     decoder
 }
 

@@ -121,7 +121,7 @@ impl InterruptedTransfers {
         let transfer = state.transfers.remove(at);
         drop(state);
         offer
-            .continues(&transfer.offer)
+            .can_resume(&transfer.offer)
             .then_some(transfer.received)
     }
 

@@ -16,7 +16,7 @@
 //!   fill up, and the sender waits.
 //! - Chunks arrive in order and with the length from the offer, and nothing follows the last one. Otherwise, the
 //!   transfer fails, and what was received is discarded.
-//! - Waiting for the other side has a timeout ([`Limits`](crate::Limits)). Waiting for the own disk has none.
+//! - Waiting for the other side has a timeout ([`Limits`](crate::Limits)). Waiting for the local disk has none.
 //! - The sender's node gets exactly one report of the end. The receiver's node only learns of snapshots that are
 //!   complete and synced. That can happen more than once, and without the sender learning of it.
 //! - If the connection was interrupted, the receiver keeps what it has received for a while, and the transfer is
@@ -42,7 +42,7 @@ use tracing::Instrument;
 use crate::limits::SNAPSHOT_CHUNK_LEN_MAX;
 
 pub use receive::ReceptionStats;
-pub(crate) use receive::{IncomingSnapshot, Receptions};
+pub(crate) use receive::{IncomingSnapshot, IncomingTransfers};
 pub use send::{SnapshotProgress, SnapshotSender, SnapshotSent, SnapshotTransfer, TransferError};
 
 /// The offer of a snapshot to another node.
@@ -93,7 +93,7 @@ impl SnapshotOffer {
     }
 
     /// Whether both offers are of the same file in the same chunks. The terms can differ.
-    fn continues(&self, earlier: &Self) -> bool {
+    fn can_resume(&self, earlier: &Self) -> bool {
         let what = |offer: &Self| (offer.id, offer.bytes, offer.chunk_bytes);
         what(self) == what(earlier) && self.message.snapshot == earlier.message.snapshot
     }
@@ -124,7 +124,7 @@ pub trait ChunkSink: Send + 'static {
     fn finish(self: Box<Self>) -> Result<(), String>;
 }
 
-/// Decides what happens to snapshots from other nodes.
+/// Creates the sinks that store snapshots from other nodes.
 pub trait SnapshotReceiver: Send + Sync + 'static {
     /// Creates a sink for a valid offer from `from`. It is called on the thread of the transfer, and can block. An
     /// interrupted transfer continues with the sink that it had.
@@ -139,7 +139,7 @@ pub trait SnapshotReceiver: Send + Sync + 'static {
 #[derive(Clone, Debug, Message)]
 #[rtype(result = "bool")]
 pub struct SnapshotArrived {
-    /// The sender.
+    /// The id of the node that sent the snapshot.
     pub from: NodeId,
     /// How often the sender was started on its data folder.
     pub starts: u64,
@@ -151,9 +151,9 @@ pub struct SnapshotArrived {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{why}: {text}")]
 pub struct NotTaken {
-    /// The reason.
+    /// The kind of problem, which nodes send as a number.
     pub why: WhyNotTaken,
-    /// Details for people.
+    /// Human-readable details.
     pub text: String,
 }
 
@@ -164,7 +164,7 @@ impl NotTaken {
     }
 }
 
-macro_rules! whys {
+macro_rules! rejection_reasons {
     ($($(#[doc = $doc:literal])* $name:ident = $number:literal, $name_text:literal, $text:literal;)*) => {
         /// Why a receiver has rejected a snapshot. Nodes send the number, which never changes its meaning.
         #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, thiserror::Error)]
@@ -205,7 +205,7 @@ macro_rules! whys {
     };
 }
 
-whys! {
+rejection_reasons! {
     /// The snapshot was received, but not installed: the node has the entries already, or follows another leader.
     Unwanted = 1, "unwanted", "the node does not need it";
     /// The receiver has reached its limit of snapshots.

@@ -17,9 +17,9 @@ use super::{
     NotTaken, SnapshotArrived, SnapshotOffer, SnapshotReceiver, WhyNotTaken, spawn_transfer,
 };
 use crate::frame::RawFrame;
-use crate::limits::{FRAME_OVERHEAD_LEN, SNAPSHOT_FRAME_LEN_MAX};
+use crate::limits::{FRAME_OVERHEAD_LEN, MAX_SNAPSHOT_FRAME_LEN};
 use crate::transport::close::Closer;
-use crate::transport::socket::{write_both, write_last};
+use crate::transport::socket::{write_both, write_final_frame};
 use crate::transport::stream::Stream;
 use crate::util::lock;
 use crate::{DisconnectReason, FrameDecoder, FrameEncoder, FrameKind, Limits, Refusal};
@@ -27,7 +27,7 @@ use crate::{DisconnectReason, FrameDecoder, FrameEncoder, FrameKind, Limits, Ref
 /// How much is read at once before the chunks arrive.
 const READ_LEN: usize = 4 << 10;
 /// How many bytes are read from a sender whose snapshot was rejected, so that it can read the reason.
-const DRAIN_LEN_MAX: usize = 8 << 20;
+const MAX_DRAIN_LEN: usize = 8 << 20;
 
 /// Statistics of the snapshots that were offered to a node.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -48,8 +48,8 @@ pub struct ReceptionStats {
     pub broken: u64,
 }
 
-/// What the transfers to a node share.
-pub(crate) struct Receptions {
+/// The state that all incoming snapshot transfers of a node share.
+pub(crate) struct IncomingTransfers {
     receiver: Arc<dyn SnapshotReceiver>,
     arrived: Recipient<SnapshotArrived>,
     limits: Limits,
@@ -58,7 +58,7 @@ pub(crate) struct Receptions {
     stats: Mutex<ReceptionStats>,
 }
 
-impl fmt::Debug for Receptions {
+impl fmt::Debug for IncomingTransfers {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Receptions")
             .field("stats", &self.stats)
@@ -75,7 +75,7 @@ pub(crate) struct IncomingSnapshot {
     pub(crate) closer: Closer,
 }
 
-impl Receptions {
+impl IncomingTransfers {
     pub(crate) fn new(
         receiver: Arc<dyn SnapshotReceiver>,
         arrived: Recipient<SnapshotArrived>,
@@ -100,7 +100,7 @@ impl Receptions {
             mut decoder,
             closer,
         } = incoming;
-        decoder.set_frame_len_max(SNAPSHOT_FRAME_LEN_MAX);
+        decoder.set_frame_len_max(MAX_SNAPSHOT_FRAME_LEN);
         let stream = match stream.detach() {
             Ok(stream) => stream,
             Err(error) => return error.into(),
@@ -140,13 +140,13 @@ impl Receptions {
 }
 
 /// Why no snapshot was received.
-enum Failed {
+enum ReceiveError {
     NotTaken(NotTaken),
     Ended(DisconnectReason),
 }
 
-impl Failed {
-    fn because(why: WhyNotTaken, text: impl fmt::Display) -> Self {
+impl ReceiveError {
+    fn rejected(why: WhyNotTaken, text: impl fmt::Display) -> Self {
         Self::NotTaken(NotTaken::new(why, text))
     }
 
@@ -166,23 +166,23 @@ impl Failed {
     }
 }
 
-impl From<NotTaken> for Failed {
+impl From<NotTaken> for ReceiveError {
     fn from(not_taken: NotTaken) -> Self {
         Self::NotTaken(not_taken)
     }
 }
 
-impl<E: Into<DisconnectReason>> From<E> for Failed {
+impl<E: Into<DisconnectReason>> From<E> for ReceiveError {
     fn from(error: E) -> Self {
         match error.into() {
-            DisconnectReason::Malformed(error) => Self::because(WhyNotTaken::Malformed, error),
+            DisconnectReason::Malformed(error) => Self::rejected(WhyNotTaken::Malformed, error),
             reason => Self::Ended(reason),
         }
     }
 }
 
 struct Transfer<'a> {
-    shared: &'a Receptions,
+    shared: &'a IncomingTransfers,
     from: NodeId,
     starts: u64,
     stream: Stream,
@@ -203,28 +203,30 @@ impl Transfer<'_> {
                     Err(reason) => reason,
                 };
             }
-            Err(Failed::Ended(DisconnectReason::Stopped)) => return DisconnectReason::Stopped,
-            Err(Failed::Ended(reason)) => {
+            Err(ReceiveError::Ended(DisconnectReason::Stopped)) => {
+                return DisconnectReason::Stopped;
+            }
+            Err(ReceiveError::Ended(reason)) => {
                 self.shared.stats().broken += 1;
                 tracing::warn!(peer = %self.from, %reason, "the transfer of a snapshot was interrupted");
                 return reason;
             }
-            Err(Failed::NotTaken(not_taken)) => not_taken,
+            Err(ReceiveError::NotTaken(not_taken)) => not_taken,
         };
         let number = not_taken.why.number();
         *self.shared.stats().not_taken.entry(number).or_default() += 1;
         tracing::warn!(peer = %self.from, %not_taken, "rejected a snapshot");
         let frame = SnapshotFrame::Done(Err(not_taken)).encode(&mut self.encoder);
-        let refuse = write_last(&mut self.stream, frame, DRAIN_LEN_MAX);
+        let refuse = write_final_frame(&mut self.stream, frame, MAX_DRAIN_LEN);
         let ended = self.closer.run(refuse).await;
         ended.err().unwrap_or(DisconnectReason::Closed)
     }
 
-    async fn receive(&mut self) -> Result<(), Failed> {
+    async fn receive(&mut self) -> Result<(), ReceiveError> {
         let offer = self.offer().await?;
         let _permit = self.shared.permits.try_acquire().map_err(|_| {
             let max = self.shared.limits.snapshots_received_max;
-            Failed::because(WhyNotTaken::Busy, format_args!("at most {max} at once"))
+            ReceiveError::rejected(WhyNotTaken::Busy, format_args!("at most {max} at once"))
         })?;
         let mut received = self.begin(&offer)?;
         tracing::info!(
@@ -240,13 +242,13 @@ impl Transfer<'_> {
         received
             .sink
             .finish()
-            .map_err(|error| Failed::because(WhyNotTaken::Failed, error))?;
+            .map_err(|error| ReceiveError::rejected(WhyNotTaken::Failed, error))?;
         self.install(offer).await
     }
 
-    async fn offer(&mut self) -> Result<SnapshotOffer, Failed> {
+    async fn offer(&mut self) -> Result<SnapshotOffer, ReceiveError> {
         let SnapshotFrame::Offer(offer) = self.next_frame(READ_LEN).await? else {
-            return Err(Failed::because(
+            return Err(ReceiveError::rejected(
                 WhyNotTaken::Malformed,
                 "it does not begin with an offer",
             ));
@@ -256,14 +258,14 @@ impl Transfer<'_> {
         Ok(offer)
     }
 
-    fn begin(&self, offer: &SnapshotOffer) -> Result<PartialSnapshot, Failed> {
+    fn begin(&self, offer: &SnapshotOffer) -> Result<PartialSnapshot, ReceiveError> {
         let shared = self.shared;
         if let Some(received) = shared.interrupted.take(self.from, offer) {
             shared.stats().resumed += 1;
             return Ok(received);
         }
         let received = shared.receiver.begin(self.from, offer);
-        let sink = received.map_err(|error| Failed::because(WhyNotTaken::Failed, error))?;
+        let sink = received.map_err(|error| ReceiveError::rejected(WhyNotTaken::Failed, error))?;
         Ok(PartialSnapshot { sink, next: 0 })
     }
 
@@ -272,7 +274,7 @@ impl Transfer<'_> {
         &mut self,
         offer: &SnapshotOffer,
         received: &mut PartialSnapshot,
-    ) -> Result<(), Failed> {
+    ) -> Result<(), ReceiveError> {
         let wanted = SnapshotFrame::Wanted {
             from: received.next,
         };
@@ -288,7 +290,7 @@ impl Transfer<'_> {
         // Only data that has arrived already is noticed.
         let more = self.stream.read(&mut [0]).now_or_never();
         if !self.decoder.buffer_mut().is_empty() || matches!(more, Some(Ok(1..))) {
-            return Err(Failed::because(
+            return Err(ReceiveError::rejected(
                 WhyNotTaken::Trailing,
                 "the snapshot was already complete",
             ));
@@ -297,7 +299,7 @@ impl Transfer<'_> {
     }
 
     /// Asks the node to install the snapshot, and waits for the answer.
-    async fn install(&self, offer: SnapshotOffer) -> Result<(), Failed> {
+    async fn install(&self, offer: SnapshotOffer) -> Result<(), ReceiveError> {
         let installed = self.shared.arrived.send(SnapshotArrived {
             from: self.from,
             starts: self.starts,
@@ -306,12 +308,12 @@ impl Transfer<'_> {
         let limit = self.shared.limits.snapshot_finish_timeout;
         match self.closer.run(timeout(limit, installed)).await? {
             Ok(Ok(true)) => Ok(()),
-            Ok(Ok(false)) => Err(Failed::because(
+            Ok(Ok(false)) => Err(ReceiveError::rejected(
                 WhyNotTaken::Unwanted,
                 "it was received, and not used",
             )),
-            Ok(Err(_)) => Err(Failed::Ended(DisconnectReason::ReceiverGone)),
-            Err(_) => Err(Failed::because(
+            Ok(Err(_)) => Err(ReceiveError::Ended(DisconnectReason::ReceiverGone)),
+            Err(_) => Err(ReceiveError::rejected(
                 WhyNotTaken::Failed,
                 format_args!("the node did not process it within {limit:?}"),
             )),
@@ -329,13 +331,13 @@ impl Transfer<'_> {
 
     /// Waits for the next frame, with the timeout for a chunk. Memory for a whole chunk is reserved at once, because
     /// the sender is a member.
-    async fn next_frame(&mut self, read_len: usize) -> Result<SnapshotFrame, Failed> {
+    async fn next_frame(&mut self, read_len: usize) -> Result<SnapshotFrame, ReceiveError> {
         let limit = self.shared.limits.snapshot_chunk_timeout;
         let (stream, decoder) = (&mut self.stream, &mut self.decoder);
         let read = timeout(limit, read_frame(stream, decoder, read_len));
         let Ok(frame) = self.closer.run(read).await? else {
             let text = format_args!("no complete chunk arrived within {limit:?}");
-            return Err(Failed::because(WhyNotTaken::Slow, text));
+            return Err(ReceiveError::rejected(WhyNotTaken::Slow, text));
         };
         let frame = frame?;
         if frame.kind == FrameKind::Refuse {

@@ -30,7 +30,7 @@ use crate::{
 #[derive(Debug, Message)]
 #[rtype(result = "()")]
 pub struct SnapshotSent {
-    /// The receiver.
+    /// The id of the node to which the snapshot was sent.
     pub to: NodeId,
     /// Whether the receiver has installed the snapshot. After an error, it may have done so nevertheless.
     pub arrived: Result<(), TransferError>,
@@ -140,7 +140,7 @@ impl SnapshotSender {
         let stop = self.stop.child_token();
         let progress = Arc::new(Progress::default());
         progress.chunks.store(offer.chunks(), Ordering::Relaxed);
-        let report = Arc::new(Report {
+        let report = Arc::new(ReportOnDrop {
             to: peer,
             recipient,
             arrived: OnceLock::new(),
@@ -195,7 +195,7 @@ impl SnapshotSender {
     }
 }
 
-/// A transfer. It continues if this is dropped.
+/// A handle to a running transfer. The transfer continues if the handle is dropped.
 #[derive(Clone, Debug)]
 pub struct SnapshotTransfer {
     stop: CancellationToken,
@@ -228,21 +228,21 @@ struct Progress {
 }
 
 /// Reports the end of a transfer when it is dropped, so that this happens in all cases.
-struct Report {
+struct ReportOnDrop {
     to: NodeId,
     recipient: Recipient<SnapshotSent>,
     arrived: OnceLock<Result<(), TransferError>>,
     _transfer: TaskTrackerToken,
 }
 
-impl Report {
+impl ReportOnDrop {
     fn set(&self, arrived: Result<(), TransferError>) {
         // Only the first result counts.
         let _ = self.arrived.set(arrived);
     }
 }
 
-impl Drop for Report {
+impl Drop for ReportOnDrop {
     fn drop(&mut self) {
         let arrived = self.arrived.take();
         let (to, arrived) = (self.to, arrived.unwrap_or(Err(TransferError::Panicked)));
@@ -307,7 +307,7 @@ impl OutgoingSnapshot {
             };
             match self.closer.run(work).await? {
                 Err(reason) if reason.is_reset() => {
-                    let rejection = unread_rejection(&mut read, &mut decoder).await;
+                    let rejection = read_pending_rejection(&mut read, &mut decoder).await;
                     return Err(rejection.unwrap_or_else(|| reason.into()));
                 }
                 written => written??,
@@ -318,7 +318,7 @@ impl OutgoingSnapshot {
         let limit = self.limits.snapshot_finish_timeout;
         let last = timeout(limit, read_answer(&mut read, &mut decoder));
         match self.closer.run(last).await? {
-            Ok(Ok(Answer::Arrived)) => Ok(()),
+            Ok(Ok(ReceiverAnswer::Arrived)) => Ok(()),
             Ok(Ok(answer)) => out_of_place(answer),
             Ok(Err(error)) => Err(error),
             Err(_) => Err(DisconnectReason::Stalled(limit).into()),
@@ -340,12 +340,12 @@ impl OutgoingSnapshot {
             .await
             .map_err(|_| DisconnectReason::Stalled(limit))??
         {
-            Answer::Wanted(from) if from <= self.offer.chunks() => Ok(from),
-            Answer::Wanted(number) => {
+            ReceiverAnswer::Wanted(from) if from <= self.offer.chunks() => Ok(from),
+            ReceiverAnswer::Wanted(number) => {
                 let what = "the number of the requested chunk";
                 Err(DisconnectReason::Malformed(DecodeError::Number { what, number }).into())
             }
-            Answer::Arrived => out_of_place(Answer::Arrived),
+            ReceiverAnswer::Arrived => out_of_place(ReceiverAnswer::Arrived),
         }
     }
 
@@ -387,7 +387,7 @@ impl OutgoingSnapshot {
 }
 
 /// A positive answer of a receiver.
-enum Answer {
+enum ReceiverAnswer {
     Wanted(u64),
     Arrived,
 }
@@ -395,14 +395,14 @@ enum Answer {
 async fn read_answer(
     read: &mut (impl AsyncRead + Unpin),
     decoder: &mut FrameDecoder,
-) -> Result<Answer, TransferError> {
+) -> Result<ReceiverAnswer, TransferError> {
     let frame = read_frame(read, decoder).await?;
     if frame.kind == FrameKind::Refuse {
         return Err(TransferError::Refused(Refusal::decode(&frame)?));
     }
     match SnapshotFrame::decode(&frame)? {
-        SnapshotFrame::Wanted { from } => Ok(Answer::Wanted(from)),
-        SnapshotFrame::Done(Ok(())) => Ok(Answer::Arrived),
+        SnapshotFrame::Wanted { from } => Ok(ReceiverAnswer::Wanted(from)),
+        SnapshotFrame::Done(Ok(())) => Ok(ReceiverAnswer::Arrived),
         SnapshotFrame::Done(Err(not_taken)) => Err(TransferError::NotTaken(not_taken)),
         SnapshotFrame::Offer(_) | SnapshotFrame::Chunk { .. } => {
             Err(DecodeError::OutOfPlace { kind: frame.kind }.into())
@@ -411,7 +411,7 @@ async fn read_answer(
 }
 
 /// Returns the reason that the receiver sent before it closed the connection. Writing can fail before that is read.
-async fn unread_rejection(
+async fn read_pending_rejection(
     read: &mut (impl AsyncRead + Unpin),
     decoder: &mut FrameDecoder,
 ) -> Option<TransferError> {
@@ -421,10 +421,10 @@ async fn unread_rejection(
     }
 }
 
-fn out_of_place<T>(answer: Answer) -> Result<T, TransferError> {
+fn out_of_place<T>(answer: ReceiverAnswer) -> Result<T, TransferError> {
     let kind = match answer {
-        Answer::Wanted(_) => FrameKind::SnapshotWanted,
-        Answer::Arrived => FrameKind::SnapshotDone,
+        ReceiverAnswer::Wanted(_) => FrameKind::SnapshotWanted,
+        ReceiverAnswer::Arrived => FrameKind::SnapshotDone,
     };
     Err(DecodeError::OutOfPlace { kind }.into())
 }

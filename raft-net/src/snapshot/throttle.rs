@@ -1,10 +1,10 @@
 //! The limit for the rate at which a node sends snapshots.
 //!
 //! Timers wake a task about a millisecond late. Without correction, this would limit the rate to one piece per
-//! millisecond. So the time that was lost is made up for, up to [`LATE_MAX`].
+//! millisecond. So the throttle catches up on the lost time, up to [`MAX_CATCH_UP`].
 //!
 //! Invariant: over any time, all transfers together exceed the rate by at most one piece for each transfer and what it
-//! allows in [`LATE_MAX`].
+//! allows in [`MAX_CATCH_UP`].
 
 use std::sync::Mutex;
 use std::time::Duration;
@@ -14,12 +14,12 @@ use tokio::time::{Instant, sleep_until};
 use crate::util::lock;
 
 /// The lowest rate. With a lower one, two transfers could exceed the receiver's timeout for a chunk.
-const BYTES_PER_S_MIN: u64 = 128 << 10;
+const MIN_BYTES_PER_S: u64 = 128 << 10;
 /// How many bytes are sent at once.
 pub(super) const PIECE_LEN: usize = 16 << 10;
 
-/// How much lost time is made up for.
-const LATE_MAX: Duration = Duration::from_millis(10);
+/// The most lost time on which the throttle catches up.
+const MAX_CATCH_UP: Duration = Duration::from_millis(10);
 
 /// Limits the rate of all transfers of a node.
 #[derive(Debug)]
@@ -32,7 +32,7 @@ pub(super) struct Throttle {
 impl Throttle {
     pub(super) fn new(bytes_per_s: Option<u64>) -> Self {
         Self {
-            bytes_per_s: bytes_per_s.map(|rate| rate.max(BYTES_PER_S_MIN)),
+            bytes_per_s: bytes_per_s.map(|rate| rate.max(MIN_BYTES_PER_S)),
             free_at: Mutex::new(None),
         }
     }
@@ -59,7 +59,7 @@ impl Throttle {
     fn reserve(&self, rate: u64, bytes: usize, now: Instant) -> Instant {
         let takes = Duration::from_secs_f64(bytes as f64 / rate as f64);
         let mut free_at = lock(&self.free_at);
-        let earliest = now.checked_sub(LATE_MAX).unwrap_or(now);
+        let earliest = now.checked_sub(MAX_CATCH_UP).unwrap_or(now);
         let at = free_at.map_or(now, |free_at| free_at.max(earliest));
         *free_at = Some(at + takes);
         at
@@ -71,7 +71,7 @@ mod tests {
     use super::*;
 
     /// What transfers send in a second if each timer is a millisecond late.
-    fn sent(rate: u64) -> u64 {
+    fn bytes_sent_per_second(rate: u64) -> u64 {
         let throttle = Throttle::new(Some(rate));
         let start = Instant::now();
         let (mut now, mut sent) = (start, 0);
@@ -89,7 +89,7 @@ mod tests {
     fn late_timers_neither_lower_nor_raise_the_rate() {
         for mib in [1, 16, 64, 1024] {
             let (rate, burst) = (mib << 20, (mib << 20) / 100 + PIECE_LEN as u64);
-            let sent = sent(rate);
+            let sent = bytes_sent_per_second(rate);
             assert!(sent + burst >= rate, "{mib} MiB/s: {sent}");
             assert!(sent <= rate + 2 * burst, "{mib} MiB/s: {sent}");
         }

@@ -9,11 +9,11 @@ use socket2::{Domain, SockRef, Socket, Type};
 use tokio_util::sync::CancellationToken;
 
 use super::{
-    CLUSTER, CONFIGURED, Node, ONE, THREE, TWO, encode, folder, lead, limits, local, long_frame,
-    members_with_folders, with_folders,
+    CLUSTER, CONFIGURED, Node, ONE, THREE, TWO, encode, folder, limits, local, long_frame,
+    members_with_folders, set_address_of, with_folders,
 };
 use crate::dial::dial;
-use crate::dial::names::look_up_by;
+use crate::dial::names::set_resolver;
 use crate::local::{Purpose, Side};
 use crate::transport::close::Closer;
 use crate::transport::stream::Stream;
@@ -92,7 +92,7 @@ async fn only_a_refusal_at_the_last_address_means_that_the_process_is_gone() {
 #[actix_rt::test]
 async fn names_are_looked_up_for_each_connection() {
     let (mut one, two) = (Node::new(local(ONE)), Node::new(local(TWO)));
-    lead("two.example:7002", two.address);
+    set_address_of("two.example:7002", two.address);
     one.local.list(TWO, "two.example:7002");
     let to_two = one.connect(TWO);
     one.connected(TWO).await;
@@ -105,14 +105,14 @@ async fn names_are_looked_up_for_each_connection() {
         DiskState::default(),
     );
     let moved = Node::new(again);
-    lead("two.example:7002", moved.address);
+    set_address_of("two.example:7002", moved.address);
     two.listener.send(StopListener).await.unwrap();
     one.connected(TWO).await;
     assert_eq!(to_two.address(), "two.example:7002");
 }
 
 /// A node that knows the address of node 2 from the configuration.
-fn knows_where_two_is(address: &str) -> LocalNode {
+fn node_with_address_of_two(address: &str) -> LocalNode {
     let mut members = members_with_folders();
     members.get_mut(&TWO).unwrap().address = address.into();
     LocalNode::new(
@@ -127,7 +127,7 @@ fn knows_where_two_is(address: &str) -> LocalNode {
 
 #[test]
 fn addresses_are_tried_in_the_documented_order() {
-    let one = knows_where_two_is("known:1");
+    let one = node_with_address_of_two("known:1");
     assert_eq!(one.addresses(TWO), ["known:1"]);
     let two = local(TWO);
     let says = |address: &str| {
@@ -154,7 +154,7 @@ fn addresses_are_tried_in_the_documented_order() {
 #[actix_rt::test]
 async fn the_address_from_the_configuration_is_used() {
     let mut two = Node::new(local(TWO));
-    let mut one = Node::new(knows_where_two_is(&two.address.to_string()));
+    let mut one = Node::new(node_with_address_of_two(&two.address.to_string()));
     one.local.list(TWO, "127.0.0.1:1");
     let to_two = one.connect(TWO);
     one.connected(TWO).await;
@@ -243,7 +243,7 @@ async fn every_socket_is_configured() {
 }
 
 /// An address that does not respond, because the backlog of its socket is full.
-fn silent() -> (SocketAddr, (Socket, TcpStream)) {
+fn unresponsive_address() -> (SocketAddr, (Socket, TcpStream)) {
     let socket = Socket::new(Domain::IPV4, Type::STREAM, None).unwrap();
     let any = SocketAddr::from(([127, 0, 0, 1], 0));
     socket.bind(&any.into()).unwrap();
@@ -256,9 +256,9 @@ fn silent() -> (SocketAddr, (Socket, TcpStream)) {
 #[actix_rt::test]
 async fn a_name_whose_first_address_does_not_respond_is_reached() {
     let (mut one, two) = (Node::new(local(ONE)), Node::new(local(TWO)));
-    let (silent, _kept) = silent();
+    let (silent, _kept) = unresponsive_address();
     let addresses = [silent, two.address];
-    look_up_by(move |_| Ok(addresses.to_vec()));
+    set_resolver(move |_| Ok(addresses.to_vec()));
     one.local.list(TWO, "two.example:7002");
     let to_two = one.connect(TWO);
     one.connected(TWO).await;
@@ -272,7 +272,7 @@ async fn a_name_with_another_program_at_its_first_address_is_reached() {
     let other = TcpListener::bind("127.0.0.1:0").unwrap();
     let addresses = [other.local_addr().unwrap(), two.address];
     std::thread::spawn(move || other.accept().map(drop));
-    look_up_by(move |_| Ok(addresses.to_vec()));
+    set_resolver(move |_| Ok(addresses.to_vec()));
     one.local.list(TWO, "two.example:7002");
     let to_two = one.connect(TWO);
     one.connected(TWO).await;
@@ -280,10 +280,10 @@ async fn a_name_with_another_program_at_its_first_address_is_reached() {
 }
 
 /// Each lookup waits until the test sends its result.
-fn look_up_by_hand() -> mpsc::Sender<SocketAddr> {
+fn manual_resolver() -> mpsc::Sender<SocketAddr> {
     let (answer, answers) = mpsc::channel();
     let answers = Mutex::new(answers);
-    look_up_by(move |_| {
+    set_resolver(move |_| {
         let answer = answers.lock().unwrap().recv();
         Ok(vec![answer.map_err(io::Error::other)?])
     });
@@ -298,7 +298,7 @@ async fn the_result_of_a_slow_lookup_is_used_by_the_next_attempt() {
         ..limits()
     };
     let mut one = Node::with(local(ONE), quick);
-    let answer = look_up_by_hand();
+    let answer = manual_resolver();
     one.local.list(TWO, "two.example:7002");
     let _to_two = one.connect(TWO);
     let slow = one.event(|event| match event {
@@ -317,7 +317,7 @@ async fn the_result_of_a_slow_lookup_is_used_by_the_next_attempt() {
 #[actix_rt::test]
 async fn known_addresses_are_used_while_name_servers_do_not_respond() {
     let (mut one, mut two) = (Node::new(local(ONE)), Node::new(local(TWO)));
-    let answer = look_up_by_hand();
+    let answer = manual_resolver();
     one.local.list(TWO, "two.example:7002");
     let _to_two = one.connect(TWO);
     answer.send(two.address).unwrap();
@@ -328,7 +328,7 @@ async fn known_addresses_are_used_while_name_servers_do_not_respond() {
 
 #[actix_rt::test]
 async fn errors_name_what_is_wrong_with_an_address() {
-    look_up_by(|_| Err(io::Error::other("no such name")));
+    set_resolver(|_| Err(io::Error::other("no such name")));
     let error = async |address: &str| dial(address, &limits()).await.err().unwrap().to_string();
     assert_eq!(
         error("http://two.example:7002").await,

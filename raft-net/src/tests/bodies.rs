@@ -10,12 +10,12 @@ use serde::Serialize;
 use serde_bytes::ByteArray;
 
 use super::encode;
-use crate::frame::field::NUMBER_MAX;
+use crate::frame::field::MAX_NUMBER;
 use crate::frame::header::HEADER_LEN;
 use crate::snapshot::wire::SnapshotFrame;
 use crate::{Frame, FrameEncoder};
 
-/// Both ends of each length that MessagePack has for numbers.
+/// The lowest and the highest value of each MessagePack integer width.
 const NUMBERS: [u64; 10] = [
     0,
     127,
@@ -26,7 +26,7 @@ const NUMBERS: [u64; 10] = [
     65_536,
     u32::MAX as u64,
     1 << 32,
-    NUMBER_MAX,
+    MAX_NUMBER,
 ];
 
 fn array(fields: &impl Serialize) -> Vec<u8> {

@@ -12,10 +12,10 @@ use serde::Serialize;
 
 use super::fixtures::frames;
 use super::{encode, heartbeat, long_frame};
-use crate::frame::field::NUMBER_MAX;
+use crate::frame::field::MAX_NUMBER;
 use crate::frame::header::{HEADER_LEN, Header};
 use crate::handshake::Introduction;
-use crate::limits::COPIED_LEN_MAX;
+use crate::limits::MAX_COPIED_LEN;
 use crate::{
     Answer, DecodeError, EncodeError, ForwardOutcome, Forwarded, Frame, FrameDecoder, FrameEncoder,
     FrameKind, ITEMS_MAX, Limits, MANAGE_LEN_MAX, MANAGED_LEN_MAX, REASON_LEN_MAX, Refusal,
@@ -67,8 +67,8 @@ fn decode(bytes: &[u8]) -> Result<Option<Frame>, DecodeError> {
 fn an_entry_of_256_bytes_costs_less_than_300() {
     let frame = |count, term, prev| encode(&append(run(term, prev, count, 256))).len();
     assert!(frame(1, 7, id(7, 65_000)) < 300, "a frame of one entry");
-    let highest = id(NUMBER_MAX, NUMBER_MAX - 2);
-    let more = frame(2, NUMBER_MAX, highest) - frame(1, NUMBER_MAX, highest);
+    let highest = id(MAX_NUMBER, MAX_NUMBER - 2);
+    let more = frame(2, MAX_NUMBER, highest) - frame(1, MAX_NUMBER, highest);
     assert!(
         more < 300,
         "an entry more, with the highest term, costs {more}"
@@ -94,13 +94,13 @@ fn the_same_entries_are_encoded_once() {
 #[test]
 fn payloads_are_slices_of_the_frame() {
     let mut decoder = FrameDecoder::new(&Limits::default());
-    decoder.feed(encode(&long_frame(COPIED_LEN_MAX)).as_bytes());
+    decoder.feed(encode(&long_frame(MAX_COPIED_LEN)).as_bytes());
     let start = decoder.buffer_mut().as_ptr() as usize;
     let Ok(Some(Frame::Forward(items))) = decoder.next_frame() else {
         panic!("not what was sent");
     };
     let at = items[0].data.as_ptr() as usize - start;
-    assert!(at < COPIED_LEN_MAX + HEADER_LEN, "copied to {at}");
+    assert!(at < MAX_COPIED_LEN + HEADER_LEN, "copied to {at}");
 }
 
 #[test]
@@ -183,12 +183,12 @@ fn payloads_within_the_documented_limit_fit() {
     let max = limits.payload_len_max();
     let mut encoder = FrameEncoder::new(&limits);
     let mut fits = |frame| encoder.encode(&frame).unwrap();
-    let high = id(NUMBER_MAX, NUMBER_MAX - 5000);
+    let high = id(MAX_NUMBER, MAX_NUMBER - 5000);
     let one = max - ENTRY_OVERHEAD_BYTES;
-    fits(append(run(NUMBER_MAX, high, 1, one)));
-    fits(append(run(NUMBER_MAX, high, max / ENTRY_OVERHEAD_BYTES, 0)));
+    fits(append(run(MAX_NUMBER, high, 1, one)));
+    fits(append(run(MAX_NUMBER, high, max / ENTRY_OVERHEAD_BYTES, 0)));
     fits(append(run(
-        NUMBER_MAX,
+        MAX_NUMBER,
         high,
         300,
         max / 300 - ENTRY_OVERHEAD_BYTES,
@@ -367,7 +367,7 @@ fn administrative_frames_have_their_own_limits() {
 #[test]
 fn terms_indexes_and_rounds_are_limited_and_ids_are_not() {
     use FrameKind as K;
-    const HIGH: u64 = NUMBER_MAX + 1;
+    const HIGH: u64 = MAX_NUMBER + 1;
     fn refused(kind: FrameKind, body: &impl Serialize) -> &'static str {
         match decode(&encode_unchecked(kind, body)) {
             Err(DecodeError::Number { what, number: HIGH }) => what,
@@ -384,7 +384,7 @@ fn terms_indexes_and_rounds_are_limited_and_ids_are_not() {
     let response = K::ReadIndexResponse;
     assert_eq!(refused(response, &read(HIGH, None)), "term");
     assert_eq!(refused(response, &read(1, Some(HIGH))), "index");
-    assert!(decode(&encode_unchecked(response, &read(1, Some(NUMBER_MAX)))).is_ok());
+    assert!(decode(&encode_unchecked(response, &read(1, Some(MAX_NUMBER)))).is_ok());
     assert_eq!(refused(K::ReadIndex, &(HIGH, 0, 0)), "term");
     assert!(decode(&encode_unchecked(K::ReadIndex, &(1, u64::MAX, u64::MAX))).is_ok());
 }
@@ -418,7 +418,7 @@ fn entries_must_be_consecutive_with_valid_terms_and_kinds() {
         Err(DecodeError::EntryTerm { .. })
     ));
     assert!(matches!(
-        encode_unchecked(7, id(5, NUMBER_MAX), vec![(5, 1)]),
+        encode_unchecked(7, id(5, MAX_NUMBER), vec![(5, 1)]),
         Err(DecodeError::Number { what: "index", .. })
     ));
     assert!(encode_unchecked(7, id(5, 0), vec![(5, 1); ITEMS_MAX]).is_ok());
@@ -449,7 +449,7 @@ fn take(pieces: &[&[u8]]) -> (Vec<Frame>, Option<String>) {
     (frames, None)
 }
 
-fn cut_up<'a>(bytes: &'a [u8], cuts: &[prop::sample::Index]) -> Vec<&'a [u8]> {
+fn split_into_pieces<'a>(bytes: &'a [u8], cuts: &[prop::sample::Index]) -> Vec<&'a [u8]> {
     let mut at: Vec<usize> = cuts.iter().map(|cut| cut.index(bytes.len() + 1)).collect();
     at.push(0);
     at.push(bytes.len());
@@ -469,7 +469,7 @@ proptest! {
         for frame in &picked {
             bytes.extend_from_slice(encode(frame).as_bytes());
         }
-        prop_assert_eq!(take(&cut_up(&bytes, &cuts)), (picked, None));
+        prop_assert_eq!(take(&split_into_pieces(&bytes, &cuts)), (picked, None));
     }
 
     #[test]
@@ -485,7 +485,7 @@ proptest! {
         bytes[at] ^= flip;
         let whole = take(&[&bytes]);
         prop_assert!(whole.0.is_empty());
-        prop_assert_eq!(take(&cut_up(&bytes, &cuts)), whole);
+        prop_assert_eq!(take(&split_into_pieces(&bytes, &cuts)), whole);
     }
 
     #[test]

@@ -1,7 +1,7 @@
 //! Connections between nodes that accept each other.
 
 use super::{
-    CLUSTER, Node, ONE, PATIENCE, Panic, TWO, commit, encode, folder, known, limits, local,
+    CLUSTER, Node, ONE, Panic, TEST_TIMEOUT, TWO, commit, encode, folder, known, limits, local,
     long_frame, members_without_folders, request_panic,
 };
 use crate::{
@@ -305,7 +305,7 @@ async fn contradicted_connections_are_closed() {
         let members = [(ONE, one), (TWO, folder(TWO))].map(|(id, is)| (id, known(id, Some(is))));
         two.local.set_members(members.into(), TWO);
     };
-    // Equal information changes nothing.
+    // Setting the same members again closes no connection.
     two.local.set_cluster(CLUSTER);
     set_members(folder(ONE));
     set_members(raft_core::Incarnation(99));
@@ -350,8 +350,8 @@ async fn a_restarted_node_is_accepted() {
 #[actix_rt::test]
 async fn a_node_connects_back_without_waiting_for_the_backoff() {
     let patient = Limits {
-        backoff_min: PATIENCE * 1000,
-        backoff_max: PATIENCE * 1000,
+        backoff_min: TEST_TIMEOUT * 1000,
+        backoff_max: TEST_TIMEOUT * 1000,
         ..limits()
     };
     let mut one = Node::with(local(ONE), patient);

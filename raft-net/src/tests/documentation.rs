@@ -3,10 +3,10 @@
 use std::time::Duration;
 
 use super::{encode, long_frame};
-use crate::frame::header::{HEADER_LEN, VERSION_MAX, VERSION_MIN};
-use crate::inquiry::INQUIRIES_MAX;
-use crate::local::PROVISIONAL_PEERS_MAX;
-use crate::transport::stream::HANDSHAKE_LEN_MAX;
+use crate::frame::header::{HEADER_LEN, MAX_VERSION, MIN_VERSION};
+use crate::inquiry::MAX_INQUIRIES;
+use crate::local::MAX_PROVISIONAL_PEERS;
+use crate::transport::stream::MAX_HANDSHAKE_LEN;
 use crate::{
     ADDRESS_LEN_MAX, FrameKind, ITEMS_MAX, Limits, MANAGE_LEN_MAX, MANAGED_LEN_MAX,
     SNAPSHOT_CHUNK_LEN_MAX,
@@ -90,7 +90,7 @@ fn the_documented_limits_are_the_defaults() {
             "handshake_frame_len_max",
             kib(limits.handshake_frame_len_max),
         ),
-        ("the other side's TLS handshake", kib(HANDSHAKE_LEN_MAX)),
+        ("the other side's TLS handshake", kib(MAX_HANDSHAKE_LEN)),
         ("frame_len_max", mib(limits.frame_len_max)),
         ("queue_frames_max", number(limits.queue_frames_max)),
         ("queue_bytes_max", mib(limits.queue_bytes_max)),
@@ -108,11 +108,11 @@ fn the_documented_limits_are_the_defaults() {
         ),
         ("batch_frames_max", number(limits.batch_frames_max)),
         ("batch_bytes_max", kib(limits.batch_bytes_max)),
-        ("PROVISIONAL_PEERS_MAX", number(PROVISIONAL_PEERS_MAX)),
+        ("PROVISIONAL_PEERS_MAX", number(MAX_PROVISIONAL_PEERS)),
         ("ITEMS_MAX", number(ITEMS_MAX)),
         ("MANAGE_LEN_MAX", kib(MANAGE_LEN_MAX)),
         ("MANAGED_LEN_MAX", kib(MANAGED_LEN_MAX)),
-        ("INQUIRIES_MAX", number(INQUIRIES_MAX)),
+        ("INQUIRIES_MAX", number(MAX_INQUIRIES)),
         ("ADDRESS_LEN_MAX", number(ADDRESS_LEN_MAX)),
         ("SNAPSHOT_CHUNK_LEN_MAX", mib(SNAPSHOT_CHUNK_LEN_MAX)),
     ];
@@ -121,7 +121,7 @@ fn the_documented_limits_are_the_defaults() {
         .iter()
         .map(|row| (row[0].trim_matches('`'), row[1].to_owned()));
     assert_eq!(documented.collect::<Vec<_>>(), expected);
-    for version in [VERSION_MIN, VERSION_MAX] {
+    for version in [MIN_VERSION, MAX_VERSION] {
         assert!(DOCUMENT.contains(&format!("supports protocol version {version}.")));
     }
 }

@@ -16,7 +16,7 @@ use raft_core::{
     Round, SnapshotMeta, Term, TimeoutNow, VoteResponse,
 };
 
-use crate::frame::field::{NUMBER_MAX, take_body};
+use crate::frame::field::{MAX_NUMBER, take_body};
 use crate::handshake::{Address, Extra, Introduction};
 use crate::snapshot::wire::SnapshotFrame;
 use crate::{
@@ -30,7 +30,7 @@ pub(super) use refusals::refusals;
 /// The text of refusals in this file. Real texts can change, because they are not part of the format.
 const TEXT: &str = "why";
 
-const FROZEN: &str = include_str!("../../fixtures/frames.hex");
+const FROZEN_FRAMES: &str = include_str!("../../fixtures/frames.hex");
 
 fn id(term: u64, index: u64) -> LogId {
     LogId::new(Term(term), LogIndex(index))
@@ -73,10 +73,10 @@ pub(super) fn frames() -> Vec<(&'static str, Frame)> {
         (
             "append_entries_empty",
             open(OpenMessage::AppendEntries(AppendEntries {
-                term: Term(NUMBER_MAX),
-                prev: id(NUMBER_MAX, NUMBER_MAX),
+                term: Term(MAX_NUMBER),
+                prev: id(MAX_NUMBER, MAX_NUMBER),
                 entries: [].into(),
-                commit: LogIndex(NUMBER_MAX),
+                commit: LogIndex(MAX_NUMBER),
             })),
         ),
         (
@@ -216,7 +216,10 @@ pub(super) fn frames() -> Vec<(&'static str, Frame)> {
                 answer(7, ForwardOutcome::Unknown),
             ]),
         ),
-        ("answers_not_run", Frame::Answers(not_run(term).collect())),
+        (
+            "answers_not_run",
+            Frame::Answers(not_applied_outcomes(term).collect()),
+        ),
         (
             "digest",
             Frame::Digest {
@@ -228,7 +231,7 @@ pub(super) fn frames() -> Vec<(&'static str, Frame)> {
         (
             "digest_answered",
             Frame::Digest {
-                index: LogIndex(NUMBER_MAX),
+                index: LogIndex(MAX_NUMBER),
                 digest: u128::MAX,
                 announced: false,
             },
@@ -251,7 +254,7 @@ pub(super) fn frames() -> Vec<(&'static str, Frame)> {
 }
 
 /// The outcomes of proposals that have changed nothing.
-fn not_run(term: Term) -> impl Iterator<Item = Answer> {
+fn not_applied_outcomes(term: Term) -> impl Iterator<Item = Answer> {
     let index = LogIndex(303);
     let why = |why| ForwardOutcome::NotApplied { why };
     let refused = |reason| ForwardOutcome::Refused {
@@ -306,7 +309,7 @@ fn snapshot_frames() -> Vec<(&'static str, SnapshotFrame)> {
         ("snapshot_chunk", chunk),
         ("snapshot_arrived", SnapshotFrame::Done(Ok(()))),
     ];
-    let whys = [
+    let rejection_reasons = [
         ("snapshot_unwanted", WhyNotTaken::Unwanted),
         ("snapshot_busy", WhyNotTaken::Busy),
         ("snapshot_failed", WhyNotTaken::Failed),
@@ -319,7 +322,7 @@ fn snapshot_frames() -> Vec<(&'static str, SnapshotFrame)> {
         ("snapshot_slow", WhyNotTaken::Slow),
         ("snapshot_from_the_future", WhyNotTaken::Other(200)),
     ];
-    all.extend(whys.map(|(name, why)| (name, not_taken(why))));
+    all.extend(rejection_reasons.map(|(name, why)| (name, not_taken(why))));
     all
 }
 
@@ -347,8 +350,8 @@ fn introductions() -> [(&'static str, FrameKind, Introduction); 6] {
         cluster: Some(ClusterId(u128::MAX)),
         known: Some(Incarnation(1)),
         held: DiskState {
-            term: Term(NUMBER_MAX),
-            last: id(NUMBER_MAX, NUMBER_MAX),
+            term: Term(MAX_NUMBER),
+            last: id(MAX_NUMBER, MAX_NUMBER),
         },
         members: [1, 2].map(NodeId).into(),
         address: Address("node-1.example:7001".into()),
@@ -429,7 +432,7 @@ fn unhex(hex: &str) -> Vec<u8> {
 }
 
 fn frozen(name: &str) -> Vec<u8> {
-    let line = FROZEN
+    let line = FROZEN_FRAMES
         .lines()
         .find_map(|line| line.strip_prefix(name)?.strip_prefix(' '));
     unhex(line.unwrap_or_else(|| panic!("no fixture of {name}")))
@@ -474,7 +477,7 @@ fn every_frame_encodes_to_its_frozen_bytes() {
         .map(|(name, frame)| format!("{name} {}\n", hex(frame.as_bytes())))
         .collect();
     assert!(
-        now == FROZEN,
+        now == FROZEN_FRAMES,
         "the format has changed; if no released version is concerned, fixtures/frames.hex \
          becomes:\n{now}"
     );
@@ -523,7 +526,7 @@ fn every_frozen_frame_decodes_to_its_value() {
 
 #[test]
 fn every_kind_has_a_fixture() {
-    let kinds: Vec<u8> = FROZEN
+    let kinds: Vec<u8> = FROZEN_FRAMES
         .lines()
         .filter_map(|line| line.split(' ').nth(1))
         .map(|frame| unhex(frame)[5])

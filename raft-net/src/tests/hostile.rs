@@ -7,7 +7,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
 use super::codec::encode_unchecked;
-use super::snapshots::Shared;
+use super::snapshots::SharedFolder;
 use super::{Node, ONE, TWO, commit, encode, limits, local, recipients};
 use crate::handshake::{Introduction, confirm, read_frame};
 use crate::{
@@ -213,13 +213,13 @@ async fn the_accepting_side_sends_only_pongs_and_refusals() {
 }
 
 /// Panics when it receives an event.
-struct Fragile;
+struct PanickingRecipient;
 
-impl Actor for Fragile {
+impl Actor for PanickingRecipient {
     type Context = Context<Self>;
 }
 
-impl Handler<Inbound> for Fragile {
+impl Handler<Inbound> for PanickingRecipient {
     type Result = ();
 
     fn handle(&mut self, _: Inbound, _: &mut Self::Context) {
@@ -233,10 +233,10 @@ async fn a_stopped_recipient_ends_the_connection_but_not_the_listener() {
     let bound = Listener::bind("127.0.0.1:0").unwrap();
     let address = bound.local_addr();
     let recipients = Recipients {
-        inbound: Fragile.start().recipient(),
+        inbound: PanickingRecipient.start().recipient(),
         ..recipients(&events.sink)
     };
-    let folder = Arc::new(Shared(events.folder.clone()));
+    let folder = Arc::new(SharedFolder(events.folder.clone()));
     let listener = bound.start(local(TWO), limits(), recipients, folder);
     let mut one = Node::new(local(ONE));
     let to_two = one.dial(TWO, address);

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use super::snapshots::until;
 use super::tls::{Pki, secured};
-use super::{Node, ONE, PATIENCE, TWO, commit, encode, local, long_frame};
+use super::{Node, ONE, TEST_TIMEOUT, TWO, commit, encode, local, long_frame};
 use crate::{Frame, PeerSender, SendError};
 
 /// Two nodes. The first one has connected to the second one.
@@ -68,7 +68,7 @@ async fn a_partly_written_frame_is_completed_first() {
     let held = two.hold().await;
     let (mut sent, since) = (0, Instant::now());
     while to_two.stats().queued_frames < 4 {
-        assert!(since.elapsed() < PATIENCE);
+        assert!(since.elapsed() < TEST_TIMEOUT);
         to_two.try_send_now(encode(&long_frame(60 << 10))).unwrap();
         sent += 1;
         to_two.try_send_now(encode(&commit(sent))).unwrap();
@@ -84,14 +84,14 @@ async fn a_partly_written_frame_is_completed_first() {
 
 #[actix_rt::test]
 async fn frames_from_many_threads_arrive_whole_and_in_order() {
-    const EACH: u64 = 2_000;
+    const FRAMES_PER_THREAD: u64 = 2_000;
     let (_one, mut two, to_two) = two_nodes().await;
     let threads: Vec<_> = (0..4)
         .map(|thread| {
             let to_two = to_two.clone();
             thread::spawn(move || {
-                for number in 1..=EACH {
-                    let frame = encode(&commit(thread * EACH + number));
+                for number in 1..=FRAMES_PER_THREAD {
+                    let frame = encode(&commit(thread * FRAMES_PER_THREAD + number));
                     let send = match number % 3 {
                         0 => PeerSender::try_send,
                         _ => PeerSender::try_send_now,
@@ -104,13 +104,13 @@ async fn frames_from_many_threads_arrive_whole_and_in_order() {
             })
         })
         .collect();
-    let received = commits(&mut two, 4 * EACH as usize).await;
+    let received = commits(&mut two, 4 * FRAMES_PER_THREAD as usize).await;
     for thread in threads {
         thread.join().unwrap();
     }
     for thread in 0..4 {
-        let own: Vec<_> = (1..=EACH)
-            .map(|number| commit(thread * EACH + number))
+        let own: Vec<_> = (1..=FRAMES_PER_THREAD)
+            .map(|number| commit(thread * FRAMES_PER_THREAD + number))
             .collect();
         let of_it: Vec<_> = received
             .iter()
@@ -147,7 +147,7 @@ async fn sending_continues_while_connections_are_lost() {
     sending.join().unwrap();
     to_two.try_send_now(encode(&commit(2))).unwrap();
     let received = async { while !two.batch().await.frames.contains(&commit(2)) {} };
-    tokio::time::timeout(PATIENCE, received).await.unwrap();
+    tokio::time::timeout(TEST_TIMEOUT, received).await.unwrap();
     let stats = to_two.stats();
     assert_eq!(
         (stats.queued_frames, stats.queued_bytes),

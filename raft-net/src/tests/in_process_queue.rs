@@ -7,9 +7,9 @@ use bytes::Bytes;
 use proptest::prelude::*;
 use raft_core::{AppendEntries, Entry, EntryKind, LogId, LogIndex, NodeId, OpenMessage, Term};
 
-use super::{Node, ONE, PATIENCE, TWO, commit, heartbeat, limits, local, long_frame};
+use super::{Node, ONE, TEST_TIMEOUT, TWO, commit, heartbeat, limits, local, long_frame};
 use crate::frame::check;
-use crate::frame::field::NUMBER_MAX;
+use crate::frame::field::MAX_NUMBER;
 use crate::{
     Answer, EncodeError, ForwardOutcome, Forwarded, Frame, FrameDecoder, FrameEncoder, ITEMS_MAX,
     Limits, Listener, MANAGE_LEN_MAX, MANAGED_LEN_MAX, NotApplied, PeerSender, PeerStats,
@@ -31,7 +31,7 @@ async fn two_nodes(address: &str, of_one: Limits) -> (Node, Node, PeerSender) {
 async fn until(to: &PeerSender, what: &str, wanted: impl Fn(&PeerStats) -> bool) {
     let since = Instant::now();
     while !wanted(&to.stats()) {
-        assert!(since.elapsed() < PATIENCE, "{what}: {:?}", to.stats());
+        assert!(since.elapsed() < TEST_TIMEOUT, "{what}: {:?}", to.stats());
         tokio::time::sleep(Duration::from_millis(5)).await;
     }
 }
@@ -42,7 +42,7 @@ fn send(to: &PeerSender, frame: Frame) -> Result<(), SendError> {
 }
 
 /// Sends a frame that is received but not handled, so that further frames wait.
-async fn stick(to: &PeerSender, two: &mut Node) -> tokio::sync::OwnedSemaphorePermit {
+async fn block_receiver(to: &PeerSender, two: &mut Node) -> tokio::sync::OwnedSemaphorePermit {
     let held = two.hold().await;
     send(to, commit(1)).unwrap();
     assert_eq!(two.batch().await.frames, [commit(1)]);
@@ -58,7 +58,7 @@ async fn frames_count_in_the_queue_until_they_are_received() {
         ..limits()
     };
     let (_one, mut two, to_two) = two_nodes("memory/frames:2", narrow).await;
-    let held = stick(&to_two, &mut two).await;
+    let held = block_receiver(&to_two, &mut two).await;
     for term in 2..10 {
         send(&to_two, commit(term)).unwrap();
     }
@@ -112,7 +112,7 @@ async fn bytes_count_in_the_queue_until_they_are_received() {
         ..limits()
     };
     let (_one, mut two, to_two) = two_nodes("memory/bytes:2", narrow).await;
-    let held = stick(&to_two, &mut two).await;
+    let held = block_receiver(&to_two, &mut two).await;
     let mut sent = 0;
     let full = loop {
         match send(&to_two, long_frame(100 << 10)) {
@@ -143,7 +143,7 @@ async fn bytes_count_in_the_queue_until_they_are_received() {
 #[actix_rt::test]
 async fn frames_of_both_connections_arrive_before_their_end_is_reported() {
     let (_one, mut two, to_two) = two_nodes("memory/last-words:2", limits()).await;
-    let held = stick(&to_two, &mut two).await;
+    let held = block_receiver(&to_two, &mut two).await;
     for term in 2..1000 {
         send(&to_two, commit(term)).unwrap();
     }
@@ -172,7 +172,7 @@ async fn frames_arrive_although_the_last_ping_cannot_be_answered() {
         ..limits()
     };
     let (_one, mut two, to_two) = two_nodes("memory/last-ping:2", frequent_pings).await;
-    let held = stick(&to_two, &mut two).await;
+    let held = block_receiver(&to_two, &mut two).await;
     send(&to_two, commit(2)).unwrap();
     // The next ping is read only after the connection was closed.
     tokio::time::sleep(2 * ping_interval).await;
@@ -213,8 +213,8 @@ fn payload(lengths: impl Strategy<Value = usize>) -> impl Strategy<Value = Bytes
 fn number() -> impl Strategy<Value = u64> {
     prop_oneof![
         4 => 0_u64..300,
-        2 => NUMBER_MAX - 2..=NUMBER_MAX,
-        1 => NUMBER_MAX + 1..=NUMBER_MAX + 2,
+        2 => MAX_NUMBER - 2..=MAX_NUMBER,
+        1 => MAX_NUMBER + 1..=MAX_NUMBER + 2,
         1 => Just(u64::MAX),
     ]
 }

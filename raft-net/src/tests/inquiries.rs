@@ -9,10 +9,10 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinHandle;
 
 use super::codec::encode_unchecked;
-use super::tls::{Pki, Wanted, secured};
-use super::{Node, ONE, PATIENCE, TWO, commit, encode, lead, limits, local};
+use super::tls::{CertificateSpec, Pki, secured};
+use super::{Node, ONE, TEST_TIMEOUT, TWO, commit, encode, limits, local, set_address_of};
 use crate::handshake::read_frame;
-use crate::inquiry::INQUIRIES_MAX;
+use crate::inquiry::MAX_INQUIRIES;
 use crate::{
     CertificateProblem, DialError, DisconnectReason, EncodeError, FrameDecoder, FrameKind,
     GetListenerStats, INQUIRY_ANSWER_LEN_MAX, INQUIRY_LEN_MAX, Inquiry, InquiryError, Limits,
@@ -28,7 +28,7 @@ fn short_timeouts() -> Limits {
 }
 
 /// Sends an inquiry in the background.
-fn ask(address: SocketAddr, data: Vec<u8>, tls: Option<&Tls>) -> Asked {
+fn ask(address: SocketAddr, data: Vec<u8>, tls: Option<&Tls>) -> InquiryTask {
     let tls = tls.cloned();
     actix_rt::spawn(async move {
         let address = address.to_string();
@@ -36,16 +36,16 @@ fn ask(address: SocketAddr, data: Vec<u8>, tls: Option<&Tls>) -> Asked {
     })
 }
 
-type Asked = JoinHandle<Result<Bytes, InquiryError>>;
+type InquiryTask = JoinHandle<Result<Bytes, InquiryError>>;
 
-async fn asks(asked: Asked) -> Result<Bytes, InquiryError> {
-    let answer = tokio::time::timeout(PATIENCE, asked).await;
+async fn asks(asked: InquiryTask) -> Result<Bytes, InquiryError> {
+    let answer = tokio::time::timeout(TEST_TIMEOUT, asked).await;
     answer.expect("every wait ends").unwrap()
 }
 
 impl Node {
     async fn next_inquiry(&mut self) -> Inquiry {
-        let inquiry = tokio::time::timeout(PATIENCE, self.inquiries.recv()).await;
+        let inquiry = tokio::time::timeout(TEST_TIMEOUT, self.inquiries.recv()).await;
         inquiry
             .expect("an inquiry arrives")
             .expect("the sink exists")
@@ -82,7 +82,7 @@ async fn an_inquiry_is_answered_and_creates_no_peer() {
 #[actix_rt::test]
 async fn inquiries_can_use_names() {
     let mut two = Node::new(local(TWO));
-    lead("two.example:1", two.address);
+    set_address_of("two.example:1", two.address);
     let asked = async { inquire("two.example:1", Bytes::new(), None, &limits()).await };
     let answers = async { two.next_inquiry().await.reply.send(Ok(Bytes::new())) };
     let (asked, _) = tokio::join!(asked, answers);
@@ -166,7 +166,7 @@ async fn send_beginning(address: SocketAddr) -> TcpStream {
 
 async fn read_refusal(stream: &mut TcpStream) -> Refusal {
     let mut decoder = FrameDecoder::new(&Limits::default());
-    let frame = tokio::time::timeout(PATIENCE, read_frame(stream, &mut decoder)).await;
+    let frame = tokio::time::timeout(TEST_TIMEOUT, read_frame(stream, &mut decoder)).await;
     Refusal::decode(&frame.unwrap().unwrap()).unwrap()
 }
 
@@ -174,7 +174,7 @@ async fn read_refusal(stream: &mut TcpStream) -> Refusal {
 async fn the_number_of_inquiries_is_limited_and_does_not_affect_peers() {
     let mut two = Node::new(local(TWO));
     let mut under_way = Vec::new();
-    for _ in 0..INQUIRIES_MAX {
+    for _ in 0..MAX_INQUIRIES {
         let stream = send_beginning(two.address).await;
         under_way.push((two.next_inquiry().await, stream));
     }
@@ -199,7 +199,7 @@ async fn the_number_of_inquiries_is_limited_and_does_not_affect_peers() {
             }
         }
     };
-    let (inquiry, asked) = tokio::time::timeout(PATIENCE, next).await.unwrap();
+    let (inquiry, asked) = tokio::time::timeout(TEST_TIMEOUT, next).await.unwrap();
     inquiry.reply.send(Ok(Bytes::new())).unwrap();
     asks(asked).await.unwrap();
 }
@@ -208,7 +208,7 @@ async fn the_number_of_inquiries_is_limited_and_does_not_affect_peers() {
 async fn an_inquiry_that_is_not_answered_in_time_is_closed() {
     let mut two = Node::with(local(TWO), short_timeouts());
     let mut under_way = Vec::new();
-    for _ in 0..INQUIRIES_MAX {
+    for _ in 0..MAX_INQUIRIES {
         let stream = send_beginning(two.address).await;
         under_way.push((two.next_inquiry().await, stream));
     }
@@ -233,9 +233,9 @@ async fn an_inquiry_that_is_not_answered_in_time_is_closed() {
 async fn a_sender_that_does_not_read_the_answer_is_closed() {
     let mut two = Node::with(local(TWO), short_timeouts());
     let mut deaf = Vec::new();
-    for _ in 0..2 * INQUIRIES_MAX {
+    for _ in 0..2 * MAX_INQUIRIES {
         let stream = send_beginning(two.address).await;
-        let Some(inquiry) = tokio::time::timeout(PATIENCE, two.inquiries.recv())
+        let Some(inquiry) = tokio::time::timeout(TEST_TIMEOUT, two.inquiries.recv())
             .await
             .unwrap()
         else {
@@ -244,7 +244,7 @@ async fn a_sender_that_does_not_read_the_answer_is_closed() {
         let answer = vec![8; INQUIRY_ANSWER_LEN_MAX];
         inquiry.reply.send(Ok(answer.into())).unwrap();
         deaf.push(stream);
-        if deaf.len() == INQUIRIES_MAX {
+        if deaf.len() == MAX_INQUIRIES {
             // All permits are in use until the timeout.
             tokio::time::sleep(Duration::from_millis(1500)).await;
         }
@@ -364,7 +364,10 @@ async fn the_names_in_the_certificate_of_a_sender_can_be_checked() {
     let pki = Pki::new();
     // The name of the receiver does not matter.
     let mut two = secured(TWO, &pki.tls(TWO));
-    let files = pki.give(ONE, &Wanted::of(&["new.example", "*.shop.example"]));
+    let files = pki.write_files(
+        ONE,
+        &CertificateSpec::of(&["new.example", "*.shop.example"]),
+    );
     let tls = Tls::load(files, None).unwrap();
     let asked = ask(two.address, b"join".to_vec(), Some(&tls));
     let inquiry = two.next_inquiry().await;

@@ -8,8 +8,8 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::sync::mpsc::{Receiver, channel};
 
-use super::tls::{Pki, Wanted, secured};
-use super::{CLUSTER, Node, ONE, PATIENCE, THREE, TWO, commit, encode, folder, limits, local};
+use super::tls::{CertificateSpec, Pki, secured};
+use super::{CLUSTER, Node, ONE, TEST_TIMEOUT, THREE, TWO, commit, encode, folder, limits, local};
 use crate::handshake::read_frame;
 use crate::{
     ConnectionAttempt, FrameDecoder, Inquiry, InquiryError, JoiningListener, Limits, Listener,
@@ -41,7 +41,7 @@ impl Joiner {
     }
 
     async fn next_inquiry(&mut self) -> Inquiry {
-        let inquiry = tokio::time::timeout(PATIENCE, self.inquiries.recv()).await;
+        let inquiry = tokio::time::timeout(TEST_TIMEOUT, self.inquiries.recv()).await;
         inquiry
             .expect("an inquiry arrives")
             .expect("the listener is running")
@@ -79,7 +79,7 @@ async fn a_joining_node_receives_inquiries_and_learns_its_expected_id() {
     let mut one = Node::new(local(ONE));
     let _to_three = one.dial(THREE, joiner.address);
     assert_eq!(refused(&mut one).await, Refusal::Joining);
-    let dialled = tokio::time::timeout(PATIENCE, joiner.dialled.recv()).await;
+    let dialled = tokio::time::timeout(TEST_TIMEOUT, joiner.dialled.recv()).await;
     let dialled = dialled.unwrap().unwrap();
     let expected = ConnectionAttempt {
         from: ONE,
@@ -103,10 +103,10 @@ async fn the_socket_stays_open_after_joining() {
     // This connection is in its handshake when the listener stops.
     let mut other = TcpStream::connect(joiner.address).await.unwrap();
     tokio::time::sleep(Duration::from_millis(50)).await;
-    let bound = tokio::time::timeout(PATIENCE, joiner.listener.stop()).await;
+    let bound = tokio::time::timeout(TEST_TIMEOUT, joiner.listener.stop()).await;
     let bound = bound.expect("it stops");
     assert_eq!(bound.local_addr(), joiner.address);
-    let ended = tokio::time::timeout(PATIENCE, other.read(&mut [0])).await;
+    let ended = tokio::time::timeout(TEST_TIMEOUT, other.read(&mut [0])).await;
     assert!(!matches!(ended.expect("it is cut"), Ok(1..)));
     assert!(joiner.inquiries.recv().await.is_none());
     // New connections wait in the backlog of the socket.
@@ -127,14 +127,14 @@ async fn nothing_is_left_when_the_listener_is_dropped() {
     let joiner = Joiner::new(None, limits());
     let mut other = TcpStream::connect(joiner.address).await.unwrap();
     drop(joiner.listener);
-    let ended = tokio::time::timeout(PATIENCE, other.read(&mut [0])).await;
+    let ended = tokio::time::timeout(TEST_TIMEOUT, other.read(&mut [0])).await;
     assert!(!matches!(ended.expect("it is cut"), Ok(1..)));
     let rebound = async {
         while Listener::bind(joiner.address).is_err() {
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
     };
-    tokio::time::timeout(PATIENCE, rebound)
+    tokio::time::timeout(TEST_TIMEOUT, rebound)
         .await
         .expect("the socket is closed");
 }
@@ -155,7 +155,7 @@ async fn unknown_hosts_cannot_overload_a_joining_node() {
     let mut refusal = async |at: usize| {
         let mut decoder = FrameDecoder::new(&Limits::default());
         let stream: &mut TcpStream = &mut others[at];
-        let frame = tokio::time::timeout(PATIENCE, read_frame(stream, &mut decoder)).await;
+        let frame = tokio::time::timeout(TEST_TIMEOUT, read_frame(stream, &mut decoder)).await;
         Refusal::decode(&frame.unwrap().unwrap()).unwrap()
     };
     assert_eq!(refusal(0).await, Refusal::TooManyConnections);
@@ -178,7 +178,7 @@ async fn unknown_hosts_cannot_overload_a_joining_node() {
 async fn with_tls_unencrypted_connections_are_refused() {
     let pki = Pki::new();
     let name = TlsName::new("new.example").unwrap();
-    let own = pki.give(THREE, &Wanted::of(&["new.example"]));
+    let own = pki.write_files(THREE, &CertificateSpec::of(&["new.example"]));
     let own = Tls::load(own, Some(name)).unwrap();
     let mut joiner = Joiner::new(Some(own), limits());
     let leader = pki.tls(ONE);

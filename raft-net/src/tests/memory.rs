@@ -16,9 +16,9 @@ use crate::{
 };
 
 /// The most bytes of memory for each byte of a frame.
-const FACTOR: u64 = 48;
+const MAX_MEMORY_PER_BYTE: u64 = 48;
 /// The most additional bytes of memory for any frame.
-const BASE: u64 = 32 << 10;
+const MAX_FIXED_MEMORY: u64 = 32 << 10;
 
 /// Returns the most memory that `work` needed at a time.
 fn peak<T>(work: impl FnOnce() -> T) -> (u64, T) {
@@ -34,10 +34,10 @@ fn decoder(frame: &[u8]) -> FrameDecoder {
 }
 
 /// Decodes `frame`, and checks the memory that this needs.
-fn cheap(what: &str, frame: &[u8]) -> Result<Frame, String> {
+fn decode_within_budget(what: &str, frame: &[u8]) -> Result<Frame, String> {
     let mut decoder = decoder(frame);
     let (peak, decoded) = peak(|| decoder.next_frame());
-    let bound = frame.len() as u64 * FACTOR + BASE;
+    let bound = frame.len() as u64 * MAX_MEMORY_PER_BYTE + MAX_FIXED_MEMORY;
     assert!(
         peak <= bound,
         "{what}: {peak} bytes for {} on the wire",
@@ -93,7 +93,7 @@ fn empty_items_need_little_memory() {
         ]),
     ];
     for frame in all {
-        let decoded = cheap("empty items", &bytes(&encode(&frame)));
+        let decoded = decode_within_budget("empty items", &bytes(&encode(&frame)));
         assert!(decoded == Ok(frame));
     }
 }
@@ -148,7 +148,7 @@ fn invalid_frames_need_little_memory() {
         ("a text for a frame", encode_unchecked(K::Digest, &text), ""),
     ];
     for (what, frame, says) in all {
-        let error = cheap(what, &frame).unwrap_err();
+        let error = decode_within_budget(what, &frame).unwrap_err();
         assert!(error.contains(says), "{what}: {error}");
     }
 }
@@ -183,7 +183,10 @@ fn an_oversized_configuration_needs_little_memory() {
     let frame = encode_unchecked(FrameKind::SnapshotOffer, &body);
     let raw = decoder(&frame).next_raw().unwrap().unwrap();
     let (peak, decoded) = peak(|| SnapshotFrame::decode(&raw).map(drop));
-    assert!(peak <= frame.len() as u64 * FACTOR, "{peak} bytes");
+    assert!(
+        peak <= frame.len() as u64 * MAX_MEMORY_PER_BYTE,
+        "{peak} bytes"
+    );
     assert!(
         decoded
             .unwrap_err()

@@ -44,10 +44,10 @@ use crate::{
     KnownMember, Limits, Listener, LocalNode, PeerConnection, PeerEvent, PeerSender, Recipients,
     SnapshotArrived, SnapshotSent, StopListener, TlsName,
 };
-use snapshots::{Folder, Shared};
+use snapshots::{Folder, SharedFolder};
 
 /// The timeout for everything that a test waits for.
-const PATIENCE: Duration = Duration::from_secs(20);
+const TEST_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Locked while a test runs a child process. A starting child holds copies of the sockets of all tests, so their
 /// addresses cannot be bound again.
@@ -124,19 +124,19 @@ pub(crate) enum Panic {
 
 thread_local! {
     /// The panic that the test has requested. All tasks of a test run on its thread.
-    static REQUESTED: Cell<Option<Panic>> = const { Cell::new(None) };
+    static REQUESTED_PANIC: Cell<Option<Panic>> = const { Cell::new(None) };
 }
 
 /// Panics once if the test has requested it.
 pub(crate) fn panic_if_requested(here: Panic) {
-    if REQUESTED.get() == Some(here) {
-        REQUESTED.set(None);
+    if REQUESTED_PANIC.get() == Some(here) {
+        REQUESTED_PANIC.set(None);
         panic!("on purpose, at {here:?}");
     }
 }
 
 pub(super) fn request_panic(panic: Panic) {
-    REQUESTED.set(Some(panic));
+    REQUESTED_PANIC.set(Some(panic));
 }
 
 thread_local! {
@@ -151,7 +151,7 @@ pub(crate) fn address_of(name: &str) -> String {
     NAMES.with_borrow(|names| names.get(name).map_or(name, String::as_str).to_owned())
 }
 
-pub(super) fn lead(name: &str, to: SocketAddr) {
+pub(super) fn set_address_of(name: &str, to: SocketAddr) {
     NAMES.with_borrow_mut(|names| names.insert(name.to_owned(), to.to_string()));
 }
 
@@ -202,7 +202,7 @@ impl Handler<SnapshotArrived> for Sink {
 
     fn handle(&mut self, arrived: SnapshotArrived, _: &mut Self::Context) -> bool {
         let _ = self.arrived.send(arrived);
-        self.folder.is_of_use()
+        self.folder.is_wanted()
     }
 }
 
@@ -329,7 +329,7 @@ impl Node {
             }
             panic!("the sink is gone");
         };
-        match tokio::time::timeout(PATIENCE, search).await {
+        match tokio::time::timeout(TEST_TIMEOUT, search).await {
             Ok(found) => found,
             Err(_) => panic!("node {} timed out; it received {seen:?}", self.local.node()),
         }
@@ -343,7 +343,7 @@ impl Node {
     }
 
     pub(super) async fn batch(&mut self) -> Inbound {
-        let batch = tokio::time::timeout(PATIENCE, self.inbound.recv()).await;
+        let batch = tokio::time::timeout(TEST_TIMEOUT, self.inbound.recv()).await;
         batch.expect("a batch arrives").expect("the sink exists")
     }
 
@@ -372,7 +372,7 @@ fn listen(
     folder: &Arc<Folder>,
 ) -> (SocketAddr, Addr<Listener>) {
     let address = bound.local_addr();
-    let folder = Arc::new(Shared(Arc::clone(folder)));
+    let folder = Arc::new(SharedFolder(Arc::clone(folder)));
     let listener = bound.start(local.clone(), limits.clone(), recipients(sink), folder);
     (address, listener)
 }

@@ -5,12 +5,12 @@ use std::time::{Duration, Instant};
 use raft_core::{ClusterId, Incarnation, LogIndex, NodeId, Term};
 use tokio_util::sync::CancellationToken;
 
-use super::tls::{Pki, Wanted};
+use super::tls::{CertificateSpec, Pki};
 use super::{
-    CLUSTER, Node, ONE, PATIENCE, THREE, TWO, commit, encode, folder, known, local,
+    CLUSTER, Node, ONE, TEST_TIMEOUT, THREE, TWO, commit, encode, folder, known, local,
     members_with_folders, with_folders, without_folders,
 };
-use crate::local::{PROVISIONAL_PEERS_MAX, Purpose, Side};
+use crate::local::{MAX_PROVISIONAL_PEERS, Purpose, Side};
 use crate::transport::close::Closer;
 use crate::{
     CertificateProblem, Claim, DisconnectReason, DiskState, LocalNode, PeerEvent, PeerHello,
@@ -20,7 +20,7 @@ use crate::{
 const FOUR: NodeId = NodeId(4);
 
 /// A node that has joined after node 3, and knows all members.
-fn later(node: NodeId, incarnation: Incarnation) -> LocalNode {
+fn new_member(node: NodeId, incarnation: Incarnation) -> LocalNode {
     let mut members = members_with_folders();
     members.insert(node, known(node, Some(incarnation)));
     LocalNode::new(
@@ -34,11 +34,11 @@ fn later(node: NodeId, incarnation: Incarnation) -> LocalNode {
 }
 
 fn four() -> LocalNode {
-    later(FOUR, folder(FOUR))
+    new_member(FOUR, folder(FOUR))
 }
 
 /// Node 2 with a log that is behind: it only knows nodes 1 to 3.
-fn behind() -> LocalNode {
+fn lagging_node() -> LocalNode {
     let two = local(TWO);
     two.set_members(members_with_folders(), THREE);
     two
@@ -76,17 +76,17 @@ impl Node {
 }
 
 /// Waits until `local` has forgotten node 4.
-async fn forgotten(local: &LocalNode) {
+async fn wait_until_forgotten(local: &LocalNode) {
     let began = Instant::now();
     while local.witness(FOUR, 1, None) || !local.addresses(FOUR).is_empty() {
-        assert!(began.elapsed() < PATIENCE, "it is remembered");
+        assert!(began.elapsed() < TEST_TIMEOUT, "it is remembered");
         tokio::time::sleep(Duration::from_millis(2)).await;
     }
 }
 
 #[actix_rt::test]
 async fn a_new_member_that_is_not_known_yet_is_accepted() {
-    let (mut two, mut four) = (Node::new(behind()), Node::new(four()));
+    let (mut two, mut four) = (Node::new(lagging_node()), Node::new(four()));
     four.local.advertise(four.address.to_string());
     let to_two = four.dial(TWO, two.address);
     four.connected(TWO).await;
@@ -108,12 +108,12 @@ async fn a_new_member_that_is_not_known_yet_is_accepted() {
     // When it has disconnected, nothing about it is remembered.
     to_four.stop();
     to_two.stop();
-    forgotten(&two.local).await;
+    wait_until_forgotten(&two.local).await;
 }
 
 #[actix_rt::test]
 async fn the_connection_of_a_provisional_peer_stays_when_it_becomes_a_member() {
-    let (mut two, mut four) = (Node::new(behind()), Node::new(four()));
+    let (mut two, mut four) = (Node::new(lagging_node()), Node::new(four()));
     let to_two = four.dial(TWO, two.address);
     four.connected(TWO).await;
     two.accepted(FOUR).await;
@@ -130,7 +130,7 @@ async fn the_connection_of_a_provisional_peer_stays_when_it_becomes_a_member() {
 
 #[actix_rt::test]
 async fn a_provisional_peer_that_differs_from_the_member_is_closed() {
-    let (mut two, mut four) = (Node::new(behind()), Node::new(four()));
+    let (mut two, mut four) = (Node::new(lagging_node()), Node::new(four()));
     let _to_two = four.dial(TWO, two.address);
     four.connected(TWO).await;
     two.accepted(FOUR).await;
@@ -151,7 +151,7 @@ async fn a_provisional_peer_that_differs_from_the_member_is_closed() {
 
 #[actix_rt::test]
 async fn a_provisional_peer_whose_id_was_removed_is_closed() {
-    let (mut two, mut four) = (Node::new(behind()), Node::new(four()));
+    let (mut two, mut four) = (Node::new(lagging_node()), Node::new(four()));
     let _to_two = four.dial(TWO, two.address);
     four.connected(TWO).await;
     two.accepted(FOUR).await;
@@ -164,9 +164,9 @@ async fn a_provisional_peer_whose_id_was_removed_is_closed() {
 /// Two data folders were given the same id, so one of them does not belong to a member.
 #[actix_rt::test]
 async fn an_id_has_only_one_provisional_peer() {
-    let mut two = Node::new(behind());
+    let mut two = Node::new(lagging_node());
     let mut first = Node::new(four());
-    let mut second = Node::new(later(FOUR, Incarnation(7)));
+    let mut second = Node::new(new_member(FOUR, Incarnation(7)));
     let to_two = first.dial(TWO, two.address);
     first.connected(TWO).await;
     two.accepted(FOUR).await;
@@ -182,7 +182,7 @@ async fn an_id_has_only_one_provisional_peer() {
 
 #[actix_rt::test]
 async fn provisional_peers_belong_to_the_same_cluster() {
-    let two = Node::new(behind());
+    let two = Node::new(lagging_node());
     let members = without_folders([ONE, TWO, THREE, FOUR]);
     let cluster = Some(ClusterId(9));
     let other = LocalNode::new(
@@ -203,17 +203,17 @@ async fn provisional_peers_belong_to_the_same_cluster() {
 
 #[actix_rt::test]
 async fn the_number_of_provisional_peers_is_limited() {
-    let mut two = Node::new(behind());
+    let mut two = Node::new(lagging_node());
     let mut guests: Vec<(Node, PeerSender)> = Vec::new();
-    for id in (4..).take(PROVISIONAL_PEERS_MAX) {
+    for id in (4..).take(MAX_PROVISIONAL_PEERS) {
         let id = NodeId(id);
-        let mut guest = Node::new(later(id, folder(id)));
+        let mut guest = Node::new(new_member(id, folder(id)));
         let sender = guest.dial(TWO, two.address);
         guest.connected(TWO).await;
         guests.push((guest, sender));
     }
-    let last = NodeId(4 + PROVISIONAL_PEERS_MAX as u64);
-    let mut last = Node::new(later(last, folder(last)));
+    let last = NodeId(4 + MAX_PROVISIONAL_PEERS as u64);
+    let mut last = Node::new(new_member(last, folder(last)));
     let _to_two = last.dial(TWO, two.address);
     assert_eq!(last.refusal().await, Refusal::TooManyConnections);
     // Existing provisional peers can open more connections, and members do not count.
@@ -230,7 +230,7 @@ async fn the_number_of_provisional_peers_is_limited() {
 /// Otherwise, any host could fill the memory with invented ids.
 #[test]
 fn provisional_peers_are_remembered_only_while_they_are_connected() {
-    let two = behind();
+    let two = lagging_node();
     let process = four().introduction(TWO);
     two.validate(Side::Accepted, &process, None).unwrap();
     // If it was remembered, another process of the same start would be refused as a copy.
@@ -247,8 +247,8 @@ fn provisional_peers_are_remembered_only_while_they_are_connected() {
 }
 
 /// A node with a certificate that contains `name`.
-fn named(pki: &Pki, local: LocalNode, name: &str) -> Node {
-    let files = pki.give(local.node(), &Wanted::of(&[name]));
+fn node_with_tls_name(pki: &Pki, local: LocalNode, name: &str) -> Node {
+    let files = pki.write_files(local.node(), &CertificateSpec::of(&[name]));
     let tls = Tls::load(files, Some(TlsName::new(name).unwrap())).unwrap();
     Node::new(local.with_tls(tls))
 }
@@ -256,9 +256,9 @@ fn named(pki: &Pki, local: LocalNode, name: &str) -> Node {
 #[actix_rt::test]
 async fn a_provisional_peer_can_use_any_certificate_from_the_ca() {
     let pki = Pki::new();
-    let two = behind().with_tls(pki.tls(TWO));
+    let two = lagging_node().with_tls(pki.tls(TWO));
     let mut two = Node::new(two);
-    let mut four = named(&pki, four(), "fourth.example");
+    let mut four = node_with_tls_name(&pki, four(), "fourth.example");
     four.local.advertise(four.address.to_string());
     let to_two = four.dial(TWO, two.address);
     two.accepted(FOUR).await;
@@ -295,8 +295,8 @@ async fn a_provisional_peer_can_use_any_certificate_from_the_ca() {
 #[actix_rt::test]
 async fn a_provisional_peer_needs_a_certificate_from_the_ca() {
     let pki = Pki::new();
-    let mut two = Node::new(behind().with_tls(pki.tls(TWO)));
-    let mut four = named(&Pki::new(), four(), "fourth.example");
+    let mut two = Node::new(lagging_node().with_tls(pki.tls(TWO)));
+    let mut four = node_with_tls_name(&Pki::new(), four(), "fourth.example");
     let chain = |ours| Refusal::Certificate {
         ours,
         problem: CertificateProblem::Chain,

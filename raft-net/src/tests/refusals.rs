@@ -53,7 +53,7 @@ fn claim(term: u64, through: u64) -> Option<Claim> {
 }
 
 /// `one` connects to `two`, which it expects to be `peer`. Returns the refusals from the view of `one` and of `two`.
-async fn meet(one: LocalNode, peer: NodeId, two: LocalNode) -> (Refusal, Refusal) {
+async fn exchange_refusals(one: LocalNode, peer: NodeId, two: LocalNode) -> (Refusal, Refusal) {
     let (mut one, mut two) = (Node::new(one), Node::new(two));
     let from = one.local.node();
     let sender = one.dial(peer, two.address);
@@ -77,7 +77,7 @@ async fn two_clusters_do_not_merge() {
         members_with_folders(),
         DiskState::default(),
     );
-    let (received, sent) = meet(other, TWO, local(TWO)).await;
+    let (received, sent) = exchange_refusals(other, TWO, local(TWO)).await;
     let ours = |ours, theirs| Refusal::WrongCluster { theirs, ours };
     // A refused node does not learn the right id, because it could use that in the next handshake.
     let start = ClusterId(CLUSTER.0 & !(u128::MAX >> 32));
@@ -92,7 +92,7 @@ async fn a_connection_that_reaches_another_node_is_refused() {
         asked: THREE,
         am: TWO,
     };
-    let both = meet(local(ONE), THREE, local(TWO)).await;
+    let both = exchange_refusals(local(ONE), THREE, local(TWO)).await;
     assert_eq!(both, (expected.clone(), expected));
 }
 
@@ -102,7 +102,7 @@ async fn an_unlisted_node_is_refused_until_the_cluster_has_formed() {
     let expected = Refusal::UnknownNode { node };
     for (theirs, ours) in [(None, None), (Some(CLUSTER), None), (None, Some(CLUSTER))] {
         let four = without_folders(node, theirs, [1, 2, 3, 4]);
-        let both = meet(four, TWO, without_folders(TWO, ours, [1, 2, 3])).await;
+        let both = exchange_refusals(four, TWO, without_folders(TWO, ours, [1, 2, 3])).await;
         assert_eq!(both, (expected.clone(), expected.clone()));
     }
 }
@@ -121,7 +121,7 @@ async fn a_removed_node_is_refused_in_both_directions() {
     let four = |cluster| without_folders(node, cluster, [1, 2, 3, 4]);
     // A node with the folder of the cluster, and one with an empty folder.
     for cluster in [Some(CLUSTER), None] {
-        let both = meet(four(cluster), TWO, without_four()).await;
+        let both = exchange_refusals(four(cluster), TWO, without_four()).await;
         assert_eq!(both, (expected.clone(), expected.clone()));
     }
     let (mut two, mut four) = (Node::new(without_four()), Node::new(four(Some(CLUSTER))));
@@ -191,7 +191,7 @@ async fn nodes_with_different_lists_do_not_form_a_cluster() {
         theirs: theirs.iter().copied().map(NodeId).collect(),
         ours: ours.iter().copied().map(NodeId).collect(),
     };
-    // Whichever node connects, and whichever belongs to a cluster.
+    // The result is the same whichever node connects, and whichever belongs to a cluster.
     for (ones, twos) in [(None, None), (Some(CLUSTER), None), (None, Some(CLUSTER))] {
         let one = || without_folders(ONE, ones, [1, 2, 3, 4, 5]);
         let two = || without_folders(TWO, twos, [1, 2]);
@@ -199,9 +199,12 @@ async fn nodes_with_different_lists_do_not_form_a_cluster() {
             refusal(&[1, 2], &[1, 2, 3, 4, 5]),
             refusal(&[1, 2, 3, 4, 5], &[1, 2]),
         );
-        let both = meet(one(), TWO, two()).await;
+        let both = exchange_refusals(one(), TWO, two()).await;
         assert_eq!(both, (one_says.clone(), two_says.clone()));
-        assert_eq!(meet(two(), ONE, one()).await, (two_says, one_says));
+        assert_eq!(
+            exchange_refusals(two(), ONE, one()).await,
+            (two_says, one_says)
+        );
     }
 }
 

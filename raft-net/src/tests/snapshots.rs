@@ -17,7 +17,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::time::{sleep, timeout};
 
-use super::{CLUSTER, Node, ONE, PATIENCE, THREE, TWO, encode, heartbeat, limits, local};
+use super::{CLUSTER, Node, ONE, TEST_TIMEOUT, THREE, TWO, encode, heartbeat, limits, local};
 use crate::util::random_u64;
 use crate::{
     ChunkSink, ChunkSource, DiskState, Frame, GetListenerStats, Limits, LocalNode, NotTaken,
@@ -38,14 +38,14 @@ pub(super) struct Folder {
     /// How long each write takes, in milliseconds.
     pub(super) write_ms: AtomicU64,
     refuses: AtomicBool,
-    of_no_use: AtomicBool,
+    unwanted: AtomicBool,
     fails_at: AtomicU64,
     panics: AtomicBool,
 }
 
 impl Folder {
-    pub(super) fn is_of_use(&self) -> bool {
-        !self.of_no_use.load(Ordering::SeqCst)
+    pub(super) fn is_wanted(&self) -> bool {
+        !self.unwanted.load(Ordering::SeqCst)
     }
 }
 
@@ -56,9 +56,9 @@ struct MemorySink {
 }
 
 /// A [`Folder`] that several listeners can use.
-pub(super) struct Shared(pub(super) Arc<Folder>);
+pub(super) struct SharedFolder(pub(super) Arc<Folder>);
 
-impl SnapshotReceiver for Shared {
+impl SnapshotReceiver for SharedFolder {
     fn begin(&self, _: NodeId, _: &SnapshotOffer) -> Result<Box<dyn ChunkSink>, String> {
         let Self(folder) = self;
         if folder.refuses.load(Ordering::SeqCst) {
@@ -104,7 +104,7 @@ impl Drop for MemorySink {
     }
 }
 
-/// What a source has returned.
+/// Counts the chunks that a source has returned.
 #[derive(Default)]
 pub(super) struct ReturnedChunks {
     chunks: AtomicU64,
@@ -207,14 +207,14 @@ impl Node {
 
     /// Waits for the result of the next transfer.
     pub(super) async fn ended(&mut self) -> Result<(), TransferError> {
-        let received = timeout(PATIENCE, self.sent.recv()).await;
+        let received = timeout(TEST_TIMEOUT, self.sent.recv()).await;
         received
             .expect("the result is reported")
             .expect("the sink exists")
             .arrived
     }
 
-    pub(super) async fn receptions(&self) -> ReceptionStats {
+    pub(super) async fn incoming_transfers(&self) -> ReceptionStats {
         let stats = self.listener.send(GetListenerStats).await.unwrap();
         stats.snapshots
     }
@@ -227,7 +227,7 @@ impl Node {
 pub(super) async fn until(what: &str, done: impl Fn() -> bool) {
     let start = Instant::now();
     while !done() {
-        assert!(start.elapsed() < PATIENCE, "timeout: {what}");
+        assert!(start.elapsed() < TEST_TIMEOUT, "timeout: {what}");
         sleep(Duration::from_millis(1)).await;
     }
 }

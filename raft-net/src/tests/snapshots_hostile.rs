@@ -13,7 +13,7 @@ use tokio::time::{sleep, timeout};
 
 use super::codec::encode_unchecked;
 use super::snapshots::{CHUNK, connect_as, content, offer, until};
-use super::{Node, ONE, PATIENCE, TWO, encode, heartbeat, limits, local, reset_after};
+use super::{Node, ONE, TEST_TIMEOUT, TWO, encode, heartbeat, limits, local, reset_after};
 use crate::handshake::read_frame;
 use crate::snapshot::wire::SnapshotFrame;
 use crate::{
@@ -37,7 +37,7 @@ fn chunk(number: u64, len: u64) -> Vec<u8> {
 }
 
 /// An offer that our encoder would refuse.
-fn forged(change: impl Fn(&mut SnapshotOffer)) -> Vec<u8> {
+fn invalid_offer(change: impl Fn(&mut SnapshotOffer)) -> Vec<u8> {
     let mut offer = offer(10);
     change(&mut offer);
     let snapshot = &offer.message.snapshot;
@@ -60,7 +60,7 @@ fn forged(change: impl Fn(&mut SnapshotOffer)) -> Vec<u8> {
 async fn last_answer(stream: &mut TcpStream) -> Result<(), NotTaken> {
     let mut decoder = FrameDecoder::for_handshake(&limits());
     loop {
-        let frame = timeout(PATIENCE, read_frame(stream, &mut decoder)).await;
+        let frame = timeout(TEST_TIMEOUT, read_frame(stream, &mut decoder)).await;
         match SnapshotFrame::decode(&frame.unwrap().unwrap()).unwrap() {
             SnapshotFrame::Wanted { .. } => {}
             SnapshotFrame::Done(result) => return result,
@@ -75,13 +75,14 @@ async fn invalid_transfers_are_rejected_with_the_reason() {
     let (one, two) = (local(ONE), Node::new(local(TWO)));
     let len = CHUNK as u64;
     let both = |first: Vec<u8>, second: Vec<u8>| [first, second].concat();
-    let absurd = forged(|offer| offer.bytes = u64::MAX);
-    let no_chunks = forged(|offer| offer.chunk_bytes = 0);
-    let long_chunks = forged(|offer| offer.chunk_bytes = SNAPSHOT_CHUNK_LEN_MAX as u32 + 1);
-    let term = forged(|offer| offer.message.term = Term(1));
-    let index = forged(|offer| offer.message.snapshot.last.index = LogIndex(0));
-    let nobody =
-        forged(|offer| offer.message.snapshot.configuration = Configuration::default().into());
+    let absurd = invalid_offer(|offer| offer.bytes = u64::MAX);
+    let no_chunks = invalid_offer(|offer| offer.chunk_bytes = 0);
+    let long_chunks = invalid_offer(|offer| offer.chunk_bytes = SNAPSHOT_CHUNK_LEN_MAX as u32 + 1);
+    let term = invalid_offer(|offer| offer.message.term = Term(1));
+    let index = invalid_offer(|offer| offer.message.snapshot.last.index = LogIndex(0));
+    let nobody = invalid_offer(|offer| {
+        offer.message.snapshot.configuration = Configuration::default().into()
+    });
     let garbage = encode_unchecked(FrameKind::SnapshotOffer, &"what");
     let damaged = {
         let mut bytes = chunk(0, len);
@@ -177,7 +178,7 @@ async fn invalid_transfers_are_rejected_with_the_reason() {
             let counted = stats.not_taken.get(&expected.number());
             counted.copied().unwrap_or_default()
         };
-        let before = counted(&two.receptions().await);
+        let before = counted(&two.incoming_transfers().await);
         let mut stream = connect_as(&one, &two).await;
         stream.write_all(&bytes).await.unwrap();
         let refused = last_answer(&mut stream).await.unwrap_err();
@@ -186,7 +187,11 @@ async fn invalid_transfers_are_rejected_with_the_reason() {
         let folder = &two.folder;
         assert_eq!(folder.begun.load(Ordering::SeqCst), begun, "{name}");
         assert_eq!(folder.abandoned.load(Ordering::SeqCst), begun, "{name}");
-        assert_eq!(counted(&two.receptions().await), before + 1, "{name}");
+        assert_eq!(
+            counted(&two.incoming_transfers().await),
+            before + 1,
+            "{name}"
+        );
     }
     assert!(two.folder.finished.lock().unwrap().is_empty());
     // A valid snapshot is received nevertheless.
@@ -225,10 +230,10 @@ async fn a_slow_sender_is_rejected_and_can_resume() {
         if trickling.write_all(&[byte]).await.is_err() {
             break;
         }
-        assert!(start.elapsed() < PATIENCE, "it is read for ever");
+        assert!(start.elapsed() < TEST_TIMEOUT, "it is read for ever");
         sleep(Duration::from_millis(20)).await;
     }
-    let stats = two.receptions().await;
+    let stats = two.incoming_transfers().await;
     assert_eq!(
         stats.not_taken.get(&WhyNotTaken::Slow.number()),
         Some(&2),
@@ -237,12 +242,12 @@ async fn a_slow_sender_is_rejected_and_can_resume() {
     let sender = one.snapshots();
     one.offers(&sender, TWO, two.address, 10 * CHUNK as u64);
     one.ended().await.unwrap();
-    let stats = two.receptions().await;
+    let stats = two.incoming_transfers().await;
     assert_eq!((stats.resumed, stats.chunks), (2, 10));
 }
 
 /// Accepts a connection as node 2, and answers the handshake and the offer.
-async fn by_hand(socket: &TcpListener, local: &LocalNode, wanted: u64) -> TcpStream {
+async fn accept_as_receiver(socket: &TcpListener, local: &LocalNode, wanted: u64) -> TcpStream {
     let (mut stream, _) = socket.accept().await.unwrap();
     let mut decoder = FrameDecoder::new(&limits());
     let hello = read_frame(&mut stream, &mut decoder).await.unwrap();
@@ -267,7 +272,7 @@ async fn a_receiver_that_does_not_respond_ends_the_transfer() {
     let sender = one.snapshots();
 
     one.offers(&sender, TWO, address, 64 << 20);
-    let _reads_nothing = by_hand(&socket, &two, 0).await;
+    let _reads_nothing = accept_as_receiver(&socket, &two, 0).await;
     let stalled = one.ended().await;
     assert!(
         matches!(stalled, Err(TransferError::Lost(_))),
@@ -275,7 +280,7 @@ async fn a_receiver_that_does_not_respond_ends_the_transfer() {
     );
 
     one.offers(&sender, TWO, address, 10);
-    let _answers_nothing = by_hand(&socket, &two, 0).await;
+    let _answers_nothing = accept_as_receiver(&socket, &two, 0).await;
     let silent = one.ended().await;
     assert!(
         matches!(
@@ -301,7 +306,7 @@ async fn an_invalid_answer_ends_the_transfer() {
     let address = socket.local_addr().unwrap();
     let sender = one.snapshots();
     one.offers(&sender, TWO, address, 10);
-    let _beyond = by_hand(&socket, &two, 2).await;
+    let _beyond = accept_as_receiver(&socket, &two, 2).await;
     let beyond = one.ended().await;
     assert!(
         matches!(
@@ -312,7 +317,7 @@ async fn an_invalid_answer_ends_the_transfer() {
     );
     // The receiver confirms the snapshot before it was sent.
     one.offers(&sender, TWO, address, 64 << 20);
-    let mut early = by_hand(&socket, &two, 0).await;
+    let mut early = accept_as_receiver(&socket, &two, 0).await;
     let arrived = bytes_of(&SnapshotFrame::Done(Ok(())));
     early.write_all(&arrived).await.unwrap();
     let early = one.ended().await;
@@ -354,8 +359,8 @@ async fn a_sender_with_a_slow_disk_learns_why_the_receiver_closed_the_connection
         source,
         one.sink.clone().recipient(),
     );
-    let stream = by_hand(&socket, &two, 0).await;
-    assert_eq!(requests.recv_timeout(PATIENCE), Ok(0));
+    let stream = accept_as_receiver(&socket, &two, 0).await;
+    assert_eq!(requests.recv_timeout(TEST_TIMEOUT), Ok(0));
 
     let rejection = NotTaken {
         why: WhyNotTaken::Failed,

@@ -37,14 +37,14 @@ pub(super) struct Pki {
 }
 
 /// The properties of a certificate.
-pub(super) struct Wanted<'a> {
+pub(super) struct CertificateSpec<'a> {
     pub(super) names: &'a [&'a str],
     /// In seconds from now.
     pub(super) from: i64,
     pub(super) to: i64,
 }
 
-impl<'a> Wanted<'a> {
+impl<'a> CertificateSpec<'a> {
     pub(super) fn of(names: &'a [&'a str]) -> Self {
         Self {
             names,
@@ -127,7 +127,7 @@ impl Pki {
     }
 
     /// Creates a certificate and its key, as PEM.
-    pub(super) fn make(&self, wanted: &Wanted<'_>) -> (String, String) {
+    pub(super) fn make(&self, wanted: &CertificateSpec<'_>) -> (String, String) {
         let names: Vec<String> = wanted.names.iter().map(|name| (*name).into()).collect();
         let mut params = CertificateParams::new(names).unwrap();
         limit(&mut params, wanted.from, wanted.to);
@@ -141,7 +141,7 @@ impl Pki {
     }
 
     /// Writes the files of `node`, with this certificate.
-    pub(super) fn give(&self, node: NodeId, wanted: &Wanted<'_>) -> TlsFiles {
+    pub(super) fn write_files(&self, node: NodeId, wanted: &CertificateSpec<'_>) -> TlsFiles {
         let files = self.files(node);
         let (cert, key) = self.make(wanted);
         fs::write(&files.cert, cert).unwrap();
@@ -152,7 +152,7 @@ impl Pki {
     /// The files of `node` with a valid certificate.
     pub(super) fn tls(&self, node: NodeId) -> Tls {
         let name = Tls::default_name(node);
-        self.give(node, &Wanted::of(&[&name]));
+        self.write_files(node, &CertificateSpec::of(&[&name]));
         load(node, self.files(node)).unwrap()
     }
 }
@@ -178,7 +178,7 @@ pub(super) fn secured(node: NodeId, tls: &Tls) -> Node {
 }
 
 /// As `secured`, but this node expects another name of node 1.
-fn secured_knowing_the_first(node: NodeId, tls: &Tls) -> Node {
+fn secured_expecting_name(node: NodeId, tls: &Tls) -> Node {
     let mut members = members_with_folders();
     members.get_mut(&ONE).unwrap().tls_name = Some(first());
     let (folder, held) = (folder(node), DiskState::default());
@@ -248,7 +248,7 @@ async fn a_snapshot_is_encrypted() {
     const BYTES: u64 = (3 << 20) + 17;
     let pki = Pki::new();
     let (mut one, mut two) = (secured(ONE, &pki.tls(ONE)), secured(TWO, &pki.tls(TWO)));
-    let (address, received) = listen_in(two.address).await;
+    let (address, received) = recording_proxy(two.address).await;
     let to_two = one.dial(TWO, address);
     one.connected(TWO).await;
     to_two.try_send(encode(&long_frame(100_000))).unwrap();
@@ -257,7 +257,10 @@ async fn a_snapshot_is_encrypted() {
     one.offers(&sender, TWO, address, BYTES);
     one.ended().await.unwrap();
     assert!(two.folder.finished.lock().unwrap()[..] == [content(0..BYTES)]);
-    assert_eq!(two.receptions().await.chunks, BYTES.div_ceil(CHUNK as u64));
+    assert_eq!(
+        two.incoming_transfers().await.chunks,
+        BYTES.div_ceil(CHUNK as u64)
+    );
     let received = received.lock().unwrap();
     assert!(received.len() as u64 > BYTES + 100_000);
     // A shorter part of the header would sometimes occur in the ciphertext by chance.
@@ -272,7 +275,7 @@ async fn a_snapshot_is_encrypted() {
 }
 
 /// Forwards connections to `to`, and records their data.
-async fn listen_in(to: SocketAddr) -> (SocketAddr, Arc<Mutex<Vec<u8>>>) {
+async fn recording_proxy(to: SocketAddr) -> (SocketAddr, Arc<Mutex<Vec<u8>>>) {
     let socket = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = socket.local_addr().unwrap();
     let received = Arc::new(Mutex::new(Vec::new()));
@@ -319,11 +322,11 @@ async fn certificates_from_another_ca_are_refused_on_both_sides() {
 #[actix_rt::test]
 async fn expired_certificates_are_refused_on_both_sides() {
     let pki = Pki::new();
-    let short = Wanted {
+    let short = CertificateSpec {
         to: 2,
-        ..Wanted::of(&["node-1"])
+        ..CertificateSpec::of(&["node-1"])
     };
-    let tls = load(ONE, pki.give(ONE, &short)).unwrap();
+    let tls = load(ONE, pki.write_files(ONE, &short)).unwrap();
     let not_after = tls.stats().not_after;
     let (mut one, mut two) = (secured(ONE, &tls), secured(TWO, &pki.tls(TWO)));
     let left = not_after.duration_since(SystemTime::now());
@@ -345,7 +348,7 @@ async fn expired_certificates_are_refused_on_both_sides() {
 #[actix_rt::test]
 async fn the_certificate_of_another_node_is_refused_on_both_sides() {
     let pki = Pki::new();
-    let mut two = secured_knowing_the_first(TWO, &pki.tls(TWO));
+    let mut two = secured_expecting_name(TWO, &pki.tls(TWO));
     let mut one = secured(ONE, &pki.tls(ONE));
     let name = |expected: &str| CertificateProblem::Name {
         expected: expected.into(),
@@ -376,11 +379,11 @@ async fn the_certificate_of_another_node_is_refused_on_both_sides() {
 #[actix_rt::test]
 async fn a_configured_name_replaces_the_default_one() {
     let pki = Pki::new();
-    let ones = pki.give(ONE, &Wanted::of(&["first.example"]));
-    let twos = pki.give(TWO, &Wanted::of(&["also.example", "node-2"]));
+    let ones = pki.write_files(ONE, &CertificateSpec::of(&["first.example"]));
+    let twos = pki.write_files(TWO, &CertificateSpec::of(&["also.example", "node-2"]));
     let ones = Tls::load(ones, Some(first())).unwrap();
-    let mut one = secured_knowing_the_first(ONE, &ones);
-    let mut two = secured_knowing_the_first(TWO, &load(TWO, twos).unwrap());
+    let mut one = secured_expecting_name(ONE, &ones);
+    let mut two = secured_expecting_name(TWO, &load(TWO, twos).unwrap());
     let (_to_two, _to_one) = (one.dial(TWO, two.address), two.dial(ONE, one.address));
     one.connected(TWO).await;
     two.connected(ONE).await;

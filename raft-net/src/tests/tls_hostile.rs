@@ -14,18 +14,18 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio_rustls::{TlsAcceptor, TlsConnector};
 
-use super::tls::{Pki, Wanted, secured};
+use super::tls::{CertificateSpec, Pki, secured};
 use super::{Node, ONE, TWO, limits, local};
 use crate::handshake::read_frame;
 use crate::tls::files::crypto_provider;
-use crate::transport::stream::HANDSHAKE_LEN_MAX;
+use crate::transport::stream::MAX_HANDSHAKE_LEN;
 use crate::{FrameDecoder, FrameKind, GetListenerStats, Limits, ListenerStats, PeerEvent, Refusal};
 
 /// Accepts any certificate.
 #[derive(Debug)]
-struct Trusting;
+struct AcceptAnyCertificate;
 
-impl ServerCertVerifier for Trusting {
+impl ServerCertVerifier for AcceptAnyCertificate {
     fn verify_server_cert(
         &self,
         _: &CertificateDer<'_>,
@@ -64,7 +64,7 @@ impl ServerCertVerifier for Trusting {
 }
 
 /// A certificate with a key, which can be the wrong one.
-fn shown((cert, key): &(String, String)) -> Arc<SingleCertAndKey> {
+fn certificate_with_key((cert, key): &(String, String)) -> Arc<SingleCertAndKey> {
     let chain = vec![CertificateDer::from_pem_slice(cert.as_bytes()).unwrap()];
     let key = PrivateKeyDer::from_pem_slice(key.as_bytes()).unwrap();
     let key = crypto_provider()
@@ -79,9 +79,9 @@ fn client(shows: Option<&(String, String)>) -> TlsConnector {
         .with_safe_default_protocol_versions()
         .unwrap()
         .dangerous()
-        .with_custom_certificate_verifier(Arc::new(Trusting));
+        .with_custom_certificate_verifier(Arc::new(AcceptAnyCertificate));
     let config = match shows {
-        Some(shows) => config.with_client_cert_resolver(shown(shows)),
+        Some(shows) => config.with_client_cert_resolver(certificate_with_key(shows)),
         None => config.with_no_client_auth(),
     };
     TlsConnector::from(Arc::new(config))
@@ -92,7 +92,7 @@ async fn alert(node: &Node, shows: Option<&(String, String)>) -> AlertDescriptio
     let socket = TcpStream::connect(node.address).await.unwrap();
     let name = ServerName::try_from("node-2").unwrap();
     let mut stream = client(shows).connect(name, socket).await.unwrap();
-    // It sends its hello at once, like a node.
+    // The client sends its hello at once, like a node.
     let hello = local(ONE).introduction(TWO);
     let hello = hello.encode(FrameKind::Hello, &limits()).unwrap();
     stream.write_all(hello.as_bytes()).await.unwrap();
@@ -122,16 +122,19 @@ async fn stats(node: &Node) -> ListenerStats {
 async fn a_client_without_a_valid_certificate_is_refused_with_the_reason() {
     let pki = Pki::new();
     let mut two = secured(TWO, &pki.tls(TWO));
-    let good = pki.make(&Wanted::of(&["node-1"]));
-    let early = Wanted {
+    let good = pki.make(&CertificateSpec::of(&["node-1"]));
+    let early = CertificateSpec {
         from: 3600,
-        ..Wanted::of(&["node-1"])
+        ..CertificateSpec::of(&["node-1"])
     };
-    let expired = Wanted {
+    let expired = CertificateSpec {
         to: -3600,
-        ..Wanted::of(&["node-1"])
+        ..CertificateSpec::of(&["node-1"])
     };
-    let stolen = (good.0.clone(), pki.make(&Wanted::of(&["node-1"])).1);
+    let stolen = (
+        good.0.clone(),
+        pki.make(&CertificateSpec::of(&["node-1"])).1,
+    );
     for (shows, alerted, number) in [
         (
             Some(pki.make(&expired)),
@@ -144,7 +147,7 @@ async fn a_client_without_a_valid_certificate_is_refused_with_the_reason() {
             17,
         ),
         (
-            Some(Pki::new().make(&Wanted::of(&["node-1"]))),
+            Some(Pki::new().make(&CertificateSpec::of(&["node-1"]))),
             AlertDescription::UnknownCA,
             19,
         ),
@@ -168,19 +171,19 @@ async fn a_client_without_a_valid_certificate_is_refused_with_the_reason() {
 async fn a_server_without_a_valid_certificate_is_refused_with_the_reason() {
     let pki = Pki::new();
     let mut one = secured(ONE, &pki.tls(ONE));
-    let good = pki.make(&Wanted::of(&["node-2"]));
-    let early = Wanted {
+    let good = pki.make(&CertificateSpec::of(&["node-2"]));
+    let early = CertificateSpec {
         from: 3600,
-        ..Wanted::of(&["node-2"])
+        ..CertificateSpec::of(&["node-2"])
     };
-    let stolen = (good.0, pki.make(&Wanted::of(&["node-2"])).1);
+    let stolen = (good.0, pki.make(&CertificateSpec::of(&["node-2"])).1);
     for (shows, number) in [(pki.make(&early), 17), (stolen, 20)] {
         let socket = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let config = ServerConfig::builder_with_provider(Arc::new(crypto_provider()))
             .with_safe_default_protocol_versions()
             .unwrap()
             .with_no_client_auth()
-            .with_cert_resolver(shown(&shows));
+            .with_cert_resolver(certificate_with_key(&shows));
         let sender = one.dial(TWO, socket.local_addr().unwrap());
         let (stream, _) = socket.accept().await.unwrap();
         let error = TlsAcceptor::from(Arc::new(config)).accept(stream).await;
@@ -279,7 +282,7 @@ async fn a_long_tls_handshake_is_refused() {
         "{refusal}"
     );
     assert_eq!(stats(&two).await.refused[&9], 1);
-    assert!(sent >= HANDSHAKE_LEN_MAX, "{sent}");
+    assert!(sent >= MAX_HANDSHAKE_LEN, "{sent}");
 }
 
 #[actix_rt::test]
@@ -329,7 +332,7 @@ async fn a_member_that_sends_nothing_learns_that_it_was_too_slow() {
     let two = Node::with(local(TWO).with_tls(pki.tls(TWO)), quick);
     let socket = TcpStream::connect(two.address).await.unwrap();
     let name = ServerName::try_from("node-2").unwrap();
-    let good = pki.make(&Wanted::of(&["node-1"]));
+    let good = pki.make(&CertificateSpec::of(&["node-1"]));
     let mut stream = client(Some(&good)).connect(name, socket).await.unwrap();
     let mut decoder = FrameDecoder::for_handshake(&limits());
     let frame = read_frame(&mut stream, &mut decoder).await.unwrap();

@@ -8,7 +8,7 @@ use tokio::net::{TcpListener, TcpStream};
 use super::codec::encode_unchecked;
 use super::hostile::{connect_as, established};
 use super::{
-    CLUSTER, Node, ONE, PATIENCE, TWO, commit, encode, folder, heartbeat, limits, local,
+    CLUSTER, Node, ONE, TEST_TIMEOUT, TWO, commit, encode, folder, heartbeat, limits, local,
     long_frame, members_with_folders, reset_after,
 };
 use crate::handshake::read_frame;
@@ -29,12 +29,16 @@ fn short_timeouts() -> Limits {
 async fn until(sender: &PeerSender, what: &str, wanted: impl Fn(&PeerStats) -> bool) {
     let since = Instant::now();
     while !wanted(&sender.stats()) {
-        assert!(since.elapsed() < PATIENCE, "{what}: {:?}", sender.stats());
+        assert!(
+            since.elapsed() < TEST_TIMEOUT,
+            "{what}: {:?}",
+            sender.stats()
+        );
         tokio::time::sleep(Duration::from_millis(5)).await;
     }
 }
 
-async fn both_lanes(sender: &PeerSender) {
+async fn wait_for_both_connections(sender: &PeerSender) {
     until(sender, "both lanes", |stats| {
         stats.connected && stats.urgent_connected
     })
@@ -43,7 +47,7 @@ async fn both_lanes(sender: &PeerSender) {
 
 impl Node {
     async fn lost(&mut self) -> DisconnectReason {
-        let event = tokio::time::timeout(PATIENCE, async {
+        let event = tokio::time::timeout(TEST_TIMEOUT, async {
             loop {
                 match self.events.recv().await {
                     Some(PeerEvent::Lost { reason, .. } | PeerEvent::Closed { reason, .. }) => {
@@ -68,7 +72,7 @@ async fn a_heartbeat_does_not_wait_for_large_frames() {
     let mut two = Node::new(local(TWO));
     let to_two = one.dial(TWO, two.address);
     one.connected(TWO).await;
-    both_lanes(&to_two).await;
+    wait_for_both_connections(&to_two).await;
     // While a batch is not handled, the buffers of the sockets fill up, and then the queue.
     let _held = two.hold().await;
     let frame = encode(&long_frame(60 << 10));
@@ -109,7 +113,7 @@ async fn the_urgent_connection_has_its_own_limit() {
     let two = Node::new(local(TWO));
     let to_two = one.dial(TWO, two.address);
     one.connected(TWO).await;
-    both_lanes(&to_two).await;
+    wait_for_both_connections(&to_two).await;
     for term in 1..=4 {
         to_two.try_send(encode(&heartbeat(term))).unwrap();
     }
@@ -143,7 +147,7 @@ async fn without_an_urgent_connection_all_frames_use_the_main_one() {
 async fn if_the_urgent_connection_does_not_respond_all_frames_use_the_main_one() {
     let socket = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let patient = Limits {
-        idle_timeout: PATIENCE,
+        idle_timeout: TEST_TIMEOUT,
         ..short_timeouts()
     };
     let mut one = Node::with(local(ONE), patient);
@@ -165,7 +169,7 @@ async fn if_the_urgent_connection_does_not_respond_all_frames_use_the_main_one()
             }
         }
     };
-    let received = tokio::time::timeout(PATIENCE, received).await.unwrap();
+    let received = tokio::time::timeout(TEST_TIMEOUT, received).await.unwrap();
     assert_eq!(received, heartbeat(2));
     assert!(to_two.stats().urgent_connected);
 }
@@ -176,11 +180,11 @@ async fn the_urgent_connection_is_restored_and_ends_with_the_main_one() {
     let mut one = Node::new(local(ONE));
     let to_two = one.dial(TWO, two.address);
     one.connected(TWO).await;
-    both_lanes(&to_two).await;
+    wait_for_both_connections(&to_two).await;
     // A second urgent connection from the same process replaces the first one.
     let _stream = connect_as(&two, &one.local, FrameKind::UrgentHello).await;
     until(&to_two, "a new lane", |stats| stats.urgent_connects == 2).await;
-    both_lanes(&to_two).await;
+    wait_for_both_connections(&to_two).await;
     to_two.try_send(encode(&heartbeat(7))).unwrap();
     assert_eq!(two.batch().await.frames, [heartbeat(7)]);
     assert_eq!(to_two.stats().connects, 1, "the main one stayed");
@@ -188,7 +192,7 @@ async fn the_urgent_connection_is_restored_and_ends_with_the_main_one() {
     assert_eq!((stats.accepted, stats.accepted_urgent), (1, 3));
     two.restart_listener().await;
     one.connected(TWO).await;
-    both_lanes(&to_two).await;
+    wait_for_both_connections(&to_two).await;
     to_two.stop();
     to_two.stopped().await;
     let stats = to_two.stats();
@@ -218,7 +222,7 @@ async fn a_later_start_replaces_all_connections_of_the_earlier_one() {
     urgent.write_all(beat.as_bytes()).await.unwrap();
     assert_eq!(two.batch().await.starts, 2);
     let _main = connect_as(&two, &started(3), FrameKind::Hello).await;
-    let end = tokio::time::timeout(PATIENCE, urgent.read(&mut [0])).await;
+    let end = tokio::time::timeout(TEST_TIMEOUT, urgent.read(&mut [0])).await;
     assert_eq!(end.expect("it ends").unwrap_or(0), 0);
 }
 
@@ -347,7 +351,7 @@ async fn pings_keep_a_connection_alive_while_a_batch_is_handled() {
     };
     let mut two = Node::with(local(TWO), impatient);
     let patient = Limits {
-        idle_timeout: PATIENCE,
+        idle_timeout: TEST_TIMEOUT,
         ..short_timeouts()
     };
     let mut one = Node::with(local(ONE), patient);

@@ -7,7 +7,7 @@ use tokio::net::{TcpListener, TcpStream};
 
 use super::codec::encode_unchecked;
 use super::{Node, ONE, TWO, commit, encode, heartbeat, limits, local};
-use crate::frame::header::{HEADER_LEN, VERSION_MAX, VERSION_MIN};
+use crate::frame::header::{HEADER_LEN, MAX_VERSION, MIN_VERSION};
 use crate::handshake::{Introduction, confirm, read_frame};
 use crate::{Abilities, FrameDecoder, FrameKind, Limits, PeerEvent};
 
@@ -20,7 +20,7 @@ const ABILITIES: Abilities = Abilities {
 
 /// An introduction as the first release encodes it.
 #[derive(Serialize, Deserialize)]
-struct Released {
+struct FirstReleaseIntroduction {
     version_min: u8,
     version_max: u8,
     cluster: Option<ByteArray<16>>,
@@ -38,7 +38,7 @@ struct Released {
     extra: ByteBuf,
 }
 
-impl Released {
+impl FirstReleaseIntroduction {
     /// Encodes `introduction` with another `extra`.
     fn encode(introduction: &Introduction, kind: FrameKind, extra: &[u8]) -> Vec<u8> {
         let frame = introduction.encode(kind, &limits()).unwrap();
@@ -71,7 +71,7 @@ async fn read_as_first_release(stream: &mut TcpStream) -> (u8, Vec<u8>) {
 }
 
 #[actix_rt::test]
-async fn nodes_tell_each_other_what_they_support() {
+async fn nodes_exchange_their_abilities() {
     let (mut one, mut two) = (Node::new(local(ONE)), Node::new(local(TWO)));
     two.local.set_abilities(ABILITIES);
     assert_eq!(one.local.abilities_of(TWO), None);
@@ -106,14 +106,14 @@ async fn what_a_node_supports_is_forgotten_with_its_membership() {
 async fn a_node_of_a_later_version_is_accepted() {
     let mut two = Node::new(local(TWO));
     let future = Introduction {
-        version_max: VERSION_MAX + 5,
+        version_max: MAX_VERSION + 5,
         ..local(ONE).introduction(TWO)
     };
     let mut extra = vec![0; 8];
     ABILITIES.encode(&mut extra);
     extra.extend([0xff; 100]);
     let mut stream = TcpStream::connect(two.address).await.unwrap();
-    let hello = Released::encode(&future, FrameKind::Hello, &extra);
+    let hello = FirstReleaseIntroduction::encode(&future, FrameKind::Hello, &extra);
     stream.write_all(&hello).await.unwrap();
     let mut decoder = FrameDecoder::new(&Limits::default());
     let welcome = read_frame(&mut stream, &mut decoder).await.unwrap();
@@ -125,9 +125,9 @@ async fn a_node_of_a_later_version_is_accepted() {
     stream.write_all(known.as_bytes()).await.unwrap();
     assert_eq!(two.batch().await.frames, [commit(1)]);
     assert_eq!(two.local.abilities_of(ONE), Some(ABILITIES));
-    // Node 2 has announced in the handshake that it supports only versions up to `VERSION_MAX`.
+    // Node 2 has announced in the handshake that it supports only versions up to `MAX_VERSION`.
     let mut unknown = known.as_bytes().to_vec();
-    (unknown[4], unknown[5]) = (VERSION_MAX + 1, 200);
+    (unknown[4], unknown[5]) = (MAX_VERSION + 1, 200);
     stream.write_all(&unknown).await.unwrap();
     let reason = two.event(|event| match event {
         PeerEvent::Closed { reason, .. } => Some(reason.to_string()),
@@ -150,7 +150,7 @@ async fn a_node_connects_to_one_of_the_first_release() {
     let (mut stream, _) = released.accept().await.unwrap();
     let (kind, body) = read_as_first_release(&mut stream).await;
     assert_eq!(kind, FrameKind::Hello as u8);
-    let hello = Released::decode(&body);
+    let hello = FirstReleaseIntroduction::decode(&body);
     assert_eq!(hello.version_min, 1, "the only version that it has");
     assert_eq!(hello.nonce(), 0);
     let welcome = Introduction {
@@ -158,7 +158,8 @@ async fn a_node_connects_to_one_of_the_first_release() {
         version_max: 1,
         ..local(TWO).introduction(ONE)
     };
-    let welcome = Released::encode(&welcome, FrameKind::Welcome, &NONCE.to_be_bytes());
+    let welcome =
+        FirstReleaseIntroduction::encode(&welcome, FrameKind::Welcome, &NONCE.to_be_bytes());
     stream.write_all(&welcome).await.unwrap();
     let (kind, body) = read_as_first_release(&mut stream).await;
     assert_eq!(kind, FrameKind::Confirm as u8);
@@ -188,11 +189,11 @@ async fn a_node_accepts_one_of_the_first_release() {
         ..local(ONE).introduction(TWO)
     };
     let mut stream = TcpStream::connect(two.address).await.unwrap();
-    let hello = Released::encode(&released, FrameKind::Hello, b"");
+    let hello = FirstReleaseIntroduction::encode(&released, FrameKind::Hello, b"");
     stream.write_all(&hello).await.unwrap();
     let (kind, body) = read_as_first_release(&mut stream).await;
     assert_eq!(kind, FrameKind::Welcome as u8);
-    let welcome = Released::decode(&body);
+    let welcome = FirstReleaseIntroduction::decode(&body);
     assert_eq!(welcome.version_min, 1, "the only version that it has");
     confirm(&mut stream, welcome.nonce(), &limits())
         .await
@@ -207,7 +208,7 @@ async fn a_node_accepts_one_of_the_first_release() {
 fn every_kind_has_the_version_that_introduced_it() {
     for kind in FrameKind::ALL {
         let version = kind.version();
-        let announced = (VERSION_MIN..=VERSION_MAX).contains(&version);
+        let announced = (MIN_VERSION..=MAX_VERSION).contains(&version);
         assert_eq!(announced, !kind.is_handshake(), "{kind:?}");
     }
 }

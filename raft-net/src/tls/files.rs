@@ -26,7 +26,7 @@ use super::verify::{ClientVerifier, ServerVerifier};
 use super::{CertificateProblem, TlsName};
 
 /// The longest file, in bytes.
-const FILE_LEN_MAX: u64 = 1 << 20;
+const MAX_FILE_LEN: u64 = 1 << 20;
 
 /// The paths of the TLS files of a node. All three files have the PEM format.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -76,7 +76,7 @@ pub enum TlsFileProblem {
     #[error("cannot be read: {0}")]
     Unreadable(io::Error),
     /// The file is larger than 1 MiB, so it is probably the wrong file.
-    #[error("has {len} bytes, but the limit is {FILE_LEN_MAX}")]
+    #[error("has {len} bytes, but the limit is {MAX_FILE_LEN}")]
     TooLong {
         /// The length of the file, in bytes.
         len: u64,
@@ -109,13 +109,13 @@ pub enum TlsFileProblem {
 
 /// The contents of the files.
 #[derive(PartialEq, Eq)]
-pub(super) struct Content {
+pub(super) struct FileContents {
     ca: Vec<u8>,
     cert: Vec<u8>,
     key: Vec<u8>,
 }
 
-impl Content {
+impl FileContents {
     pub(super) fn read(files: &TlsFiles) -> Result<Self, TlsFileError> {
         let read = |file| read_file(files.path(file), file).map_err(|why| files.error(file, why));
         Ok(Self {
@@ -128,7 +128,7 @@ impl Content {
 
 /// Valid files, ready for use.
 pub(crate) struct LoadedFiles {
-    pub(super) content: Content,
+    pub(super) content: FileContents,
     /// For connecting to a node with a certain name.
     pub(super) client: Arc<ClientConfig>,
     /// For connecting to any node with a certificate from the CA.
@@ -142,14 +142,14 @@ pub(crate) struct LoadedFiles {
 
 impl LoadedFiles {
     pub(super) fn parse(
-        content: Content,
+        content: FileContents,
         files: &TlsFiles,
         name: Option<&TlsName>,
     ) -> Result<Self, TlsFileError> {
         Self::from_content(content, name).map_err(|(file, problem)| files.error(file, problem))
     }
 
-    fn from_content(content: Content, name: Option<&TlsName>) -> Result<Self, InvalidFile> {
+    fn from_content(content: FileContents, name: Option<&TlsName>) -> Result<Self, InvalidFile> {
         let in_ca = |problem| (TlsFile::Ca, problem);
         let in_cert = |problem| (TlsFile::Cert, problem);
         let refused = |error: Error| in_cert(certificate_problem(&error));
@@ -306,9 +306,9 @@ fn read_file(path: &Path, file: TlsFile) -> Result<Vec<u8>, TlsFileProblem> {
     }
     let mut bytes = Vec::new();
     let opened = File::open(path).map_err(unreadable)?;
-    let read = opened.take(FILE_LEN_MAX + 1).read_to_end(&mut bytes);
+    let read = opened.take(MAX_FILE_LEN + 1).read_to_end(&mut bytes);
     let len = read.map_err(unreadable)? as u64;
-    if len > FILE_LEN_MAX {
+    if len > MAX_FILE_LEN {
         let len = metadata.len();
         return Err(TlsFileProblem::TooLong { len });
     }

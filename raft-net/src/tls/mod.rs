@@ -9,8 +9,8 @@
 //! - Before the other side has sent a certificate from the CA, it can make this node use less than 64 KiB of memory.
 //!   What is read is limited ([`HandshakeSocket`](crate::transport::stream::HandshakeSocket)).
 //! - Changed files are used only if they are valid. An existing connection transfers nothing more once the CA of the
-//!   other side is no longer trusted ([`Trust`]). Other changes affect only new connections.
-//! - Both sides learn what is wrong with a certificate ([`CertificateProblem`]), as far as a TLS alert can tell it.
+//!   other side is no longer trusted ([`TrustCheck`]). Other changes affect only new connections.
+//! - Both sides learn what is wrong with a certificate ([`CertificateProblem`]), as far as a TLS alert can express it.
 
 pub(crate) mod files;
 mod problem;
@@ -32,7 +32,7 @@ use tokio_rustls::{TlsAcceptor, TlsConnector};
 pub(crate) use files::LoadedFiles;
 pub use files::{TlsFile, TlsFileError, TlsFileProblem, TlsFiles};
 pub use problem::CertificateProblem;
-pub(crate) use problem::{explain, time, unix_seconds};
+pub(crate) use problem::{attach_refusal, from_unix_seconds, unix_seconds};
 
 use crate::handshake::{HandshakeError, read_frame};
 use crate::refusal::printable;
@@ -44,14 +44,14 @@ use watch::WatchState;
 
 /// The certificate, the private key and the trusted CAs of a node. Clones share them.
 #[derive(Clone)]
-pub struct Tls(Arc<Shared>);
+pub struct Tls(Arc<TlsInner>);
 
-struct Shared {
+struct TlsInner {
     files: TlsFiles,
     /// The name that the node's own certificate must contain.
     name: Option<TlsName>,
     loaded: RwLock<Arc<LoadedFiles>>,
-    watching: Mutex<WatchState>,
+    watch_state: Mutex<WatchState>,
 }
 
 /// Statistics of the TLS files of a node.
@@ -76,14 +76,14 @@ impl Tls {
     /// # Errors
     /// A file is invalid.
     pub fn load(files: TlsFiles, name: Option<TlsName>) -> Result<Self, TlsFileError> {
-        let loaded = LoadedFiles::parse(files::Content::read(&files)?, &files, name.as_ref())?;
-        let tls = Self(Arc::new(Shared {
+        let loaded = LoadedFiles::parse(files::FileContents::read(&files)?, &files, name.as_ref())?;
+        let tls = Self(Arc::new(TlsInner {
             files,
             name,
             loaded: RwLock::new(Arc::new(loaded)),
-            watching: Mutex::default(),
+            watch_state: Mutex::default(),
         }));
-        tls.warn_of_expiry();
+        tls.warn_about_expiry();
         Ok(tls)
     }
 
@@ -97,10 +97,10 @@ impl Tls {
     /// Returns the statistics of the files.
     #[must_use]
     pub fn stats(&self) -> TlsStats {
-        let watching = self.watching();
+        let watch_state = self.watch_state();
         TlsStats {
-            reloads: watching.reloads,
-            reloads_failed: watching.reloads_failed,
+            reloads: watch_state.reloads,
+            reloads_failed: watch_state.reloads_failed,
             not_after: self.loaded().validity.not_after,
         }
     }
@@ -166,7 +166,7 @@ impl Tls {
             let malformed = Refusal::Malformed {
                 what: printable(&format!("TLS: {error}")),
             };
-            let error = HandshakeError::from(explain(error, own));
+            let error = HandshakeError::from(attach_refusal(error, own));
             wait_until_read(&mut socket).await;
             return TlsHandshakeError::Failed(match error {
                 HandshakeError::Ended(DisconnectReason::Io(_)) => {
@@ -181,9 +181,9 @@ impl Tls {
         TlsHandshakeError::Failed(error.into())
     }
 
-    /// Returns what a connection must keep of the handshake that it has just completed with `files`.
-    fn trust(&self, files: Arc<LoadedFiles>) -> Trust {
-        Trust {
+    /// Returns the trust check for a connection that has just completed its handshake with `files`.
+    fn trust(&self, files: Arc<LoadedFiles>) -> TrustCheck {
+        TrustCheck {
             tls: self.clone(),
             files,
             connected_at: problem::now(),
@@ -195,8 +195,8 @@ impl Tls {
         Arc::clone(&loaded)
     }
 
-    fn watching(&self) -> MutexGuard<'_, WatchState> {
-        lock(&self.0.watching)
+    fn watch_state(&self) -> MutexGuard<'_, WatchState> {
+        lock(&self.0.watch_state)
     }
 }
 
@@ -209,7 +209,7 @@ impl fmt::Debug for Tls {
 }
 
 /// Checks the other side of an established connection again when the TLS files have changed.
-pub(crate) struct Trust {
+pub(crate) struct TrustCheck {
     tls: Tls,
     /// The latest files with which the other side was accepted.
     pub(crate) files: Arc<LoadedFiles>,
@@ -217,7 +217,7 @@ pub(crate) struct Trust {
     connected_at: UnixTime,
 }
 
-impl Trust {
+impl TrustCheck {
     /// Fails if the current CA file does not accept `chain`, the certificates of the other side.
     pub(crate) fn check(&mut self, chain: Option<&[CertificateDer<'_>]>) -> io::Result<()> {
         let current = self.tls.loaded();
@@ -277,14 +277,14 @@ impl TlsName {
     }
 
     /// Checks whether the certificate of the other side contains this name.
-    pub(crate) fn check(&self, shown: Option<&CertificateDer<'_>>) -> Result<(), Refusal> {
+    pub(crate) fn check(&self, certificate: Option<&CertificateDer<'_>>) -> Result<(), Refusal> {
         let refused = |problem| Refusal::Certificate {
             ours: false,
             problem,
         };
-        let shown = shown.ok_or_else(|| refused(CertificateProblem::Missing))?;
-        ParsedCertificate::try_from(shown)
-            .and_then(|shown| rustls::client::verify_server_name(&shown, &self.0))
+        let certificate = certificate.ok_or_else(|| refused(CertificateProblem::Missing))?;
+        ParsedCertificate::try_from(certificate)
+            .and_then(|certificate| rustls::client::verify_server_name(&certificate, &self.0))
             .map_err(|error| refused(CertificateProblem::of(&error)))
     }
 }

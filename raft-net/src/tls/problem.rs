@@ -13,9 +13,9 @@ use crate::Refusal;
 use crate::refusal::printable;
 
 /// The latest time in a certificate: the end of the year 9999.
-const UNIX_SECONDS_MAX: u64 = 253_402_300_799;
+const MAX_UNIX_SECONDS: u64 = 253_402_300_799;
 /// How many names of a certificate are shown.
-const NAMES_MAX: usize = 4;
+const MAX_NAMES: usize = 4;
 
 /// What is wrong with a certificate. The error message is a sentence fragment, such as "has expired", that follows a
 /// subject such as "this node's certificate".
@@ -74,16 +74,16 @@ impl CertificateProblem {
         };
         match wrong {
             E::ExpiredContext { not_after, .. } => Self::Expired {
-                not_after: time(not_after.as_secs()),
+                not_after: from_unix_seconds(not_after.as_secs()),
             },
             E::NotValidYetContext { not_before, .. } => Self::NotYetValid {
-                not_before: time(not_before.as_secs()),
+                not_before: from_unix_seconds(not_before.as_secs()),
             },
             E::NotValidForNameContext {
                 expected,
                 presented,
             } => {
-                let mut names = presented.iter().take(NAMES_MAX).map(|name| {
+                let mut names = presented.iter().take(MAX_NAMES).map(|name| {
                     // The library returns names in the form `DnsName("node-1")`.
                     name.split('"').nth(1).unwrap_or(name).to_owned()
                 });
@@ -91,8 +91,8 @@ impl CertificateProblem {
                 let expected = expected.to_str();
                 let text = match presented.len() {
                     0 => format!("{expected}, nor any other"),
-                    1..=NAMES_MAX => format!("{expected}, but {names}"),
-                    len => format!("{expected}, but {names} and {} more", len - NAMES_MAX),
+                    1..=MAX_NAMES => format!("{expected}, but {names}"),
+                    len => format!("{expected}, but {names} and {} more", len - MAX_NAMES),
                 };
                 Self::Name {
                     expected: printable(&text),
@@ -105,11 +105,11 @@ impl CertificateProblem {
     }
 
     /// Returns why the other node has refused this node's certificate, according to its alert.
-    fn of_alert(alert: AlertDescription, own: &LoadedFiles) -> Option<Self> {
+    fn from_alert(alert: AlertDescription, own: &LoadedFiles) -> Option<Self> {
         use AlertDescription as A;
         Some(match alert {
             // This alert has two meanings. If the certificate is valid by this node's clock, the clocks differ, and the
-            // nearer limit is meant.
+            // alert refers to the nearer end of the validity period.
             A::CertificateExpired => {
                 let now = SystemTime::now();
                 let Validity {
@@ -150,7 +150,7 @@ impl CertificateProblem {
 }
 
 /// Replaces an error of a TLS connection by the [`Refusal`] that it means, if any.
-pub(crate) fn explain(error: io::Error, own: &LoadedFiles) -> io::Error {
+pub(crate) fn attach_refusal(error: io::Error, own: &LoadedFiles) -> io::Error {
     let tls = error
         .get_ref()
         .and_then(|inner| inner.downcast_ref::<Error>());
@@ -159,7 +159,7 @@ pub(crate) fn explain(error: io::Error, own: &LoadedFiles) -> io::Error {
             Some((false, CertificateProblem::of(tls)))
         }
         Some(Error::AlertReceived(alert)) => {
-            CertificateProblem::of_alert(*alert, own).map(|problem| (true, problem))
+            CertificateProblem::from_alert(*alert, own).map(|problem| (true, problem))
         }
         _ => None,
     };
@@ -172,8 +172,8 @@ pub(crate) fn explain(error: io::Error, own: &LoadedFiles) -> io::Error {
 }
 
 /// Converts a time from a certificate or from another node.
-pub(crate) fn time(unix_seconds: u64) -> SystemTime {
-    SystemTime::UNIX_EPOCH + Duration::from_secs(unix_seconds.min(UNIX_SECONDS_MAX))
+pub(crate) fn from_unix_seconds(unix_seconds: u64) -> SystemTime {
+    SystemTime::UNIX_EPOCH + Duration::from_secs(unix_seconds.min(MAX_UNIX_SECONDS))
 }
 
 /// Converts a time to seconds since 1970.

@@ -10,7 +10,7 @@ use rustls::pki_types::{CertificateDer, UnixTime};
 use rustls::server::danger::ClientCertVerifier;
 use rustls::{CertificateError, Error};
 
-use super::problem::{now, time};
+use super::problem::{from_unix_seconds, now};
 
 /// The period around the present in which a chain is accepted without interruption.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -55,8 +55,8 @@ impl Validity {
         let ends = chain().filter_map(end_of);
         let end = ends.filter(|at| *at >= now && is_refused(at + 1)).min();
         Self {
-            not_before: time(begin.unwrap_or(0)),
-            not_after: time(end.unwrap_or(now)),
+            not_before: from_unix_seconds(begin.unwrap_or(0)),
+            not_after: from_unix_seconds(end.unwrap_or(now)),
             ends_with_issuer: end < end_of(own),
         }
     }

@@ -65,7 +65,7 @@ impl ClientVerifier {
     }
 }
 
-fn distinguish_chain(error: Error) -> Error {
+fn bad_signature_as_unknown_issuer(error: Error) -> Error {
     match error {
         Error::InvalidCertificate(CertificateError::BadSignature) => {
             CertificateError::UnknownIssuer.into()
@@ -94,7 +94,7 @@ impl ServerCertVerifier for ServerVerifier {
             Err(Error::InvalidCertificate(
                 CertificateError::NotValidForName | CertificateError::NotValidForNameContext { .. },
             )) if self.accepting_any_name => Ok(ServerCertVerified::assertion()),
-            verified => verified.map_err(distinguish_chain),
+            verified => verified.map_err(bad_signature_as_unknown_issuer),
         }
     }
 
@@ -135,7 +135,7 @@ impl ClientCertVerifier for ClientVerifier {
     ) -> Result<ClientCertVerified, Error> {
         self.0
             .verify_client_cert(end_entity, intermediates, now)
-            .map_err(distinguish_chain)
+            .map_err(bad_signature_as_unknown_issuer)
     }
 
     fn verify_tls12_signature(

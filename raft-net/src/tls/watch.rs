@@ -14,7 +14,7 @@ use std::time::{Duration, Instant, SystemTime};
 use humantime::format_rfc3339_seconds;
 use tokio::time::MissedTickBehavior;
 
-use super::files::{Content, LoadedFiles};
+use super::files::{FileContents, LoadedFiles};
 use super::validity::Validity;
 use super::{Tls, TlsFileError};
 use crate::util::unpoisoned;
@@ -25,14 +25,14 @@ const DAY: Duration = Duration::from_secs(24 * 60 * 60);
 /// How long before its expiry a certificate causes a daily warning.
 const WARN_BEFORE: Duration = Duration::from_secs(30 * 24 * 60 * 60);
 
-/// The results of the checks.
+/// The results of the periodic checks of the TLS files.
 #[derive(Debug, Default)]
 pub(super) struct WatchState {
     pub(super) reloads: u64,
     pub(super) reloads_failed: u64,
     /// The error of the last check, and whether it was reported.
     failing: Option<(String, bool)>,
-    warned: Option<Instant>,
+    warned_at: Option<Instant>,
 }
 
 impl Tls {
@@ -41,7 +41,9 @@ impl Tls {
     /// # Errors
     /// The changed files are invalid. The previous ones stay in use.
     pub fn reload(&self) -> Result<bool, TlsFileError> {
-        let changed = self.changed().inspect_err(|error| self.failed(error))?;
+        let changed = self
+            .load_if_changed()
+            .inspect_err(|error| self.report_failure(error))?;
         let any = changed.is_some();
         if let Some(loaded) = changed {
             self.replace_files(loaded);
@@ -62,33 +64,33 @@ impl Tls {
     }
 
     pub(crate) fn check_files(&self) {
-        match self.changed() {
+        match self.load_if_changed() {
             Ok(changed) => {
-                self.watching().failing = None;
+                self.watch_state().failing = None;
                 if let Some(loaded) = changed {
                     self.replace_files(loaded);
                 }
             }
             Err(error) => {
                 let text = error.to_string();
-                let mut watching = self.watching();
-                let told = match watching.failing.take() {
-                    Some((last, told)) if last == text => Some(told),
+                let mut watch_state = self.watch_state();
+                let reported = match watch_state.failing.take() {
+                    Some((last, reported)) if last == text => Some(reported),
                     _ => None,
                 };
-                watching.failing = Some((text, told.is_some()));
-                drop(watching);
-                if told == Some(false) {
-                    self.failed(&error);
+                watch_state.failing = Some((text, reported.is_some()));
+                drop(watch_state);
+                if reported == Some(false) {
+                    self.report_failure(&error);
                 }
             }
         }
-        self.warn_of_expiry();
+        self.warn_about_expiry();
     }
 
     /// Returns the files if they have changed.
-    fn changed(&self) -> Result<Option<LoadedFiles>, TlsFileError> {
-        let content = Content::read(&self.0.files)?;
+    fn load_if_changed(&self) -> Result<Option<LoadedFiles>, TlsFileError> {
+        let content = FileContents::read(&self.0.files)?;
         if content == self.loaded().content {
             return Ok(None);
         }
@@ -98,23 +100,23 @@ impl Tls {
     fn replace_files(&self, loaded: LoadedFiles) {
         let until = format_rfc3339_seconds(loaded.validity.not_after);
         *unpoisoned(self.0.loaded.write()) = Arc::new(loaded);
-        let mut watching = self.watching();
-        watching.reloads += 1;
-        watching.warned = None;
-        tracing::info!(cert = %self.cert(), %until, "TLS: loaded the new certificate files");
+        let mut watch_state = self.watch_state();
+        watch_state.reloads += 1;
+        watch_state.warned_at = None;
+        tracing::info!(cert = %self.cert_path(), %until, "TLS: loaded the new certificate files");
     }
 
     /// The path of the certificate, which identifies it in log lines.
-    fn cert(&self) -> Display<'_> {
+    fn cert_path(&self) -> Display<'_> {
         self.0.files.cert.display()
     }
 
-    fn failed(&self, error: &TlsFileError) {
-        self.watching().reloads_failed += 1;
+    fn report_failure(&self, error: &TlsFileError) {
+        self.watch_state().reloads_failed += 1;
         tracing::error!(%error, "TLS: cannot use the new certificate files, so the previous ones stay in use");
     }
 
-    pub(super) fn warn_of_expiry(&self) {
+    pub(super) fn warn_about_expiry(&self) {
         let Validity {
             not_after,
             ends_with_issuer,
@@ -123,21 +125,25 @@ impl Tls {
         let left = not_after
             .duration_since(SystemTime::now())
             .unwrap_or_default();
-        let mut watching = self.watching();
-        if left > WARN_BEFORE || watching.warned.is_some_and(|last| last.elapsed() < DAY) {
+        let mut watch_state = self.watch_state();
+        if left > WARN_BEFORE
+            || watch_state
+                .warned_at
+                .is_some_and(|last| last.elapsed() < DAY)
+        {
             return;
         }
-        watching.warned = Some(Instant::now());
+        watch_state.warned_at = Some(Instant::now());
         let until = format_rfc3339_seconds(not_after);
         let which = match ends_with_issuer {
             true => "an intermediate certificate in this node's certificate file",
             false => "this node's certificate",
         };
         if left.is_zero() {
-            tracing::error!(cert = %self.cert(), %until, "TLS: {which} has expired: other nodes refuse new connections");
+            tracing::error!(cert = %self.cert_path(), %until, "TLS: {which} has expired: other nodes refuse new connections");
         } else {
             let days = left.as_secs() / DAY.as_secs();
-            tracing::warn!(cert = %self.cert(), %until, days, "TLS: {which} expires soon: replace the file");
+            tracing::warn!(cert = %self.cert_path(), %until, days, "TLS: {which} expires soon: replace the file");
         }
     }
 }

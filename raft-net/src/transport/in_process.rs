@@ -6,7 +6,7 @@
 //!
 //! Invariants:
 //! - An address has one listener at a time. It is free again when the listener is dropped.
-//! - A pipe holds at most [`PIPE_LEN_MAX`] bytes in each direction. When it is full, writing waits.
+//! - A pipe holds at most [`MAX_PIPE_LEN`] bytes in each direction. When it is full, writing waits.
 //! - The [queue](crate::peer::queue) to the peer limits the frames in the channel.
 //! - When one end is dropped, the other end can still read what was written.
 
@@ -28,7 +28,7 @@ use crate::util::lock;
 const PREFIX: &str = "memory/";
 /// The size of a pipe in each direction, in bytes: about as much as the operating system buffers for a connection over
 /// loopback.
-const PIPE_LEN_MAX: usize = 256 << 10;
+const MAX_PIPE_LEN: usize = 256 << 10;
 /// How many connections can wait to be accepted. When the limit is reached, connecting waits, until it times out.
 const BACKLOG: usize = 128;
 
@@ -127,7 +127,7 @@ impl Drop for InProcessListener {
 pub(crate) async fn connect(address: &str) -> io::Result<Pipe> {
     let refused = || io::Error::from(io::ErrorKind::ConnectionRefused);
     let listener = listeners().get(address).cloned().ok_or_else(refused)?;
-    let (near, far) = duplex(PIPE_LEN_MAX);
+    let (near, far) = duplex(MAX_PIPE_LEN);
     let (sender, receiver) = mpsc::unbounded_channel();
     let (near, far) = (
         Pipe::new(near, Frames::Send(sender)),
@@ -203,10 +203,10 @@ mod tests {
     #[actix_rt::test]
     async fn writing_waits_while_the_pipe_is_full() {
         let (mut near, mut far) = pair("memory/waits:1").await;
-        let more = vec![7; PIPE_LEN_MAX + 1];
+        let more = vec![7; MAX_PIPE_LEN + 1];
         let mut write = Box::pin(near.write_all(&more));
         assert!(write.as_mut().now_or_never().is_none());
-        let mut read = vec![0; PIPE_LEN_MAX];
+        let mut read = vec![0; MAX_PIPE_LEN];
         far.read_exact(&mut read).await.unwrap();
         assert!(
             far.read(&mut [0]).now_or_never().is_none(),

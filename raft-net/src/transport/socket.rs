@@ -41,16 +41,16 @@ pub(crate) fn configure(stream: &Stream, limits: &Limits) -> io::Result<()> {
 pub(crate) const DRAIN_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// How many bytes are read from a refused connection while it stays open.
-pub(crate) const DRAIN_LEN_MAX: usize = 64 << 10;
+pub(crate) const MAX_DRAIN_LEN: usize = 64 << 10;
 
 /// Closes this side of the connection, and waits until the other side has read everything.
 pub(crate) async fn wait_until_read(stream: &mut (impl AsyncRead + AsyncWrite + Unpin)) {
-    let _ = timeout(DRAIN_TIMEOUT, shutdown_and_read(stream, DRAIN_LEN_MAX)).await;
+    let _ = timeout(DRAIN_TIMEOUT, shutdown_and_read(stream, MAX_DRAIN_LEN)).await;
 }
 
 /// Writes the last frame of a connection, and waits until the other side has read it and closes the connection. Until
 /// then, up to `len_max` bytes are read and ignored. Errors are ignored, too, because the connection ends anyway.
-pub(crate) async fn write_last(
+pub(crate) async fn write_final_frame(
     stream: &mut (impl AsyncRead + AsyncWrite + Unpin),
     frame: Result<EncodedFrame, EncodeError>,
     len_max: usize,

@@ -1,7 +1,7 @@
 //! The stream of bytes of a connection: TCP, TLS over TCP, or a pipe within this process.
 //!
 //! Invariants:
-//! - Until the other side has shown its certificate, at most [`HANDSHAKE_LEN_MAX`] bytes are read, and none if the
+//! - Until the other side has presented its certificate, at most [`MAX_HANDSHAKE_LEN`] bytes are read, and none if the
 //!   first byte does not begin a TLS handshake.
 //! - Before each read and write, TLS checks that the other side is still trusted.
 //! - TLS buffers up to 64 KiB of written data until it is flushed.
@@ -18,19 +18,19 @@ use tokio::net::TcpStream;
 use tokio_rustls::TlsStream;
 
 use crate::peer::queue::FastPath;
-use crate::tls::{Trust, explain};
+use crate::tls::{TrustCheck, attach_refusal};
 use crate::transport::in_process::Pipe;
 use crate::transport::vectored::poll_write_vectored;
 
 /// The longest TLS handshake of the other side, in bytes. A certificate with its chain has 1,000 to 6,000.
-pub(crate) const HANDSHAKE_LEN_MAX: usize = 16 << 10;
+pub(crate) const MAX_HANDSHAKE_LEN: usize = 16 << 10;
 
 /// The first byte of a TLS connection: the type of a handshake record.
 const TLS_HANDSHAKE: u8 = 0x16;
-/// The first byte if the other side gives up at once: the type of an alert.
+/// The first byte if the other side aborts at once: the type of an alert.
 const TLS_ALERT: u8 = 0x15;
 
-/// A connection.
+/// The byte stream of a connection.
 pub(crate) enum Stream {
     Plain(TcpStream),
     Tls(Box<TlsConnection>),
@@ -41,7 +41,7 @@ pub(crate) enum Stream {
 /// A TLS connection to a node with a trusted certificate.
 pub(crate) struct TlsConnection {
     stream: TlsStream<HandshakeSocket>,
-    trust: Trust,
+    trust: TrustCheck,
 }
 
 impl Stream {
@@ -67,9 +67,9 @@ impl Stream {
     }
 
     /// Wraps a TLS connection after its handshake, and removes the limit of bytes.
-    pub(crate) fn tls(stream: impl Into<TlsStream<HandshakeSocket>>, trust: Trust) -> Self {
+    pub(crate) fn tls(stream: impl Into<TlsStream<HandshakeSocket>>, trust: TrustCheck) -> Self {
         let mut stream = stream.into();
-        stream.get_mut().0.left = None;
+        stream.get_mut().0.remaining = None;
         Self::Tls(Box::new(TlsConnection { stream, trust }))
     }
 
@@ -80,7 +80,7 @@ impl Stream {
             Self::Tls(mut tls) => (tls.stream.get_mut().0.socket.take(), Some(tls)),
             Self::Process(pipe) => return Ok(Detached::Process(pipe)),
         };
-        let socket = socket.ok_or_else(detached)?.into_std()?;
+        let socket = socket.ok_or_else(detached_error)?.into_std()?;
         Ok(Detached::Socket(socket, tls))
     }
 }
@@ -108,7 +108,7 @@ impl Detached {
     }
 }
 
-fn detached() -> io::Error {
+fn detached_error() -> io::Error {
     io::ErrorKind::NotConnected.into()
 }
 
@@ -123,7 +123,7 @@ macro_rules! on_stream {
                 let TlsConnection { stream, trust } = &mut **tls;
                 trust.check(stream.get_ref().1.peer_certificates())?;
                 let $stream = Pin::new(stream);
-                $call.map_err(|error| explain(error, &trust.files))
+                $call.map_err(|error| attach_refusal(error, &trust.files))
             }
             Stream::Process(pipe) => {
                 let $stream = Pin::new(&mut pipe.bytes);
@@ -181,7 +181,7 @@ pub(crate) struct HandshakeSocket {
     /// `None` while the stream is [`Detached`].
     socket: Option<TcpStream>,
     /// How many more bytes the other side may send. `None` after the handshake.
-    left: Option<usize>,
+    remaining: Option<usize>,
 }
 
 /// The first byte does not begin a TLS handshake. It was not read.
@@ -191,14 +191,14 @@ pub(crate) struct NotTls;
 
 /// The TLS handshake exceeds the limit.
 #[derive(Debug, thiserror::Error)]
-#[error("the TLS handshake is longer than {HANDSHAKE_LEN_MAX} bytes")]
+#[error("the TLS handshake is longer than {MAX_HANDSHAKE_LEN} bytes")]
 pub(crate) struct HandshakeTooLong;
 
 impl HandshakeSocket {
     pub(crate) fn new(socket: TcpStream) -> Self {
         Self {
             socket: Some(socket),
-            left: Some(HANDSHAKE_LEN_MAX),
+            remaining: Some(MAX_HANDSHAKE_LEN),
         }
     }
 
@@ -208,37 +208,37 @@ impl HandshakeSocket {
 
     fn socket(self: Pin<&mut Self>) -> io::Result<Pin<&mut TcpStream>> {
         let socket = self.get_mut().socket.as_mut();
-        Ok(Pin::new(socket.ok_or_else(detached)?))
+        Ok(Pin::new(socket.ok_or_else(detached_error)?))
     }
 
-    /// Reads at most `left` bytes, and fails if the first one does not begin a TLS handshake.
+    /// Reads at most `remaining` bytes, and fails if the first one does not begin a TLS handshake.
     fn poll_read_limited(
         &mut self,
-        left: usize,
+        remaining: usize,
         cx: &mut Context<'_>,
         buf: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        let socket = self.socket.as_mut().ok_or_else(detached)?;
-        if left == 0 {
+        let socket = self.socket.as_mut().ok_or_else(detached_error)?;
+        if remaining == 0 {
             return Poll::Ready(Err(io::Error::other(HandshakeTooLong)));
         }
-        if left == HANDSHAKE_LEN_MAX {
+        if remaining == MAX_HANDSHAKE_LEN {
             let mut first = [0];
             let peeked = ready!(socket.poll_peek(cx, &mut ReadBuf::new(&mut first)))?;
             if peeked > 0 && !matches!(first[0], TLS_HANDSHAKE | TLS_ALERT) {
                 return Poll::Ready(Err(io::Error::other(NotTls)));
             }
         }
-        let mut piece = buf.take(left);
+        let mut piece = buf.take(remaining);
         ready!(Pin::new(socket).poll_read(cx, &mut piece))?;
         let read = piece.filled().len();
         buf.advance(read);
-        self.left = Some(left - read);
+        self.remaining = Some(remaining - read);
         Poll::Ready(Ok(()))
     }
 }
 
-/// Whether the other side begins with a TLS handshake. The first byte tells, and is not read.
+/// Whether the other side begins with a TLS handshake. This peeks at the first byte without consuming it.
 pub(crate) async fn begins_with_tls(socket: &TcpStream) -> io::Result<bool> {
     let mut first = [0];
     let peeked = socket.peek(&mut first).await?;
@@ -251,9 +251,9 @@ impl AsyncRead for HandshakeSocket {
         cx: &mut Context<'_>,
         buf: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        match self.left {
+        match self.remaining {
             None => self.socket()?.poll_read(cx, buf),
-            Some(left) => self.poll_read_limited(left, cx, buf),
+            Some(remaining) => self.poll_read_limited(remaining, cx, buf),
         }
     }
 }

@@ -26,13 +26,13 @@ use raft_core::{DurableMessage, NodeId, Persist, WithheldMessages, WriteId};
 use crate::{Batch, LogStore, MetadataUpdate, StorageError};
 
 /// A batch with this many bytes of entries is written even if more writes are waiting.
-const BATCH_BYTES_MAX: usize = 4 << 20;
+const MAX_BATCH_BYTES: usize = 4 << 20;
 
 /// How often [`LogStore::settle`] is called.
-const SETTLE_EVERY: Duration = Duration::from_millis(500);
+const SETTLE_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Slower writes are logged. This is the usual minimum election timeout.
-const LONG: Duration = Duration::from_millis(500);
+const SLOW_WRITE: Duration = Duration::from_millis(500);
 
 /// The actor that writes the log. Send it a [`Write`] with `do_send`: if the future of a `send` is dropped, the message
 /// is withdrawn, which must not happen to a vote.
@@ -42,7 +42,7 @@ pub struct LogStorage {
     listener: Box<dyn WriteListener>,
     pending: PendingWrites,
     /// Whether a [`Flush`] is on its way.
-    flush_notified: bool,
+    flush_scheduled: bool,
     settled_at: Instant,
     failed: Option<StorageError>,
     has_own_thread: bool,
@@ -196,7 +196,7 @@ impl LogStorage {
             store: Some(store),
             listener,
             pending: PendingWrites::default(),
-            flush_notified: false,
+            flush_scheduled: false,
             settled_at: Instant::now(),
             failed: None,
             has_own_thread,
@@ -211,7 +211,7 @@ impl LogStorage {
         };
         let began = Instant::now();
         // The timer has to wait for 256 messages, each of which can be a full batch.
-        if began >= self.settled_at + SETTLE_EVERY {
+        if began >= self.settled_at + SETTLE_INTERVAL {
             self.settle();
         }
         if self
@@ -221,7 +221,7 @@ impl LogStorage {
             return;
         }
         let took = began.elapsed();
-        if took >= LONG {
+        if took >= SLOW_WRITE {
             // During the write, the node logs a warning itself, unless this actor runs on the node's thread.
             if self.has_own_thread {
                 tracing::debug!(?took, "a write of the log took long");
@@ -313,7 +313,7 @@ impl Actor for LogStorage {
     type Context = Context<Self>;
 
     fn started(&mut self, ctx: &mut Self::Context) {
-        ctx.run_interval(SETTLE_EVERY, |actor, ctx| {
+        ctx.run_interval(SETTLE_INTERVAL, |actor, ctx| {
             actor.settle();
             actor.end_if_unneeded(ctx);
         });
@@ -350,10 +350,10 @@ impl Handler<Write> for LogStorage {
         for persist in persists {
             self.pending.push(persist);
         }
-        if self.pending.bytes >= BATCH_BYTES_MAX {
+        if self.pending.bytes >= MAX_BATCH_BYTES {
             self.flush(ctx);
-        } else if !self.flush_notified {
-            self.flush_notified = true;
+        } else if !self.flush_scheduled {
+            self.flush_scheduled = true;
             ctx.notify(Flush);
         }
     }
@@ -363,7 +363,7 @@ impl Handler<Flush> for LogStorage {
     type Result = ();
 
     fn handle(&mut self, _: Flush, ctx: &mut Self::Context) {
-        self.flush_notified = false;
+        self.flush_scheduled = false;
         self.flush(ctx);
     }
 }

@@ -24,7 +24,7 @@ const DELETE_RUNS: u8 = 19;
 
 const ITEM_HEADER_LEN: usize = 7;
 /// The most memory that is kept for the next change.
-const KEPT_BYTES: usize = 8 << 20;
+const MAX_KEPT_BYTES: usize = 8 << 20;
 
 /// One step of a change.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -81,7 +81,7 @@ impl Change {
     /// Removes all items.
     pub(crate) fn clear(&mut self) {
         self.bytes.truncate(HEADER_LEN);
-        self.bytes.shrink_to(KEPT_BYTES);
+        self.bytes.shrink_to(MAX_KEPT_BYTES);
     }
 
     pub(crate) fn size_bytes(&self) -> usize {

@@ -37,26 +37,26 @@ const FIRST: u8 = 2;
 const MIDDLE: u8 = 3;
 const LAST: u8 = 4;
 /// The most bytes that are read from `CURRENT`. The name of a list is always shorter.
-const CURRENT_LEN_MAX: u64 = 64;
+const MAX_CURRENT_LEN: u64 = 64;
 
 /// Checks that RocksDB can read the database's list of files.
 ///
 /// # Errors
 /// [`StorageError::Damaged`] with the name of the file, or [`StorageError::Io`] if the file cannot be read.
 pub(crate) fn check(database: &Path) -> Result<(), StorageError> {
-    let (path, _) = current(database)?;
-    match scan_file(&path)?.bad {
+    let (path, _) = current_manifest(database)?;
+    match scan_file(&path)?.invalid_at {
         Some(at) => Err(damaged(path, Damage::NoRecord { at })),
         None => Ok(()),
     }
 }
 
 /// Returns the path and the name of the database's list of files.
-fn current(database: &Path) -> Result<(PathBuf, String), StorageError> {
+fn current_manifest(database: &Path) -> Result<(PathBuf, String), StorageError> {
     let current = database.join("CURRENT");
     let mut text = Vec::new();
     let read = File::open(&current).and_then(|file| {
-        let mut start = file.take(CURRENT_LEN_MAX);
+        let mut start = file.take(MAX_CURRENT_LEN);
         start.read_to_end(&mut text)
     });
     read.map_err(StorageError::io("read", &current))?;
@@ -91,7 +91,7 @@ fn damaged(path: PathBuf, damage: Damage) -> StorageError {
     }
 }
 
-/// A list that contains something other than records.
+/// A MANIFEST with invalid data after its last complete record.
 pub(crate) struct TornManifest {
     manifest: PathBuf,
     name: String,
@@ -102,15 +102,15 @@ pub(crate) struct TornManifest {
 }
 
 impl TornManifest {
-    /// Returns the database's list if it contains something other than records. `links` is a folder that can exist as
+    /// Returns the database's MANIFEST if it contains invalid data. `links` is a folder that can exist as
     /// long as this value.
     ///
     /// # Errors
     /// Those of [`check`], if there is no list that could be truncated.
     pub(crate) fn find(database: &Path, links: PathBuf) -> Result<Option<Self>, StorageError> {
-        let (manifest, name) = current(database)?;
+        let (manifest, name) = current_manifest(database)?;
         let scanned = scan_file(&manifest)?;
-        Ok(scanned.bad.map(|_| Self {
+        Ok(scanned.invalid_at.map(|_| Self {
             manifest,
             name,
             end: scanned.end,
@@ -136,7 +136,7 @@ impl TornManifest {
         Ok(&self.links)
     }
 
-    /// Truncates the list itself, durably.
+    /// Truncates the original MANIFEST, durably.
     pub(crate) fn truncate(&self) -> Result<(), StorageError> {
         let truncate = || {
             let file = OpenOptions::new().write(true).open(&self.manifest)?;
@@ -165,17 +165,17 @@ pub(crate) fn remove(links: &Path) -> io::Result<()> {
     }
 }
 
-/// The result of a scan.
+/// Where the complete records of a MANIFEST end, and where invalid data begins.
 #[derive(Debug, PartialEq)]
 pub(crate) struct ScanResult {
     /// The end of the last record before which all records are complete.
     pub(crate) end: u64,
     /// The position of something after it that is not a record. This does not include a record that merely ends too
     /// early: RocksDB accepts it, and in a folder that is in use, it may just be being written.
-    pub(crate) bad: Option<u64>,
+    pub(crate) invalid_at: Option<u64>,
 }
 
-/// Scans a list, with one block in memory at a time.
+/// Scans a MANIFEST, with one block in memory at a time.
 pub(crate) fn scan(mut file: impl Read) -> io::Result<ScanResult> {
     let mut block = Vec::with_capacity(BLOCK_LEN);
     let (mut begin, mut end) = (0, 0);
@@ -184,10 +184,10 @@ pub(crate) fn scan(mut file: impl Read) -> io::Result<ScanResult> {
         read_block(&mut file, &mut block)?;
         let mut at = 0;
         // If less than a header is left, it is padding, or the start of a header.
-        while let Some((header, behind)) = block[at..].split_at_checked(HEADER_LEN) {
-            let bad = ScanResult {
+        while let Some((header, rest)) = block[at..].split_at_checked(HEADER_LEN) {
+            let invalid_at = ScanResult {
                 end,
-                bad: Some(begin + at as u64),
+                invalid_at: Some(begin + at as u64),
             };
             let len = usize::from(u16::from_le_bytes([header[4], header[5]]));
             let kind = header[6];
@@ -204,23 +204,29 @@ pub(crate) fn scan(mut file: impl Read) -> io::Result<ScanResult> {
                     unwritten = zeros(&block);
                 }
                 return Ok(if unwritten {
-                    ScanResult { end, bad: None }
+                    ScanResult {
+                        end,
+                        invalid_at: None,
+                    }
                 } else {
-                    bad
+                    invalid_at
                 });
             }
-            let Some(data) = behind.get(..len) else {
+            let Some(data) = rest.get(..len) else {
                 // Records never extend beyond their block.
                 let short = at + HEADER_LEN + len <= BLOCK_LEN;
                 return Ok(if short {
-                    ScanResult { end, bad: None }
+                    ScanResult {
+                        end,
+                        invalid_at: None,
+                    }
                 } else {
-                    bad
+                    invalid_at
                 });
             };
             let sum = u32::from_le_bytes([header[0], header[1], header[2], header[3]]);
             if sum != checksum(kind, data) {
-                return Ok(bad);
+                return Ok(invalid_at);
             }
             at += HEADER_LEN + len;
             in_parts = kind == FIRST || kind == MIDDLE;
@@ -229,7 +235,10 @@ pub(crate) fn scan(mut file: impl Read) -> io::Result<ScanResult> {
             }
         }
         if block.len() < BLOCK_LEN {
-            return Ok(ScanResult { end, bad: None });
+            return Ok(ScanResult {
+                end,
+                invalid_at: None,
+            });
         }
         begin += BLOCK_LEN as u64;
     }
@@ -242,7 +251,8 @@ fn read_block(file: &mut impl Read, block: &mut Vec<u8>) -> io::Result<()> {
     next.read_to_end(block).map(drop)
 }
 
-/// RocksDB modifies checksums before it stores them, so that data that contains checksums is not a special case.
+/// Returns the masked checksum of a record. RocksDB masks stored checksums, because a CRC of data that contains CRCs is
+/// weak.
 pub(crate) fn checksum(kind: u8, data: &[u8]) -> u32 {
     let sum = crc32c::crc32c_append(crc32c::crc32c(&[kind]), data);
     sum.rotate_right(15).wrapping_add(0xa282_ead8)
@@ -262,8 +272,8 @@ mod tests {
 
     /// Returns the end of the complete records in `list`, and the position of anything else.
     fn scanned(list: &[u8]) -> (usize, Option<usize>) {
-        let ScanResult { end, bad } = scan(list).unwrap();
-        (end as usize, bad.map(|at| at as usize))
+        let ScanResult { end, invalid_at } = scan(list).unwrap();
+        (end as usize, invalid_at.map(|at| at as usize))
     }
 
     #[test]
@@ -278,10 +288,13 @@ mod tests {
         for hole in first..list.len() {
             let mut torn = list.clone();
             torn[hole] ^= 0xff;
-            let (end, bad) = scanned(&torn);
+            let (end, invalid_at) = scanned(&torn);
             assert_eq!(end, first, "byte {hole}");
             // With one of the two bytes of the length, the record still fits into its block, but not into the file.
-            assert!(bad == Some(first) || hole == first + 4, "byte {hole}");
+            assert!(
+                invalid_at == Some(first) || hole == first + 4,
+                "byte {hole}"
+            );
         }
         // Space that was never written, of any length.
         list.truncate(first);

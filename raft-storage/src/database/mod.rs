@@ -63,7 +63,7 @@ impl StoreKind {
                 let current = database.join("CURRENT");
                 exists(&current).map_err(StorageError::io("access", &current))
             }
-            Self::Segments => segments::exist_in(&database),
+            Self::Segments => segments::has_segments(&database),
         }
     }
 }
@@ -110,7 +110,7 @@ pub(crate) enum LogPart<'v> {
 /// The result of a write.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Written {
-    /// The frame that the mark file claims from now on. It is zero for RocksDB.
+    /// The frame that was written, which the mark file records next. It is zero for RocksDB.
     pub(crate) frame: FrameId,
     /// Whether [`Database::maintain`] has work to do.
     pub(crate) needs_maintenance: bool,
@@ -137,7 +137,8 @@ pub(crate) trait Database: Send + Sync {
     /// Makes new segments smaller than usual, for tests.
     fn limit_segments(&mut self, _max_bytes: u64) {}
 
-    /// Makes durable what was found, and removes what an interrupted write has left. The folder must be locked.
+    /// Syncs the data that was read when the database was opened, and removes the remains of an interrupted write. The
+    /// folder must be locked.
     fn into_writable(self: Box<Self>) -> Result<Box<dyn Database>, StorageError>;
 
     /// Writes all of the change or nothing, and returns when it is synced. After an error, it must not be called again.
@@ -150,8 +151,8 @@ pub(crate) trait Database: Send + Sync {
     /// were hidden before, and after a crash, the next call frees them.
     fn drop_before(&self, first: LogIndex) -> Result<(), StorageError>;
 
-    /// Does work for which no write waits, until `goes_on` returns false. Returns when it should be called again.
-    fn maintain(&self, goes_on: &dyn Fn() -> bool) -> Result<Duration, StorageError>;
+    /// Does background work, until `should_continue` returns false. Returns when it should be called again.
+    fn maintain(&self, should_continue: &dyn Fn() -> bool) -> Result<Duration, StorageError>;
 }
 
 impl dyn Database + '_ {
@@ -167,19 +168,22 @@ impl dyn Database + '_ {
         through: LogIndex,
         mut each: impl FnMut(Run, &[u8]) -> Result<bool, StorageError>,
     ) -> Result<(), StorageError> {
-        let mut goes_on = Ok(true);
+        let mut should_continue = Ok(true);
         self.scan(from, through, &mut |part| {
-            goes_on = match part {
+            should_continue = match part {
                 LogPart::Run(run, value) => each(run, value),
                 LogPart::Damaged(cause) | LogPart::Unreadable { cause, .. } => Err(cause),
             };
-            matches!(goes_on, Ok(true))
+            matches!(should_continue, Ok(true))
         });
-        goes_on.map(drop)
+        should_continue.map(drop)
     }
 
     /// Returns the run that contains the entry at `index`, and its value.
-    pub(crate) fn run_with(&self, index: LogIndex) -> Result<Option<(Run, Bytes)>, StorageError> {
+    pub(crate) fn run_containing(
+        &self,
+        index: LogIndex,
+    ) -> Result<Option<(Run, Bytes)>, StorageError> {
         let mut found = None;
         self.runs(index, index, |run, value| {
             found = Some((run, Bytes::copy_from_slice(value)));
@@ -194,16 +198,17 @@ impl dyn Database + '_ {
     }
 }
 
-/// For what a database is opened.
+/// The reason for opening a database, which determines the access mode.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Purpose {
-    /// To write it. It is created if it is missing or incomplete.
+    /// For writing. The database is created if it is missing or incomplete.
     Create,
-    /// To write it.
+    /// For writing an existing database.
     Start,
-    /// To read it. No node uses it.
+    /// For reading, while no node uses the database.
     Read,
-    /// To read it while a node may write it. All files are opened at once, so that the node can delete them.
+    /// For reading, while a node may write to the database. All files are opened at once, so that the node can delete
+    /// them.
     ReadInUse,
 }
 

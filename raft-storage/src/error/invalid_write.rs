@@ -82,7 +82,7 @@ pub enum InvalidWrite {
     /// The store already has as many cursors as it can store.
     #[error("there are already {max} cursors, which is the limit")]
     TooManyCursors {
-        /// The limit.
+        /// The most cursors that a store can have.
         max: usize,
     },
 }

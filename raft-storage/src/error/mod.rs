@@ -17,7 +17,7 @@ pub use invalid_write::InvalidWrite;
 pub use open::{DurableState, OpenError};
 
 /// What to do if a folder has lost data. With its old id, the node could vote a second time.
-const ANEW: &str = "if this folder was copied or moved, copy it again completely; otherwise, move it away and `join` the cluster \
+const REJOIN_ADVICE: &str = "if this folder was copied or moved, copy it again completely; otherwise, move it away and `join` the cluster \
                     again from the same address";
 
 /// The error of another library that caused an error. It is shared, so that errors can be cloned.
@@ -50,7 +50,7 @@ pub enum StorageError {
         cause: Cause,
     },
     /// A stored value is damaged or missing.
-    #[error("{}: {item} {damage}; {ANEW}", path.display())]
+    #[error("{}: {item} {damage}; {REJOIN_ADVICE}", path.display())]
     Damaged {
         /// The folder of the database, or the file.
         path: PathBuf,

@@ -8,7 +8,7 @@ use std::{
 
 use raft_core::{HardState, Incarnation, LogId, NodeId, Term};
 
-use super::{ANEW, StorageError};
+use super::{REJOIN_ADVICE, StorageError};
 
 /// Why a data folder or a [`MemoryDisk`](crate::MemoryDisk) cannot be opened. The text says what to do.
 ///
@@ -50,7 +50,7 @@ pub enum OpenError {
     /// The disk has lost synced data: the database contains less than the mark file says.
     #[error(
         "data folder {} has lost synced data: its mark file records {marked}, but its database contains only {found}. With \
-         this folder, the node could vote twice or lose acknowledged entries: {ANEW}", dir.display()
+         this folder, the node could vote twice or lose acknowledged entries: {REJOIN_ADVICE}", dir.display()
     )]
     LogLost {
         /// The path that was given as the data folder.
@@ -63,7 +63,7 @@ pub enum OpenError {
     },
     /// The mark file and the database contain votes for different nodes in the same term.
     #[error("data folder {} contradicts itself: in term {term}, its mark file records a vote for node {marked}, but its \
-             database a vote for node {found}; {ANEW}",
+             database a vote for node {found}; {REJOIN_ADVICE}",
             dir.display())]
     VotesConflict {
         /// The path that was given as the data folder.
@@ -76,19 +76,19 @@ pub enum OpenError {
         found: NodeId,
     },
     /// There is a database but no mark file, so the node cannot check whether the database is complete.
-    #[error("{} is missing: without this file, the node cannot check whether its database is complete; {ANEW}", mark.display())]
+    #[error("{} is missing: without this file, the node cannot check whether its database is complete; {REJOIN_ADVICE}", mark.display())]
     MarkMissing {
         /// The path of the missing file.
         mark: PathBuf,
     },
     /// The mark file holds two copies of its record, and both are damaged. A power failure alone damages at most one.
-    #[error("{} is damaged in both halves, which a power loss alone cannot cause; {ANEW}", mark.display())]
+    #[error("{} is damaged in both halves, which a power loss alone cannot cause; {REJOIN_ADVICE}", mark.display())]
     MarkDamaged {
         /// The path of the file.
         mark: PathBuf,
     },
     /// The database is missing, although the mark file shows that it has been used.
-    #[error("data folder {} has lost its database: its mark file records {marked}; {ANEW}", dir.display())]
+    #[error("data folder {} has lost its database: its mark file records {marked}; {REJOIN_ADVICE}", dir.display())]
     DatabaseMissing {
         /// The path that was given as the data folder.
         dir: PathBuf,
@@ -97,7 +97,7 @@ pub enum OpenError {
     },
     /// The mark file and the database come from different data folders.
     #[error("data folder {} contains files of two data folders: its mark file has incarnation {marked}, its database \
-             {found}; {ANEW}", dir.display())]
+             {found}; {REJOIN_ADVICE}", dir.display())]
     Mixed {
         /// The path that was given as the data folder.
         dir: PathBuf,
@@ -134,13 +134,13 @@ pub enum OpenError {
         dir: PathBuf,
     },
     /// The file of the latest snapshot is missing. Without it, the log is incomplete.
-    #[error("{} is missing: the log starts after this snapshot and is incomplete without it; {ANEW}", file.display())]
+    #[error("{} is missing: the log starts after this snapshot and is incomplete without it; {REJOIN_ADVICE}", file.display())]
     SnapshotMissing {
         /// The path of the missing file.
         file: PathBuf,
     },
     /// A stored value is damaged. The folder was not changed.
-    #[error("data folder {} cannot be used, and was left unchanged: {cause}{}", dir.display(), mending(cause))]
+    #[error("data folder {} cannot be used, and was left unchanged: {cause}{}", dir.display(), repair_advice(cause))]
     Damaged {
         /// The path that was given as the data folder.
         dir: PathBuf,
@@ -189,11 +189,11 @@ pub enum OpenError {
     Storage(#[from] StorageError),
 }
 
-/// What to do about damage, unless the text of the cause says it.
-fn mending(cause: &StorageError) -> String {
+/// Returns advice on repairing damage, or an empty string if the message of `cause` already contains it.
+fn repair_advice(cause: &StorageError) -> String {
     match cause {
         StorageError::Damaged { .. } => String::new(),
-        _ => format!("; {ANEW}"),
+        _ => format!("; {REJOIN_ADVICE}"),
     }
 }
 

@@ -37,16 +37,16 @@ pub(crate) fn remove_file(path: &Path) -> Result<(), StorageError> {
 ///
 /// It detects that a file was deleted or replaced while the store is open. Writes to an open file succeed even then,
 /// but the next start would not find them.
-pub(crate) struct KnownFile(PathBuf, (u64, u64));
+pub(crate) struct WatchedFile(PathBuf, (u64, u64));
 
-impl KnownFile {
+impl WatchedFile {
     pub(crate) fn new(path: &Path) -> Result<Self, StorageError> {
         let found = fs::metadata(path).map_err(StorageError::io("access", path))?;
         let path = path::absolute(path).map_err(StorageError::io("access", path))?;
         Ok(Self(path, (found.dev(), found.ino())))
     }
 
-    /// Fails if the path no longer leads to the same file. Other errors, such as a lack of memory, show no loss.
+    /// Fails if the path no longer leads to the same file. Other errors, such as a lack of memory, are ignored.
     pub(crate) fn check(&self) -> Result<(), StorageError> {
         let is_gone = match fs::metadata(&self.0) {
             Ok(found) => (found.dev(), found.ino()) != self.1,

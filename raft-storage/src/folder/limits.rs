@@ -16,10 +16,10 @@ use crate::{OpenError, lock::lock};
 
 /// The number of open files that a node needs: about 30 for its database, 15 for its threads, and up to 6 for each
 /// peer.
-pub(crate) const FILES_MIN: usize = 64;
+pub(crate) const MIN_FILES: usize = 64;
 /// The number of threads that a node needs: its own, those of its storage and its state machine, and those of its
 /// database.
-pub(crate) const THREADS_MIN: usize = 12;
+pub(crate) const MIN_THREADS: usize = 12;
 
 /// Checks whether the limits allow a node to start with the folder `dir`.
 ///
@@ -27,18 +27,18 @@ pub(crate) const THREADS_MIN: usize = 12;
 /// [`OpenError::TooFewFiles`] and [`OpenError::TooFewThreads`].
 pub(crate) fn check(dir: &Path) -> Result<(), OpenError> {
     let free = free_files(dir);
-    if free < FILES_MIN {
+    if free < MIN_FILES {
         return Err(OpenError::TooFewFiles {
             limit: files_limit(),
             free: free as u64,
-            needed: FILES_MIN as u64,
+            needed: MIN_FILES as u64,
         });
     }
     let free = free_threads();
-    if free < THREADS_MIN {
+    if free < MIN_THREADS {
         return Err(OpenError::TooFewThreads {
             free: free as u64,
-            needed: THREADS_MIN as u64,
+            needed: MIN_THREADS as u64,
         });
     }
     Ok(())
@@ -47,7 +47,7 @@ pub(crate) fn check(dir: &Path) -> Result<(), OpenError> {
 /// Returns how many more files can be opened, but at most as many as a node needs.
 fn free_files(dir: &Path) -> usize {
     let more = std::iter::from_fn(|| File::open(dir).ok());
-    more.take(FILES_MIN).collect::<Vec<_>>().len()
+    more.take(MIN_FILES).collect::<Vec<_>>().len()
 }
 
 /// Returns how many more threads can be started, but at most as many as a node needs.
@@ -57,7 +57,7 @@ fn free_threads() -> usize {
         let closed = gate.lock();
         let wait = || drop(lock(&gate));
         let start = || Builder::new().spawn_scoped(scope, wait).ok();
-        let started = std::iter::from_fn(start).take(THREADS_MIN).count();
+        let started = std::iter::from_fn(start).take(MIN_THREADS).count();
         drop(closed);
         started
     })

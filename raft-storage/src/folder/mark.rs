@@ -13,7 +13,7 @@
 //!   folder is created, it is written here first. If the folder gets its owner later, the database is written first,
 //!   and the next start completes a mark without an owner.
 //! - Changes of the term, the vote and the number of starts are synced at once. The position is only written, so it
-//!   survives the end of the process but not a power failure. It is synced after [`SYNC_EVERY`], when the store is
+//!   survives the end of the process but not a power failure. It is synced after [`SYNC_INTERVAL`], when the store is
 //!   closed, and after the first frame of a segment, so that the loss of the newest segment is always noticed.
 //! - The mark of a RocksDB folder has version 1, so that older programs can open it. All others have version 3.
 //! - Between two syncs, only one slot is written, and never the one that was synced last. So a power failure damages at
@@ -42,15 +42,15 @@ use crate::{
 
 /// How long a written position waits for its sync at most, if [`Mark::settle`] is called as often. This is half of the
 /// documented second.
-pub(crate) const SYNC_EVERY: Duration = Duration::from_millis(500);
+pub(crate) const SYNC_INTERVAL: Duration = Duration::from_millis(500);
 
 /// The name of the file within the data folder.
 pub(crate) const FILE: &str = "mark";
 /// The name of the file while it is being created.
-pub(crate) const FILE_NEW: &str = "mark.new";
+pub(crate) const NEW_FILE: &str = "mark.new";
 
 pub(crate) const SLOT_LEN: usize = 512;
-const SLOT_AT: [u64; 2] = [0, 4096];
+const SLOT_OFFSETS: [u64; 2] = [0, 4096];
 const FILE_LEN: u64 = 8192;
 pub(crate) const MAGIC: &[u8] = b"raftmark";
 
@@ -97,8 +97,8 @@ pub(crate) struct Mark {
     path: PathBuf,
     record: MarkRecord,
     sequence: u64,
-    /// The slot that was not synced last.
-    scratch: usize,
+    /// The slot that the next write overwrites. The other slot was synced last.
+    writable_slot: usize,
     unsynced_since: Option<Instant>,
     /// The segment of the frame that was claimed at the last sync.
     synced_segment: u64,
@@ -107,7 +107,7 @@ pub(crate) struct Mark {
 impl Mark {
     /// Creates the mark file of a new folder, durably and as a whole.
     pub(crate) fn create(dir: &Path, record: MarkRecord) -> Result<Self, StorageError> {
-        let (path, path_new) = (dir.join(FILE), dir.join(FILE_NEW));
+        let (path, path_new) = (dir.join(FILE), dir.join(NEW_FILE));
         let file = private_file().read(true).truncate(true).open(&path_new);
         let file = file.map_err(StorageError::io("create", &path_new))?;
         let mut mark = Self {
@@ -115,7 +115,7 @@ impl Mark {
             path: path_new.clone(),
             record,
             sequence: 0,
-            scratch: 0,
+            writable_slot: 0,
             unsynced_since: None,
             synced_segment: 0,
         };
@@ -138,7 +138,7 @@ impl Mark {
             Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
             Err(error) => return Err(StorageError::io("open", &path)(error).into()),
         };
-        let (sequence, record, slot) = newest(&file, &path)?;
+        let (sequence, record, slot) = newest_slot(&file, &path)?;
         // The current slot may only be in the page cache, if the process that wrote it has ended. It has to be synced
         // before the other one is written.
         file.sync_data().map_err(StorageError::io("sync", &path))?;
@@ -147,7 +147,7 @@ impl Mark {
             path,
             record,
             sequence,
-            scratch: 1 - slot,
+            writable_slot: 1 - slot,
             synced_segment: record.frame.segment,
             unsynced_since: None,
         }))
@@ -157,7 +157,7 @@ impl Mark {
     pub(crate) fn read(dir: &Path) -> Result<Option<MarkRecord>, OpenError> {
         let path = dir.join(FILE);
         match File::open(&path) {
-            Ok(file) => Ok(Some(newest(&file, &path)?.1)),
+            Ok(file) => Ok(Some(newest_slot(&file, &path)?.1)),
             Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
             Err(error) => Err(StorageError::io("open", &path)(error).into()),
         }
@@ -168,7 +168,7 @@ impl Mark {
         let path = dir.join(FILE);
         let file = File::open(&path).map_err(StorageError::io("open", &path))?;
         let slot = |at| read_slot(&file, at).map_err(StorageError::io("read", &path));
-        Ok([slot(SLOT_AT[0])?.err(), slot(SLOT_AT[1])?.err()])
+        Ok([slot(SLOT_OFFSETS[0])?.err(), slot(SLOT_OFFSETS[1])?.err()])
     }
 
     /// Returns the content of the mark file.
@@ -238,14 +238,14 @@ impl Mark {
     fn write_and_sync_later(&mut self) -> Result<(), StorageError> {
         self.write()?;
         let since = self.unsynced_since.get_or_insert_with(Instant::now);
-        if since.elapsed() >= SYNC_EVERY || self.record.frame.segment != self.synced_segment {
+        if since.elapsed() >= SYNC_INTERVAL || self.record.frame.segment != self.synced_segment {
             self.sync()?;
         }
         Ok(())
     }
 
     fn sync_both(&mut self) -> Result<(), StorageError> {
-        for _ in SLOT_AT {
+        for _ in SLOT_OFFSETS {
             self.write()?;
             self.sync()?;
         }
@@ -256,7 +256,7 @@ impl Mark {
         self.sequence += 1;
         let slot = encode(self.sequence, &self.record);
         self.file
-            .write_all_at(&slot, SLOT_AT[self.scratch])
+            .write_all_at(&slot, SLOT_OFFSETS[self.writable_slot])
             .map_err(StorageError::io("write", &self.path))
     }
 
@@ -264,7 +264,7 @@ impl Mark {
         self.file
             .sync_data()
             .map_err(StorageError::io("sync", &self.path))?;
-        self.scratch = 1 - self.scratch;
+        self.writable_slot = 1 - self.writable_slot;
         (self.unsynced_since, self.synced_segment) = (None, self.record.frame.segment);
         Ok(())
     }
@@ -297,9 +297,9 @@ fields!(DurableState {
 fields!(FrameId { segment, number });
 
 /// Returns the current slot: its sequence number, its content, and which of the two it is.
-fn newest(file: &File, path: &Path) -> Result<(u64, MarkRecord, usize), OpenError> {
+fn newest_slot(file: &File, path: &Path) -> Result<(u64, MarkRecord, usize), OpenError> {
     let mut best: Option<(u64, MarkRecord, usize)> = None;
-    for (slot, at) in SLOT_AT.into_iter().enumerate() {
+    for (slot, at) in SLOT_OFFSETS.into_iter().enumerate() {
         match read_slot(file, at).map_err(StorageError::io("read", path))? {
             Ok((sequence, record)) => {
                 if best.is_none_or(|(other, ..)| other < sequence) {

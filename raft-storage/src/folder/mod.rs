@@ -37,8 +37,8 @@ use crate::{
 const LOCK: &str = "lock";
 /// A process that only checks whether the folder is in use holds the lock for a moment, so taking the lock is tried
 /// several times.
-const LOCK_TRIES: usize = 5;
-const LOCK_WAIT: Duration = Duration::from_millis(20);
+const MAX_LOCK_ATTEMPTS: usize = 5;
+const LOCK_RETRY_DELAY: Duration = Duration::from_millis(20);
 /// The name of the database's folder within the data folder.
 pub(crate) const DATABASE: &str = "db";
 
@@ -57,15 +57,15 @@ impl Folder {
         if dir.as_os_str().is_empty() {
             return Err(OpenError::EmptyPath);
         }
-        make(dir)?;
+        create_durably(dir)?;
         check_no_unrelated_file(dir)?;
         let path = dir.join(LOCK);
         let lock = files::private_file().open(&path);
         let lock = lock.map_err(StorageError::io("open", &path))?;
         let mut locked = try_lock(&lock);
-        for _ in 1..LOCK_TRIES {
+        for _ in 1..MAX_LOCK_ATTEMPTS {
             if locked == Err(rustix::io::Errno::WOULDBLOCK) {
-                thread::sleep(LOCK_WAIT);
+                thread::sleep(LOCK_RETRY_DELAY);
                 locked = try_lock(&lock);
             }
         }
@@ -120,16 +120,16 @@ impl Folder {
 
     /// Removes the access of other users to a data folder that was copied, unpacked or mounted with other permissions.
     pub(crate) fn keep_private(&self) -> Result<(), StorageError> {
-        match take_access(&self.dir)? {
+        match restrict_access(&self.dir)? {
             Access::None => {}
-            Access::Taken(mode) => {
+            Access::Removed(mode) => {
                 let dir = self.dir.display();
                 tracing::info!(
                     "other users had access to data folder {dir}: changed its mode from {mode:o} to 700"
                 );
             }
             // An earlier version has given the database the permissions of the parent folder.
-            Access::Stays(_) => drop(take_access(&self.database())?),
+            Access::Unchanged(_) => drop(restrict_access(&self.database())?),
         }
         Ok(())
     }
@@ -140,7 +140,7 @@ impl Folder {
     /// `fsGroup`. It cannot change the mode of such a folder. In this case, the folder is used as it is, and a warning
     /// is logged. The files in it are private nevertheless: see [`make_database`](Self::make_database).
     pub(crate) fn make_private(&self) -> Result<(), StorageError> {
-        if let Access::Stays(mode) = take_access(&self.dir)?
+        if let Access::Unchanged(mode) = restrict_access(&self.dir)?
             && mode & 0o022 != 0
         {
             let who = match mode & 0o002 {
@@ -169,13 +169,13 @@ enum Access {
     /// Other users had no access.
     None,
     /// Other users had access, which was removed.
-    Taken(u32),
+    Removed(u32),
     /// Other users have access. Only the owner of the folder can change this, or the file system does not support
     /// modes.
-    Stays(u32),
+    Unchanged(u32),
 }
 
-fn take_access(dir: &Path) -> Result<Access, StorageError> {
+fn restrict_access(dir: &Path) -> Result<Access, StorageError> {
     let mode = match fs::metadata(dir) {
         Ok(metadata) => metadata.permissions().mode() & 0o7777,
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(Access::None),
@@ -185,14 +185,14 @@ fn take_access(dir: &Path) -> Result<Access, StorageError> {
         return Ok(Access::None);
     }
     match fs::set_permissions(dir, Permissions::from_mode(0o700)) {
-        Ok(()) => Ok(Access::Taken(mode)),
+        Ok(()) => Ok(Access::Removed(mode)),
         Err(error)
             if matches!(
                 error.kind(),
                 ErrorKind::PermissionDenied | ErrorKind::Unsupported
             ) =>
         {
-            Ok(Access::Stays(mode))
+            Ok(Access::Unchanged(mode))
         }
         Err(error) => Err(StorageError::io("restrict access to", dir)(error)),
     }
@@ -313,12 +313,12 @@ fn lock_owner(lock: &File) -> Option<u32> {
 }
 
 /// Creates the folder and its missing parents. Each of them is synced before anything is created in it.
-fn make(dir: &Path) -> Result<(), StorageError> {
+fn create_durably(dir: &Path) -> Result<(), StorageError> {
     if dir.is_dir() {
-        return sync_above(dir);
+        return sync_parent(dir);
     }
     if let Some(parent) = parent(dir) {
-        make(parent)?;
+        create_durably(parent)?;
     }
     make_private_folder(dir).map_err(StorageError::io("create", dir))?;
     sync_folder(parent(dir).unwrap_or(Path::new("/")))
@@ -330,7 +330,7 @@ fn make(dir: &Path) -> Result<(), StorageError> {
 /// If this process cannot read the parent folder, it has not created anything in it. The same applies if the parent
 /// folder cannot be synced, as on a read-only file system (squashfs, erofs) on which the data folder is the root of a
 /// volume.
-fn sync_above(dir: &Path) -> Result<(), StorageError> {
+fn sync_parent(dir: &Path) -> Result<(), StorageError> {
     let above = parent(dir).unwrap_or(Path::new("/"));
     let synced = match File::open(above) {
         Err(error) if error.kind() == ErrorKind::PermissionDenied => return Ok(()),
@@ -378,18 +378,18 @@ pub(crate) fn check_no_unrelated_file(dir: &Path) -> Result<(), OpenError> {
 
 /// Returns a file which shows that the folder has another purpose, or `None` if the folder is empty or a data folder.
 fn unrelated_file(dir: &Path) -> io::Result<Option<String>> {
-    let mut strange = None;
+    let mut unrelated = None;
     for file in fs::read_dir(dir)? {
         let name = file?.file_name().to_string_lossy().into_owned();
-        if [LOCK, DATABASE, mark::FILE, mark::FILE_NEW].contains(&name.as_str()) {
+        if [LOCK, DATABASE, mark::FILE, mark::NEW_FILE].contains(&name.as_str()) {
             return Ok(None);
         }
         // The root folder of a file system contains this even if it is empty.
         if name != "lost+found" {
-            strange.get_or_insert(name);
+            unrelated.get_or_insert(name);
         }
     }
-    Ok(strange)
+    Ok(unrelated)
 }
 
 #[cfg(test)]

@@ -139,7 +139,7 @@ pub(crate) struct SnapshotPointer {
 }
 
 impl SnapshotPointer {
-    pub(crate) fn named(&self) -> SnapshotFileId {
+    pub(crate) fn file_id(&self) -> SnapshotFileId {
         SnapshotFileId {
             last: self.meta.last,
             id: self.id,

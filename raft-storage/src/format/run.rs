@@ -36,12 +36,12 @@ use crate::{Damage, VERSION_SWITCH};
 /// The group in all keys. There is only one at the moment.
 pub(crate) const GROUP: u64 = 0;
 /// The maximum number of entries in a run.
-const ENTRIES_MAX: usize = 64;
+const MAX_RUN_ENTRIES: usize = 64;
 /// The maximum size of the data in a run, unless it has only one entry.
-const BYTES_MAX: usize = 64 << 10;
+const MAX_RUN_BYTES: usize = 64 << 10;
 
-const COUNT_AT: usize = 16;
-const TABLE_AT: usize = 20;
+const COUNT_OFFSET: usize = 16;
+const TABLE_OFFSET: usize = 20;
 const ROW_LEN: usize = 5;
 
 /// Returns the key of the run that starts with the entry `first`.
@@ -90,12 +90,12 @@ pub(crate) fn split<'e>(
     entries: impl Iterator<Item = &'e Entry>,
     mut each: impl FnMut(&[&'e Entry]),
 ) {
-    let mut run: Vec<&Entry> = Vec::with_capacity(ENTRIES_MAX);
+    let mut run: Vec<&Entry> = Vec::with_capacity(MAX_RUN_ENTRIES);
     let mut bytes = 0;
     for entry in entries {
         let full = run.first().is_some_and(|first| {
-            run.len() == ENTRIES_MAX
-                || bytes + entry.data.len() > BYTES_MAX
+            run.len() == MAX_RUN_ENTRIES
+                || bytes + entry.data.len() > MAX_RUN_BYTES
                 || first.id.term != entry.id.term
         });
         if full {
@@ -118,10 +118,10 @@ pub(crate) fn encode(before: Term, run: &[&Entry], out: &mut Vec<u8>) {
     checksummed::begin_as(if has_switch { VERSION_2 } else { VERSION_1 }, out);
     out.extend_from_slice(&first.term.0.to_be_bytes());
     out.extend_from_slice(&before.0.to_be_bytes());
-    out.extend_from_slice(&small(run.len()));
+    out.extend_from_slice(&length_bytes(run.len()));
     for entry in run {
         out.push(entry.kind as u8);
-        out.extend_from_slice(&small(entry.data.len()));
+        out.extend_from_slice(&length_bytes(entry.data.len()));
     }
     for entry in run {
         out.extend_from_slice(&entry.data);
@@ -133,7 +133,7 @@ fn is_switch(entry: &Entry) -> bool {
     entry.kind == EntryKind::Command && entry.data.first() == Some(&VERSION_SWITCH)
 }
 
-fn small(length: usize) -> [u8; 4] {
+fn length_bytes(length: usize) -> [u8; 4] {
     let length = u32::try_from(length).expect("no entry has 4 GiB");
     length.to_be_bytes()
 }
@@ -143,9 +143,9 @@ pub(crate) fn header(first: LogIndex, value: &[u8]) -> Result<Run, Damage> {
     let input = &mut checksummed::open_up_to(VERSION_2, &key(first), value)?;
     let first = LogId::new(read(input)?, first);
     let (term_before, count): (Term, u32) = (read(input)?, read(input)?);
-    let behind = first.index.0.checked_add(u64::from(count));
-    // The highest indexes are not valid, either.
-    if count == 0 || behind.is_none_or(|behind| behind - 1 > LogIndex::LIMIT.0) {
+    let end = first.index.0.checked_add(u64::from(count));
+    // Indexes above `LogIndex::LIMIT` are invalid, too.
+    if count == 0 || end.is_none_or(|end| end - 1 > LogIndex::LIMIT.0) {
         return Err(Damage::Length);
     }
     Ok(Run {
@@ -158,7 +158,7 @@ pub(crate) fn header(first: LogIndex, value: &[u8]) -> Result<Run, Damage> {
 /// Returns the index of the last entry of a run, without checking the value. If it is damaged, this is any valid index
 /// from `first` on.
 pub(crate) fn unchecked_last(first: LogIndex, value: &[u8]) -> LogIndex {
-    let count = u32::read(&mut value.get(HEADER_LEN + COUNT_AT..).unwrap_or_default());
+    let count = u32::read(&mut value.get(HEADER_LEN + COUNT_OFFSET..).unwrap_or_default());
     let others = count.map_or(0, |count| count.saturating_sub(1));
     LogIndex(first.0.saturating_add(others.into())).min(LogIndex::LIMIT)
 }
@@ -170,7 +170,7 @@ pub(crate) fn decode(
     from: LogIndex,
     mut each: impl FnMut(Entry) -> bool,
 ) -> Result<(), Damage> {
-    rows(run, value, |index, kind, data| {
+    for_each_row(run, value, |index, kind, data| {
         if index < from {
             return Ok(true);
         }
@@ -183,7 +183,7 @@ pub(crate) fn decode(
 /// Returns the data of the configurations in a run, with their indexes.
 pub(crate) fn configurations(run: Run, value: &[u8]) -> Result<Vec<(LogIndex, &[u8])>, Damage> {
     let mut found = Vec::new();
-    rows(run, value, |index, kind, data| {
+    for_each_row(run, value, |index, kind, data| {
         if kind == EntryKind::Configuration as u8 {
             found.push((index, &value[data]));
         }
@@ -193,12 +193,12 @@ pub(crate) fn configurations(run: Run, value: &[u8]) -> Result<Vec<(LogIndex, &[
 }
 
 /// Calls `each` with the kind of each entry and the position of its data, until it returns false.
-fn rows(
+fn for_each_row(
     run: Run,
     value: &[u8],
     mut each: impl FnMut(LogIndex, u8, Range<usize>) -> Result<bool, Damage>,
 ) -> Result<(), Damage> {
-    let table_at = HEADER_LEN + TABLE_AT;
+    let table_at = HEADER_LEN + TABLE_OFFSET;
     let mut data_at = table_at + run.count as usize * ROW_LEN;
     let table = &mut value.get(table_at..data_at).ok_or(Damage::Length)?;
     for index in (run.first.index.0..).take(run.count as usize).map(LogIndex) {

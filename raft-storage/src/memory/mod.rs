@@ -24,7 +24,7 @@ use snapshots::MemorySnapshot;
 use store::MemoryStore;
 
 /// The path of the disk in errors.
-const PLACE: &str = "memory";
+const DISPLAY_PATH: &str = "memory";
 
 /// A disk in memory, for tests. A node uses it instead of a data folder.
 ///
@@ -32,11 +32,11 @@ const PLACE: &str = "memory";
 /// data.
 #[derive(Clone, Default)]
 pub struct MemoryDisk {
-    shared: Arc<Shared>,
+    shared: Arc<SharedDisk>,
 }
 
 #[derive(Default)]
-struct Shared {
+struct SharedDisk {
     disk: Mutex<Disk>,
     /// Notified when `held`, `waiting` or `crashes` change.
     changed: Condvar,
@@ -54,7 +54,7 @@ struct Disk {
     syncs: u64,
     held: bool,
     waiting: bool,
-    fail_in: Option<u64>,
+    writes_until_failure: Option<u64>,
 }
 
 impl MemoryDisk {
@@ -83,13 +83,15 @@ impl MemoryDisk {
     pub fn open(&self, node: Option<NodeId>) -> Result<OpenedStore, OpenError> {
         let disk = &mut *self.shared.lock();
         if disk.in_use {
-            return Err(OpenError::Locked { dir: PLACE.into() });
+            return Err(OpenError::Locked {
+                dir: DISPLAY_PATH.into(),
+            });
         }
-        disk.state.path = PLACE.into();
+        disk.state.path = DISPLAY_PATH.into();
         disk.state.start(node)?;
         disk.in_use = true;
-        let named = disk.state.snapshot.as_ref().map(|meta| meta.last);
-        disk.snapshots.retain(|last, _| Some(*last) == named);
+        let current = disk.state.snapshot.as_ref().map(|meta| meta.last);
+        disk.snapshots.retain(|last, _| Some(*last) == current);
         let store = MemoryStore::new(self.shared.clone(), disk.crashes);
         let mut opened = disk.state.opened(store);
         opened.recovered.tail = disk.log.iter().cloned().collect();
@@ -103,7 +105,7 @@ impl MemoryDisk {
         disk.crashes += 1;
         disk.in_use = false;
         disk.held = false;
-        disk.fail_in = None;
+        disk.writes_until_failure = None;
         self.shared.changed.notify_all();
     }
 
@@ -137,7 +139,7 @@ impl MemoryDisk {
     /// Makes the `nth` write from now fail, which also makes the node fail. Pass 1 for the next write. No part of the
     /// failed write is stored.
     pub fn fail_write(&self, nth: u64) {
-        self.shared.lock().fail_in = Some(nth);
+        self.shared.lock().writes_until_failure = Some(nth);
     }
 
     /// Returns the number of writes that were synced since the disk was created.
@@ -147,7 +149,7 @@ impl MemoryDisk {
     }
 }
 
-impl Shared {
+impl SharedDisk {
     fn lock(&self) -> MutexGuard<'_, Disk> {
         lock(&self.disk)
     }

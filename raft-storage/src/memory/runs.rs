@@ -37,7 +37,7 @@ impl Run {
     }
 
     /// Returns the position in `all` of the entry at `index`, which must not be after this slice.
-    fn place(&self, index: LogIndex) -> usize {
+    fn position_of(&self, index: LogIndex) -> usize {
         self.from + index.0.saturating_sub(self.first().0) as usize
     }
 }
@@ -63,7 +63,7 @@ impl EntryRuns {
     pub(super) fn since(&self, from: LogIndex) -> impl Iterator<Item = &Entry> {
         let at = self.runs.partition_point(|run| run.last() < from);
         let runs = self.runs.range(at..);
-        runs.flat_map(move |run| &run.all[run.place(from)..run.to])
+        runs.flat_map(move |run| &run.all[run.position_of(from)..run.to])
     }
 
     /// Removes the entry at `from` and all later ones.
@@ -72,7 +72,7 @@ impl EntryRuns {
             self.runs.pop_back();
         }
         if let Some(run) = self.runs.back_mut() {
-            run.to = run.place(from).min(run.to);
+            run.to = run.position_of(from).min(run.to);
         }
     }
 
@@ -81,7 +81,7 @@ impl EntryRuns {
         let whole = self.runs.partition_point(|run| run.last() <= through);
         self.cut.extend(self.runs.drain(..whole));
         if let Some(run) = self.runs.front_mut() {
-            run.from = run.place(through.next());
+            run.from = run.position_of(through.next());
         }
     }
 

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use raft_core::{LogId, SnapshotMeta};
 
-use super::{PLACE, store::StoreView};
+use super::{DISPLAY_PATH, store::StoreView};
 use crate::{
     CHUNK_BYTES, Damage, SnapshotInfo, SnapshotSink, SnapshotSource, Snapshots, StorageError,
     StoredItem, snapshot::random_id,
@@ -76,7 +76,7 @@ impl SnapshotSource for MemorySnapshot {
     fn read_chunk(&self, number: u64) -> Result<Bytes, StorageError> {
         if number >= self.info.chunks() {
             return Err(StorageError::Damaged {
-                path: PLACE.into(),
+                path: DISPLAY_PATH.into(),
                 item: StoredItem::Chunk(number),
                 damage: Damage::Absent,
             });

@@ -4,18 +4,18 @@ use std::sync::{Arc, MutexGuard};
 
 use raft_core::{Entry, LogIndex, SnapshotMeta};
 
-use super::{Disk, Shared};
+use super::{Disk, SharedDisk};
 use crate::lock::unpoisoned;
 use crate::{Batch, InvalidWrite, LogReader, LogStore, MetadataUpdate, Snapshots, StorageError};
 
 /// Each write frees at least this many of the entries that were removed from the start of the log, and twice as many as
 /// it adds.
-const FREED_MIN: usize = 64;
+const MIN_FREED_ENTRIES: usize = 64;
 
 /// Access to the disk until it crashes.
 #[derive(Clone)]
 struct DiskHandle {
-    shared: Arc<Shared>,
+    shared: Arc<SharedDisk>,
     /// The number of crashes when the disk was opened.
     crashes: u64,
 }
@@ -32,8 +32,8 @@ impl DiskHandle {
     /// Waits until the next write can be durable, and then returns the disk.
     fn synced(&self) -> Result<MutexGuard<'_, Disk>, StorageError> {
         let mut disk = self.disk()?;
-        if let Some(left) = disk.fail_in {
-            disk.fail_in = (left > 1).then(|| left - 1);
+        if let Some(left) = disk.writes_until_failure {
+            disk.writes_until_failure = (left > 1).then(|| left - 1);
             if left <= 1 {
                 return Err(StorageError::Injected);
             }
@@ -61,7 +61,7 @@ pub(super) struct MemoryStore {
 
 impl MemoryStore {
     /// Opens a disk that has crashed this number of times.
-    pub(super) fn new(shared: Arc<Shared>, crashes: u64) -> Self {
+    pub(super) fn new(shared: Arc<SharedDisk>, crashes: u64) -> Self {
         Self {
             handle: DiskHandle { shared, crashes },
             failed: None,
@@ -102,7 +102,7 @@ impl MemoryStore {
             disk.log.push(run, len);
             count += len;
         }
-        disk.log.free(2 * count + FREED_MIN);
+        disk.log.free(2 * count + MIN_FREED_ENTRIES);
         if let Some((meta, log_start)) = batch.snapshot() {
             disk.log.cut(log_start.index);
             disk.snapshots

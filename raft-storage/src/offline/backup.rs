@@ -208,10 +208,10 @@ struct TemporaryFolder {
 }
 
 impl TemporaryFolder {
-    fn create(whole: &Path) -> Result<Self, StorageError> {
-        let mut name = whole.file_name().unwrap_or_default().to_owned();
+    fn create(target: &Path) -> Result<Self, StorageError> {
+        let mut name = target.file_name().unwrap_or_default().to_owned();
         name.push(format!(".temporary-{}", std::process::id()));
-        let dir = whole.with_file_name(name);
+        let dir = target.with_file_name(name);
         if dir.exists() {
             // An earlier process with the same id was killed.
             fs::remove_dir_all(&dir).map_err(StorageError::io("remove", &dir))?;
@@ -221,17 +221,17 @@ impl TemporaryFolder {
         Ok(Self { dir, kept: false })
     }
 
-    fn finish(mut self, whole: &Path) -> Result<(), OfflineError> {
+    fn finish(mut self, target: &Path) -> Result<(), OfflineError> {
         // This can only replace an empty folder.
-        match fs::rename(&self.dir, whole) {
+        match fs::rename(&self.dir, target) {
             Ok(()) => self.kept = true,
             Err(error) if error.kind() == ErrorKind::DirectoryNotEmpty => {
-                let path = whole.to_owned();
+                let path = target.to_owned();
                 return Err(OfflineError::NotEmpty { path });
             }
             Err(error) => return Err(StorageError::io("rename", &self.dir)(error).into()),
         }
-        sync_folder(parent(whole).unwrap_or(Path::new("/")))?;
+        sync_folder(parent(target).unwrap_or(Path::new("/")))?;
         Ok(())
     }
 }

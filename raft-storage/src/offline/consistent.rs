@@ -31,8 +31,8 @@ use crate::{
     snapshot::reader::SnapshotReader,
 };
 
-const TRIES: usize = 8;
-const WAIT_FIRST: Duration = Duration::from_millis(10);
+const MAX_ATTEMPTS: usize = 8;
+const FIRST_RETRY_DELAY: Duration = Duration::from_millis(10);
 /// The number of files that are opened in addition to the table files or segments of a running node.
 const OTHER_FILES: u64 = 48;
 
@@ -55,21 +55,21 @@ pub(super) fn read_consistently<T>(
     mut once: impl FnMut() -> T,
     good: impl Fn(&T) -> bool,
 ) -> Result<T, OfflineError> {
-    let mut wait = WAIT_FIRST;
-    for tried in 1..=TRIES {
+    let mut wait = FIRST_RETRY_DELAY;
+    for tried in 1..=MAX_ATTEMPTS {
         let used_before = is_in_use(dir);
         let logs = files(dir, "log");
         let result = once();
         let moved = !logs.iter().all(|log| log.exists());
         let used = used_before || is_in_use(dir);
         // If no node uses a folder, its problems are permanent. Otherwise, the node may just have been writing.
-        if !moved && (good(&result) || !used || tried == TRIES) {
+        if !moved && (good(&result) || !used || tried == MAX_ATTEMPTS) {
             return Ok(result);
         }
         thread::sleep(wait);
         wait *= 2;
     }
-    let (dir, tries) = (dir.to_owned(), TRIES);
+    let (dir, tries) = (dir.to_owned(), MAX_ATTEMPTS);
     Err(OfflineError::Moving { dir, tries })
 }
 
@@ -111,7 +111,7 @@ pub(super) fn view_with_snapshot(dir: &Path) -> Result<FolderSnapshot, OfflineEr
 pub(super) fn snapshot_of(view: &FolderView) -> Result<Option<Arc<SnapshotReader>>, StorageError> {
     let state = view.content.as_ref().map(|(_, found, _)| &found.state);
     let pointer = state.and_then(|state| state.pointer.as_ref());
-    let snapshot = pointer.map(|pointer| view.folder.snapshot(pointer.named()));
+    let snapshot = pointer.map(|pointer| view.folder.snapshot(pointer.file_id()));
     snapshot.transpose()
 }
 

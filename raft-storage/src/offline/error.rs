@@ -17,10 +17,10 @@ use crate::{Damage, OpenError, StorageError, StoredItem};
 pub enum OfflineError {
     /// There is no such folder, or it is not a data folder.
     #[error(
-        "{} is not a data folder: it {}. Use the folder that the node is started with", dir.display(), what_is_at(dir)
+        "{} is not a data folder: it {}. Use the folder that the node is started with", dir.display(), describe_path(dir)
     )]
     NotADataFolder {
-        /// The path.
+        /// The path that was given as the data folder.
         dir: PathBuf,
     },
     /// This process has no access to the folder, so it is unknown whether it is a data folder.
@@ -39,7 +39,7 @@ pub enum OfflineError {
         dir.display()
     )]
     Moving {
-        /// The data folder.
+        /// The path of the data folder.
         dir: PathBuf,
         /// The number of attempts.
         tries: usize,
@@ -52,7 +52,7 @@ pub enum OfflineError {
     )]
     #[non_exhaustive]
     TooFewFiles {
-        /// The data folder.
+        /// The path of the data folder.
         dir: PathBuf,
         /// The number of files that are needed.
         needed: u64,
@@ -62,31 +62,31 @@ pub enum OfflineError {
     /// The folder was created, but no node has ever written to it.
     #[error("data folder {} is empty: no node has written to it yet", dir.display())]
     Empty {
-        /// The data folder.
+        /// The path of the data folder.
         dir: PathBuf,
     },
     /// The folder has no snapshot.
     #[error("data folder {} has no snapshot", dir.display())]
     NoSnapshot {
-        /// The data folder.
+        /// The path of the data folder.
         dir: PathBuf,
     },
     /// The target file already exists.
     #[error("{} already exists: use another file name, or replace it with --force", path.display())]
     Exists {
-        /// The target.
+        /// The path that was given as the target.
         path: PathBuf,
     },
     /// The target folder of a backup is not empty.
     #[error("{} exists and is not empty: use a new folder", path.display())]
     NotEmpty {
-        /// The target.
+        /// The path that was given as the target.
         path: PathBuf,
     },
     /// The target of a backup or an exported snapshot is inside a data folder.
     #[error("{} is inside a data folder: use a path outside of it", path.display())]
     Inside {
-        /// The target.
+        /// The path that was given as the target.
         path: PathBuf,
     },
     /// The file is not a snapshot.
@@ -96,7 +96,7 @@ pub enum OfflineError {
     )]
     #[non_exhaustive]
     NotASnapshot {
-        /// The file.
+        /// The path of the file.
         file: PathBuf,
     },
     /// The exported snapshot is damaged or incomplete. The data folder is not the cause.
@@ -106,7 +106,7 @@ pub enum OfflineError {
     )]
     #[non_exhaustive]
     SnapshotDamaged {
-        /// The snapshot file.
+        /// The path of the snapshot file.
         file: PathBuf,
         /// The damaged part.
         item: StoredItem,
@@ -116,7 +116,7 @@ pub enum OfflineError {
     /// The snapshot does not contain the id of its cluster.
     #[error("{} does not record its cluster, so it cannot be imported: export a snapshot from the data folder of a member", file.display())]
     SnapshotOfNone {
-        /// The snapshot file.
+        /// The path of the snapshot file.
         file: PathBuf,
     },
     /// The snapshot belongs to another cluster.
@@ -125,11 +125,11 @@ pub enum OfflineError {
         file.display(), dir.display()
     )]
     OtherCluster {
-        /// The snapshot file.
+        /// The path of the snapshot file.
         file: PathBuf,
         /// The cluster to which the snapshot belongs.
         theirs: ClusterId,
-        /// The data folder.
+        /// The path of the data folder.
         dir: PathBuf,
         /// The cluster to which the folder belongs.
         ours: ClusterId,
@@ -140,7 +140,7 @@ pub enum OfflineError {
          together with its peers instead", dir.display()
     )]
     NoCluster {
-        /// The data folder.
+        /// The path of the data folder.
         dir: PathBuf,
     },
     /// The folder already has a snapshot that covers at least as much.
@@ -150,11 +150,11 @@ pub enum OfflineError {
         file.display(), theirs.index, theirs.term, dir.display(), ours.index, ours.term
     )]
     NotNewer {
-        /// The snapshot file.
+        /// The path of the snapshot file.
         file: PathBuf,
         /// The last entry that this snapshot covers.
         theirs: LogId,
-        /// The data folder.
+        /// The path of the data folder.
         dir: PathBuf,
         /// The last entry that the folder's own snapshot covers.
         ours: LogId,
@@ -169,9 +169,9 @@ pub enum OfflineError {
         list(members)
     )]
     NotAMember {
-        /// The node.
+        /// The id that is not a member.
         node: NodeId,
-        /// The members.
+        /// The ids of all members.
         members: BTreeSet<NodeId>,
     },
     /// The list of voters does not contain the node of this folder.
@@ -180,7 +180,7 @@ pub enum OfflineError {
         dir.display(), list(voters)
     )]
     NotAVoter {
-        /// The data folder.
+        /// The path of the data folder.
         dir: PathBuf,
         /// The node to which the folder belongs.
         node: NodeId,
@@ -193,7 +193,7 @@ pub enum OfflineError {
          members", dir.display()
     )]
     Departed {
-        /// The data folder.
+        /// The path of the data folder.
         dir: PathBuf,
         /// The node to which the folder belongs.
         node: NodeId,
@@ -209,9 +209,8 @@ impl From<OpenError> for OfflineError {
     }
 }
 
-/// Says why a path is not a data folder. This is only looked up for the text, because the same variant of the error has
-/// always covered all cases.
-fn what_is_at(dir: &Path) -> String {
+/// Describes why a path is not a data folder. It is computed for the message, because the error has no field for it.
+fn describe_path(dir: &Path) -> String {
     match (fs::metadata(dir), fs::read_link(dir)) {
         (Ok(found), _) if found.is_dir() => {
             "contains neither a mark file nor a database".to_owned()

@@ -25,20 +25,20 @@ use crate::{
 pub enum ExportFormat {
     /// The snapshot with its header and checksums, which [`Import`](super::Import) can read.
     Framed,
-    /// Only the state.
+    /// Only the bytes of the state machine's state.
     Raw,
 }
 
 /// The target of an export.
 pub enum ExportTarget<'t> {
-    /// To this file. It gets its name when it is complete and synced.
+    /// A file. It is written under a temporary name, and renamed when it is complete and synced.
     File {
         /// The path of the file.
         path: &'t Path,
         /// Whether to replace an existing file.
         replace: bool,
     },
-    /// To a stream.
+    /// A stream, such as the standard output.
     Stream(&'t mut dyn Write),
 }
 
@@ -91,9 +91,9 @@ fn open_current(dir: &Path) -> Result<(Arc<SnapshotReader>, SnapshotInfo), Offli
         let dir = dir.to_owned();
         return Err(OfflineError::NoSnapshot { dir });
     };
-    let named = state.pointer.as_ref().map(|pointer| pointer.meta.clone());
+    let current = state.pointer.as_ref().map(|pointer| pointer.meta.clone());
     let mut info = SnapshotInfo {
-        meta: named.unwrap_or_default(),
+        meta: current.unwrap_or_default(),
         cluster: state.cluster,
         ..source.info().clone()
     };
@@ -142,35 +142,35 @@ struct TemporaryFile {
 }
 
 impl TemporaryFile {
-    fn create(whole: &Path) -> Result<Self, StorageError> {
-        let mut name = whole.file_name().unwrap_or_default().to_owned();
+    fn create(target: &Path) -> Result<Self, StorageError> {
+        let mut name = target.file_name().unwrap_or_default().to_owned();
         name.push(format!(".part-{}", std::process::id()));
-        let path = whole.with_file_name(name);
+        let path = target.with_file_name(name);
         let file = private_file().truncate(true).open(&path);
         let file = file.map_err(StorageError::io("create", &path))?;
         Ok(Self { file, path })
     }
 
-    fn finish(self, whole: &Path, replace: bool) -> Result<(), OfflineError> {
+    fn finish(self, target: &Path, replace: bool) -> Result<(), OfflineError> {
         self.file
             .sync_all()
             .map_err(StorageError::io("sync", &self.path))?;
         let renamed = if replace {
-            fs::rename(&self.path, whole)
+            fs::rename(&self.path, target)
         } else {
             let flags = RenameFlags::NOREPLACE;
-            match renameat_with(CWD, &self.path, CWD, whole, flags).map_err(io::Error::from) {
+            match renameat_with(CWD, &self.path, CWD, target, flags).map_err(io::Error::from) {
                 Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {
-                    let path = whole.to_owned();
+                    let path = target.to_owned();
                     return Err(OfflineError::Exists { path });
                 }
                 // This file system does not support the flag. The check that the target is missing was done before.
-                Err(error) if error.raw_os_error() == Some(22) => fs::rename(&self.path, whole),
+                Err(error) if error.raw_os_error() == Some(22) => fs::rename(&self.path, target),
                 renamed => renamed,
             }
         };
         renamed.map_err(StorageError::io("rename", &self.path))?;
-        sync_folder(crate::folder::parent(whole).unwrap_or(Path::new("/")))?;
+        sync_folder(crate::folder::parent(target).unwrap_or(Path::new("/")))?;
         Ok(())
     }
 }

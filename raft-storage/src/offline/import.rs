@@ -59,10 +59,10 @@ impl Import {
             let dir = dir.to_owned();
             return Err(OfflineError::Empty { dir });
         };
-        let source = SnapshotReader::open(file).map_err(|error| unusable(file, error))?;
+        let source = SnapshotReader::open(file).map_err(|error| import_error(file, error))?;
         for number in 0..source.info().chunks() {
             let chunk = source.read_chunk(number);
-            chunk.map_err(|error| unusable(file, error))?;
+            chunk.map_err(|error| import_error(file, error))?;
         }
         let info = source.info().clone();
         let (dir, file) = (dir.to_owned(), file.to_owned());
@@ -127,11 +127,11 @@ impl Import {
             let (dir, tries) = (self.dir.clone(), 1);
             return Err(OfflineError::Moving { dir, tries });
         }
-        let unusable = |error| unusable(&self.file, error);
-        let source = SnapshotReader::open(&self.file).map_err(unusable)?;
+        let import_error = |error| import_error(&self.file, error);
+        let source = SnapshotReader::open(&self.file).map_err(import_error)?;
         let mut sink = store.snapshots().create(&self.info.meta)?;
         for number in 0..self.info.chunks() {
-            sink.write(&source.read_chunk(number).map_err(unusable)?)?;
+            sink.write(&source.read_chunk(number).map_err(import_error)?)?;
         }
         sink.finish()?;
         let last = self.info.meta.last;
@@ -154,7 +154,7 @@ impl Import {
 
 /// Returns why an exported file cannot be imported. The text of [`StorageError::Damaged`] does not fit here: it says
 /// how to replace a data folder.
-fn unusable(file: &Path, error: StorageError) -> OfflineError {
+fn import_error(file: &Path, error: StorageError) -> OfflineError {
     let StorageError::Damaged { item, damage, .. } = error else {
         return error.into();
     };

@@ -32,7 +32,7 @@ use crate::{
 /// The status of a data folder. If something cannot be read, it is missing, and `refusal` contains the reason.
 #[derive(Clone, Debug)]
 pub struct FolderStatus {
-    /// The data folder.
+    /// The path of the data folder.
     pub dir: PathBuf,
     /// Which process uses the folder. `By(None)` can also mean that this is unknown: then [`folder_use`] returns the
     /// reason.
@@ -43,7 +43,7 @@ pub struct FolderStatus {
     pub content: Option<DatabaseStatus>,
     /// The snapshot to which the database refers.
     pub snapshot: Option<SnapshotStatus>,
-    /// The disk usage.
+    /// The disk space that the folder's files take.
     pub disk: DiskUse,
     /// The error with which a node would refuse the folder, if no other process used it. `None` if the node would
     /// start.
@@ -105,7 +105,7 @@ impl DatabaseStatus {
 /// Consecutive entries of the same term.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct TermRange {
-    /// The term.
+    /// The term of all entries in the range.
     pub term: Term,
     /// The first entry in the log with this term.
     pub first: LogIndex,
@@ -118,14 +118,14 @@ pub struct TermRange {
 pub struct ForcedStatus {
     /// It replaces all configurations in the log up to this index.
     pub through: LogIndex,
-    /// The configuration.
+    /// The members that the operator has chosen.
     pub configuration: Configuration,
 }
 
 /// The snapshot to which a database refers.
 #[derive(Clone, Debug)]
 pub struct SnapshotStatus {
-    /// The file.
+    /// The path of the file.
     pub file: PathBuf,
     /// The last entry that the snapshot covers.
     pub last: LogId,
@@ -140,11 +140,11 @@ pub struct SnapshotStatus {
 /// The disk usage in bytes, according to the lengths of the files.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct DiskUse {
-    /// All files.
+    /// The size of all files in the folder.
     pub total: u64,
-    /// The database.
+    /// The size of the database's files.
     pub database: u64,
-    /// The snapshots.
+    /// The size of the snapshot files.
     pub snapshots: u64,
 }
 
@@ -164,7 +164,7 @@ pub fn status(dir: &Path) -> Result<FolderStatus, OfflineError> {
     Ok(status)
 }
 
-/// Returns the store of a data folder, which its mark file names.
+/// Returns the kind of store that the mark file of a data folder records.
 ///
 /// # Errors
 /// [`OfflineError::NotADataFolder`] and [`OfflineError::Inaccessible`], or the mark file is missing or damaged.
@@ -283,7 +283,7 @@ fn content_of(
 fn snapshot_of(folder: &Folder, pointer: &SnapshotPointer) -> SnapshotStatus {
     let last = pointer.meta.last;
     let file = folder.snapshot_file(last);
-    let opened = folder.snapshot(pointer.named());
+    let opened = folder.snapshot(pointer.file_id());
     let info = opened.as_ref().ok().map(|source| source.info());
     SnapshotStatus {
         file,
@@ -296,17 +296,17 @@ fn snapshot_of(folder: &Folder, pointer: &SnapshotPointer) -> SnapshotStatus {
 
 fn disk_use(dir: &Path) -> DiskUse {
     DiskUse {
-        total: bytes_under(dir),
-        database: bytes_under(&dir.join(DATABASE)),
-        snapshots: bytes_under(&dir.join(SNAPSHOTS)),
+        total: folder_size(dir),
+        database: folder_size(&dir.join(DATABASE)),
+        snapshots: folder_size(&dir.join(SNAPSHOTS)),
     }
 }
 
 /// Files that are deleted in the meantime do not count.
-fn bytes_under(dir: &Path) -> u64 {
+fn folder_size(dir: &Path) -> u64 {
     let files = fs::read_dir(dir).into_iter().flatten().flatten();
     let sizes = files.map(|file| match file.metadata() {
-        Ok(metadata) if metadata.is_dir() => bytes_under(&file.path()),
+        Ok(metadata) if metadata.is_dir() => folder_size(&file.path()),
         Ok(metadata) => metadata.len(),
         Err(_) => 0,
     });

@@ -26,14 +26,14 @@ use crate::{
     snapshot::files::{FOLDER as SNAPSHOTS, SnapshotFiles},
 };
 
-/// Something that is not as it was written.
+/// A part of a data folder that is damaged or unusual.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Problem {
     /// The file or folder.
     pub file: PathBuf,
     /// The affected part.
     pub item: String,
-    /// The problem.
+    /// A description of what is wrong.
     pub reason: String,
 }
 
@@ -74,8 +74,8 @@ impl VerificationReport {
         self.notes.push(problem(file, item, reason));
     }
 
-    /// Adds an error under the file and the part that it contains.
-    fn failed(&mut self, file: &Path, item: impl fmt::Display, error: &StorageError) {
+    /// Adds `error` as a problem. If the error names its own file or item, these replace `file` and `item`.
+    fn add_error(&mut self, file: &Path, item: impl fmt::Display, error: &StorageError) {
         match error {
             StorageError::Damaged { path, item, damage } => self.problem(path, item, damage),
             StorageError::Io { path, .. } => self.problem(path, item, error),
@@ -113,14 +113,14 @@ fn verify_once(dir: &Path) -> VerificationReport {
     let (folder, mut pointer) = (Folder::unlocked(dir), None);
     match open_unchecked(dir) {
         Ok(Some(db)) => pointer = verify_database(&*db, &mut report),
-        Err(OpenError::Storage(error)) => report.failed(&path, StoredItem::Database, &error),
+        Err(OpenError::Storage(error)) => report.add_error(&path, StoredItem::Database, &error),
         // The check below reports this.
         Ok(None) | Err(_) => {}
     }
     verify_snapshots(&folder, pointer.as_ref(), &mut report);
     // This also checks that the parts fit together, and that nothing is missing.
     if let Err(refusal) = inspect(dir) {
-        let told = match &refusal {
+        let is_reported = match &refusal {
             OpenError::Damaged { .. } | OpenError::MarkDamaged { .. } => {
                 !report.problems.is_empty()
             }
@@ -132,7 +132,7 @@ fn verify_once(dir: &Path) -> VerificationReport {
             _ => false,
         };
         match &refusal {
-            _ if told => {}
+            _ if is_reported => {}
             // The error concerns this process, so the advice for a node does not apply.
             OpenError::Refused { cause } => report.problem(dir, "the data folder", cause),
             _ => report.problem(dir, "the data folder", &refusal),
@@ -157,7 +157,7 @@ fn verify_mark(dir: &Path, report: &mut VerificationReport) {
             let reason = "is damaged, for example by a power loss; the node uses the other half";
             report.note(&path, format!("the {half} half"), reason);
         }
-        Err(error) => report.failed(&path, "the mark", &error),
+        Err(error) => report.add_error(&path, "the mark", &error),
     }
 }
 
@@ -165,7 +165,7 @@ fn verify_mark(dir: &Path, report: &mut VerificationReport) {
 fn verify_database(db: &dyn Database, report: &mut VerificationReport) -> Option<SnapshotPointer> {
     let path = db.path();
     for damage in db.damage() {
-        report.failed(path, StoredItem::Database, damage);
+        report.add_error(path, StoredItem::Database, damage);
     }
     // If the pointer is damaged, the start of the log is unknown.
     let pointer = match db.records() {
@@ -174,7 +174,7 @@ fn verify_database(db: &dyn Database, report: &mut VerificationReport) -> Option
             records::find(&all, "snapshot").ok()
         }
         Err(error) => {
-            report.failed(path, "the records", &error);
+            report.add_error(path, "the records", &error);
             None
         }
     };
@@ -225,7 +225,7 @@ fn verify_log(
                 verify_run(run, &bytes::Bytes::copy_from_slice(value), path, report);
             }
             LogPart::Damaged(error) => {
-                report.failed(path, StoredItem::Database, &error);
+                report.add_error(path, StoredItem::Database, &error);
                 expected = None;
             }
             LogPart::Unreadable {
@@ -237,7 +237,7 @@ fn verify_log(
                     Some(through) => format!("the entries from {from} through {through}"),
                     None => format!("the entries from {from} on"),
                 };
-                report.failed(path, item, &cause);
+                report.add_error(path, item, &cause);
                 expected = None;
             }
         }
@@ -271,30 +271,30 @@ fn verify_snapshots(
     report: &mut VerificationReport,
 ) {
     let dir = folder.path();
-    let named = pointer.map(|pointer| pointer.meta.last);
+    let current = pointer.map(|pointer| pointer.meta.last);
     let files = SnapshotFiles::new(dir, None, None);
     if let Some(pointer) = pointer {
         let path = files.file(pointer.meta.last);
-        match folder.snapshot(pointer.named()) {
+        match folder.snapshot(pointer.file_id()) {
             Ok(source) => {
                 for number in 0..source.info().chunks() {
                     match source.read_chunk(number) {
                         Ok(_) => report.checked.chunks += 1,
-                        Err(error) => report.failed(&path, StoredItem::Chunk(number), &error),
+                        Err(error) => report.add_error(&path, StoredItem::Chunk(number), &error),
                     }
                 }
             }
-            Err(error) => report.failed(&path, StoredItem::Snapshot, &error),
+            Err(error) => report.add_error(&path, StoredItem::Snapshot, &error),
         }
     }
     // At the start, a node deletes the snapshots to which its database does not refer.
     match files.list() {
         Ok(whole) => {
-            for last in whole.into_iter().filter(|last| Some(*last) != named) {
+            for last in whole.into_iter().filter(|last| Some(*last) != current) {
                 let reason = "is outdated; the node deletes it at the next start";
                 report.note(&files.file(last), "a snapshot", reason);
             }
         }
-        Err(error) => report.failed(&dir.join(SNAPSHOTS), "the snapshots", &error),
+        Err(error) => report.add_error(&dir.join(SNAPSHOTS), "the snapshots", &error),
     }
 }

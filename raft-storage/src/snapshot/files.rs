@@ -30,8 +30,8 @@ use crate::{Batch, InvalidWrite, OpenError, StorageError, StoreState, lock::lock
 /// The name of the folder within the data folder.
 pub(crate) const FOLDER: &str = "snapshots";
 
-const WHOLE: &str = ".snap";
-pub(super) const PART: &str = ".part";
+const COMPLETE_SUFFIX: &str = ".snap";
+pub(super) const PARTIAL_SUFFIX: &str = ".part";
 
 /// A snapshot file, as the database refers to it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -56,15 +56,15 @@ pub(super) struct State {
     pub(super) closed: bool,
     cluster: Option<ClusterId>,
     /// The snapshot to which the database refers.
-    named: Option<SnapshotFileId>,
+    current: Option<SnapshotFileId>,
     /// The snapshot to which a write in progress will refer.
-    naming: Option<LogId>,
+    reserved: Option<LogId>,
 }
 
 impl State {
     /// Returns whether the database refers to this snapshot, or is about to.
     pub(super) fn is_needed(&self, last: LogId) -> bool {
-        self.naming == Some(last) || self.named.is_some_and(|named| named.last == last)
+        self.reserved == Some(last) || self.current.is_some_and(|current| current.last == last)
     }
 }
 
@@ -77,7 +77,7 @@ impl SnapshotFiles {
     pub fn load(data_dir: impl AsRef<Path>, state: &StoreState) -> Result<Self, OpenError> {
         let files = Self::new(data_dir.as_ref(), state.cluster, None);
         if let Some(SnapshotMeta { last, .. }) = state.snapshot {
-            files.set_named(files.name(last).map_err(|error| match error {
+            files.set_current(files.reserve(last).map_err(|error| match error {
                 StorageError::Refused(_) => OpenError::SnapshotMissing {
                     file: files.file(last),
                 },
@@ -94,7 +94,7 @@ impl SnapshotFiles {
     /// [`Refused`](StorageError::Refused) if it does not exist, or an error of its file.
     pub fn before_write(&self, batch: &Batch) -> Result<(), StorageError> {
         let snapshot = batch.snapshot();
-        snapshot.map_or(Ok(()), |(meta, _)| self.name(meta.last).map(drop))
+        snapshot.map_or(Ok(()), |(meta, _)| self.reserve(meta.last).map(drop))
     }
 
     /// Deletes the snapshots that `state` no longer needs, and notes its cluster for new ones. Call this whenever a
@@ -104,10 +104,10 @@ impl SnapshotFiles {
     /// An error of the snapshot file or the operating system.
     pub fn after_write(&self, state: &StoreState) -> Result<(), StorageError> {
         self.set_cluster(state.cluster);
-        let named = self.state().named.map(|named| named.last);
+        let current = self.state().current.map(|current| current.last);
         match &state.snapshot {
-            Some(meta) if named != Some(meta.last) => {
-                self.set_named(self.name(meta.last)?);
+            Some(meta) if current != Some(meta.last) => {
+                self.set_current(self.reserve(meta.last)?);
                 self.remove_older()
             }
             _ => Ok(()),
@@ -117,11 +117,11 @@ impl SnapshotFiles {
     pub(crate) fn new(
         data_dir: &Path,
         cluster: Option<ClusterId>,
-        named: Option<SnapshotFileId>,
+        current: Option<SnapshotFileId>,
     ) -> Self {
         let state = State {
             cluster,
-            named,
+            current,
             ..State::default()
         };
         Self {
@@ -152,36 +152,38 @@ impl SnapshotFiles {
     }
 
     pub(crate) fn file(&self, last: LogId) -> PathBuf {
-        self.dir
-            .join(format!("{:020}-{}{WHOLE}", last.index.0, last.term.0))
+        self.dir.join(format!(
+            "{:020}-{}{COMPLETE_SUFFIX}",
+            last.index.0, last.term.0
+        ))
     }
 
     /// Reserves the snapshot that ends at `last` for a write that will refer to it. From now on, it is not deleted.
-    pub(crate) fn name(&self, last: LogId) -> Result<SnapshotFileId, StorageError> {
-        self.state().naming = Some(last);
+    pub(crate) fn reserve(&self, last: LogId) -> Result<SnapshotFileId, StorageError> {
+        self.state().reserved = Some(last);
         let file = self.file(last);
         if !file.is_file() {
             return Err(StorageError::Refused(InvalidWrite::SnapshotAbsent { last }));
         }
         let source = SnapshotReader::open(&file)?;
-        let named = source.file_id(last);
-        source.check_matches(&named)?;
-        Ok(named)
+        let current = source.file_id(last);
+        source.check_matches(&current)?;
+        Ok(current)
     }
 
     /// Records that the database refers to this snapshot now, durably.
-    pub(crate) fn set_named(&self, named: SnapshotFileId) {
+    pub(crate) fn set_current(&self, current: SnapshotFileId) {
         let mut state = self.state();
-        state.named = Some(named);
-        state.naming = None;
+        state.current = Some(current);
+        state.reserved = None;
     }
 
     /// Deletes all snapshots that are older than the one to which the database refers.
     pub(crate) fn remove_older(&self) -> Result<(), StorageError> {
-        let named = self.state().named.map(|named| named.last);
+        let current = self.state().current.map(|current| current.last);
         self.remove_where(|last| {
             last.is_some_and(|last| {
-                Some(last) != named && named.is_some_and(|n| last.index <= n.index)
+                Some(last) != current && current.is_some_and(|n| last.index <= n.index)
             })
         })
     }
@@ -189,18 +191,21 @@ impl SnapshotFiles {
     /// Deletes all snapshots except the one to which the database refers. This is for the start, when no snapshot is
     /// being written.
     pub(crate) fn remove_others(&self) -> Result<(), StorageError> {
-        let named = self.state().named.map(|named| named.last);
-        self.remove_where(|last| last.is_none_or(|last| Some(last) != named))
+        let current = self.state().current.map(|current| current.last);
+        self.remove_where(|last| last.is_none_or(|last| Some(last) != current))
     }
 
-    /// Deletes files of this library. `goes` receives the last entry of a complete snapshot, or `None` for an
+    /// Deletes files of this library. `should_remove` receives the last entry of a complete snapshot, or `None` for an
     /// incomplete one.
-    fn remove_where(&self, goes: impl Fn(Option<LogId>) -> bool) -> Result<(), StorageError> {
+    fn remove_where(
+        &self,
+        should_remove: impl Fn(Option<LogId>) -> bool,
+    ) -> Result<(), StorageError> {
         for file in list_folder(&self.dir)? {
             let name = file.file_name().to_string_lossy().into_owned();
-            let part = name.contains(PART);
+            let part = name.contains(PARTIAL_SUFFIX);
             let last = snapshot_of(&name);
-            if (part || last.is_some()) && goes(last) {
+            if (part || last.is_some()) && should_remove(last) {
                 let path = file.path();
                 fs::remove_file(&path).map_err(StorageError::io("remove", &path))?;
             }
@@ -228,7 +233,7 @@ impl SnapshotFiles {
 
 /// Returns the last entry of the snapshot in a file with this name, or `None` for any other file.
 fn snapshot_of(name: &str) -> Option<LogId> {
-    let (index, term) = name.strip_suffix(WHOLE)?.split_once('-')?;
+    let (index, term) = name.strip_suffix(COMPLETE_SUFFIX)?.split_once('-')?;
     Some(LogId::new(
         Term(term.parse().ok()?),
         LogIndex(index.parse().ok()?),
@@ -256,8 +261,8 @@ impl Snapshots for SnapshotFiles {
             }
             error => error,
         })?;
-        let named = self.state().named.filter(|named| named.last == last);
-        source.check_matches(&named.unwrap_or(source.file_id(last)))?;
+        let current = self.state().current.filter(|current| current.last == last);
+        source.check_matches(&current.unwrap_or(source.file_id(last)))?;
         Ok(Box::new(source))
     }
 

@@ -28,7 +28,7 @@ use crate::{
 
 pub(crate) const MAGIC: &[u8; 8] = b"raftsnap";
 /// The maximum length of a header. A higher value is damage.
-pub(crate) const HEADER_LEN_MAX: usize = 1 << 20;
+pub(crate) const MAX_HEADER_LEN: usize = 1 << 20;
 /// The length of everything before the data of a chunk.
 pub(crate) const CHUNK_HEADER_LEN: usize = 8;
 pub(crate) const TRAILER_LEN: usize = 24;
@@ -115,8 +115,8 @@ pub(crate) fn read_trailer(id: u128, trailer: &[u8; TRAILER_LEN]) -> Result<u64,
     let mut input = &trailer[..];
     let (tag, stored) = (input.get_u32(), input.get_u32());
     let (chunks, bytes) = (input.get_u64(), input.get_u64());
-    let whole = tag == TRAILER_TAG && stored == sum;
-    if whole && chunks == bytes.div_ceil(CHUNK_BYTES as u64) {
+    let complete = tag == TRAILER_TAG && stored == sum;
+    if complete && chunks == bytes.div_ceil(CHUNK_BYTES as u64) {
         Ok(bytes)
     } else {
         Err(Damage::Unfinished)

@@ -29,7 +29,7 @@ impl SnapshotReader {
         Self::of(file, path)
     }
 
-    /// Does the same for a file that is already open under this name.
+    /// Like [`open`](Self::open), for a file that is already open.
     pub(crate) fn of(file: File, path: &Path) -> Result<Self, StorageError> {
         let mut source = Self {
             file,
@@ -42,10 +42,10 @@ impl SnapshotReader {
             },
             header_len: 0,
         };
-        match source.read_frame() {
+        match source.read_header_and_trailer() {
             Ok(()) => Ok(source),
-            Err(Unreadable::Damage(damage)) => Err(source.damaged(StoredItem::Snapshot, damage)),
-            Err(Unreadable::Io(error)) => Err(StorageError::io("read", path)(error)),
+            Err(ReadError::Damage(damage)) => Err(source.damaged(StoredItem::Snapshot, damage)),
+            Err(ReadError::Io(error)) => Err(StorageError::io("read", path)(error)),
         }
     }
 
@@ -56,14 +56,14 @@ impl SnapshotReader {
     }
 
     /// Checks that this is the snapshot to which the name and the database refer.
-    pub(crate) fn check_matches(&self, named: &SnapshotFileId) -> Result<(), StorageError> {
-        if self.file_id(self.info.meta.last) != *named {
+    pub(crate) fn check_matches(&self, current: &SnapshotFileId) -> Result<(), StorageError> {
+        if self.file_id(self.info.meta.last) != *current {
             return Err(self.damaged(StoredItem::Snapshot, Damage::OtherName));
         }
         Ok(())
     }
 
-    fn read_frame(&mut self) -> Result<(), Unreadable> {
+    fn read_header_and_trailer(&mut self) -> Result<(), ReadError> {
         let len = self.file.metadata()?.len();
         let start = self.read_at(0, 12)?;
         let (magic, header_len) = start.split_at(8);
@@ -71,7 +71,7 @@ impl SnapshotReader {
             return Err(Damage::Checksum.into());
         }
         let header_len = u32::from_be_bytes(header_len.try_into().unwrap_or_default()) as usize;
-        if header_len > format::HEADER_LEN_MAX || 12 + header_len as u64 > len {
+        if header_len > format::MAX_HEADER_LEN || 12 + header_len as u64 > len {
             return Err(Damage::Length.into());
         }
         self.info = format::read_header(&self.read_at(12, header_len)?)?;
@@ -87,7 +87,7 @@ impl SnapshotReader {
         Ok(())
     }
 
-    fn read_at(&self, at: u64, len: usize) -> Result<BytesMut, Unreadable> {
+    fn read_at(&self, at: u64, len: usize) -> Result<BytesMut, ReadError> {
         let mut bytes = BytesMut::zeroed(len);
         self.file.read_exact_at(&mut bytes, at)?;
         Ok(bytes)
@@ -114,26 +114,26 @@ impl SnapshotSource for SnapshotReader {
         });
         match chunk {
             Ok(chunk) => Ok(chunk.freeze().slice(format::CHUNK_HEADER_LEN..)),
-            Err(Unreadable::Damage(damage)) => Err(self.damaged(item, damage)),
-            Err(Unreadable::Io(error)) => Err(StorageError::io("read", &self.path)(error)),
+            Err(ReadError::Damage(damage)) => Err(self.damaged(item, damage)),
+            Err(ReadError::Io(error)) => Err(StorageError::io("read", &self.path)(error)),
         }
     }
 }
 
 /// Why a part of a file cannot be read.
 #[derive(Debug)]
-enum Unreadable {
+enum ReadError {
     Damage(Damage),
     Io(std::io::Error),
 }
 
-impl From<Damage> for Unreadable {
+impl From<Damage> for ReadError {
     fn from(damage: Damage) -> Self {
         Self::Damage(damage)
     }
 }
 
-impl From<std::io::Error> for Unreadable {
+impl From<std::io::Error> for ReadError {
     fn from(error: std::io::Error) -> Self {
         if error.kind() == ErrorKind::UnexpectedEof {
             return Self::Damage(Damage::Length);

@@ -8,7 +8,7 @@ use std::{
 
 use super::{
     CHUNK_BYTES, SnapshotInfo, SnapshotSink,
-    files::{PART, SnapshotFiles},
+    files::{PARTIAL_SUFFIX, SnapshotFiles},
     format,
     reader::SnapshotReader,
 };
@@ -25,16 +25,16 @@ pub(super) struct SnapshotWriter {
     path: PathBuf,
     /// `None` after the file was renamed or deleted.
     file: Option<File>,
-    gathered: Vec<u8>,
+    buffer: Vec<u8>,
     unsynced: u64,
     failed: Option<StorageError>,
 }
 
 impl SnapshotWriter {
     pub(super) fn begin(files: SnapshotFiles, info: SnapshotInfo) -> Result<Self, StorageError> {
-        let whole = files.file(info.meta.last);
+        let complete = files.file(info.meta.last);
         // The name is unique, because a closed store or a killed process may have left other files.
-        let path = whole.with_extension(format!("{}-{:032x}", &PART[1..], info.id));
+        let path = complete.with_extension(format!("{}-{:032x}", &PARTIAL_SUFFIX[1..], info.id));
         let file = {
             let state = files.state();
             if state.closed {
@@ -47,7 +47,7 @@ impl SnapshotWriter {
             files,
             path,
             file: Some(file),
-            gathered: Vec::with_capacity(CHUNK_BYTES),
+            buffer: Vec::with_capacity(CHUNK_BYTES),
             unsynced: 0,
             failed: None,
             info,
@@ -79,24 +79,24 @@ impl SnapshotWriter {
 
     /// Writes the collected data as the next chunk.
     fn put_chunk(&mut self) -> Result<(), StorageError> {
-        let data = std::mem::take(&mut self.gathered);
+        let data = std::mem::take(&mut self.buffer);
         let header = format::chunk_header(self.info.id, self.info.chunks(), &data);
         let bytes = self.info.bytes + data.len() as u64;
         self.put(&[&header, &data])?;
         self.info.bytes = bytes;
-        self.gathered = data;
-        self.gathered.clear();
+        self.buffer = data;
+        self.buffer.clear();
         Ok(())
     }
 
     fn try_write(&mut self, mut bytes: &[u8]) -> Result<(), StorageError> {
         self.files.check_open()?;
         while !bytes.is_empty() {
-            let room = CHUNK_BYTES - self.gathered.len();
+            let room = CHUNK_BYTES - self.buffer.len();
             let (now, later) = bytes.split_at(room.min(bytes.len()));
-            self.gathered.extend_from_slice(now);
+            self.buffer.extend_from_slice(now);
             bytes = later;
-            if self.gathered.len() == CHUNK_BYTES {
+            if self.buffer.len() == CHUNK_BYTES {
                 self.put_chunk()?;
             }
         }
@@ -104,7 +104,7 @@ impl SnapshotWriter {
     }
 
     fn try_finish(&mut self) -> Result<(), StorageError> {
-        if !self.gathered.is_empty() {
+        if !self.buffer.is_empty() {
             self.put_chunk()?;
         }
         let trailer = format::trailer(&self.info);
@@ -119,18 +119,18 @@ impl SnapshotWriter {
             return Err(StorageError::Closed);
         }
         let last = self.info.meta.last;
-        let whole = self.files.file(last);
+        let complete = self.files.file(last);
         if state.is_needed(last) {
             // There is already an equivalent file, and the database refers to it. So this one is deleted.
-            self.info = SnapshotReader::open(&whole)?.info;
+            self.info = SnapshotReader::open(&complete)?.info;
             return Ok(());
         }
-        fs::rename(&path, &whole).map_err(StorageError::io("rename", &path))?;
+        fs::rename(&path, &complete).map_err(StorageError::io("rename", &path))?;
         self.file = None;
         let synced = sync_folder(&self.files.dir);
         if synced.is_err() {
             // Its name may not be durable.
-            let _ = fs::remove_file(&whole);
+            let _ = fs::remove_file(&complete);
         }
         synced
     }

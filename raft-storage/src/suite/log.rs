@@ -2,7 +2,7 @@
 
 use super::*;
 
-pub(super) fn written_is_there(disk: &Disk) {
+pub(super) fn written_entries_survive(disk: &Disk) {
     let mut store = store(disk);
     write(&mut *store, &batch_of(1, 1..=1));
     write(&mut *store, &batch_of(1, 2..=200));
@@ -12,7 +12,7 @@ pub(super) fn written_is_there(disk: &Disk) {
     assert_log(store, disk, &expected);
 }
 
-pub(super) fn nothing_is_written(disk: &Disk) {
+pub(super) fn empty_write_succeeds(disk: &Disk) {
     let mut store = store(disk);
     write(&mut *store, &Batch::new());
     write(&mut *store, &batch_of(1, 1..=1));
@@ -20,7 +20,7 @@ pub(super) fn nothing_is_written(disk: &Disk) {
     assert_log(store, disk, &entries(1, 1..=1));
 }
 
-pub(super) fn cut_in_a_run(disk: &Disk) {
+pub(super) fn truncation_within_a_run(disk: &Disk) {
     let mut store = store(disk);
     write(&mut *store, &batch_of(1, 1..=40));
     write(&mut *store, &batch_of(1, 41..=80));
@@ -28,7 +28,7 @@ pub(super) fn cut_in_a_run(disk: &Disk) {
     assert_log(store, disk, &entries(1, 1..=16));
 }
 
-pub(super) fn cut_at_a_border(disk: &Disk) {
+pub(super) fn truncation_at_the_start_of_a_run(disk: &Disk) {
     let mut store = store(disk);
     write(&mut *store, &batch_of(1, 1..=5));
     write(&mut *store, &batch_of(1, 6..=9));
@@ -37,7 +37,7 @@ pub(super) fn cut_at_a_border(disk: &Disk) {
     assert_log(store, disk, &entries(1, 1..=5));
 }
 
-pub(super) fn cut_behind_the_end(disk: &Disk) {
+pub(super) fn truncation_after_the_end(disk: &Disk) {
     let mut store = store(disk);
     write(&mut *store, &cut(1));
     write(&mut *store, &batch_of(1, 1..=5));
@@ -47,14 +47,14 @@ pub(super) fn cut_behind_the_end(disk: &Disk) {
     assert_log(store, disk, &entries(1, 1..=6));
 }
 
-pub(super) fn cut_of_everything(disk: &Disk) {
+pub(super) fn truncation_of_all_entries(disk: &Disk) {
     let mut store = store(disk);
     write(&mut *store, &batch_of(1, 1..=70));
     write(&mut *store, &cut(1));
     assert_log(store, disk, &[]);
 }
 
-pub(super) fn cut_and_append(disk: &Disk) {
+pub(super) fn truncation_with_append(disk: &Disk) {
     let mut store = store(disk);
     write(&mut *store, &batch_of(1, 1..=10));
     let mut batch = Batch::new();
@@ -122,7 +122,7 @@ pub(super) fn configurations_are_recovered(disk: &Disk) {
     assert_eq!(recovered(), []);
 }
 
-pub(super) fn no_configuration_is_named(disk: &Disk) {
+pub(super) fn invalid_configuration_is_reported(disk: &Disk) {
     let mut store = store(disk);
     let mut batch = batch_of(1, 1..=4);
     batch.push(None, None, [configuration(1, 5, "nobody".into())].into());
@@ -162,7 +162,7 @@ pub(super) fn reads_are_bounded(disk: &Disk) {
     assert_eq!(read(100, 999, 3 * one), [100, 101, 102]);
 }
 
-pub(super) fn reads_that_fail(disk: &Disk) {
+pub(super) fn failed_reads_return_the_reason(disk: &Disk) {
     let mut store = store(disk);
     let reader = store.reader();
     let read = |from, through| reader.read(LogIndex(from), LogIndex(through), usize::MAX);

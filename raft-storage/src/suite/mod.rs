@@ -44,31 +44,34 @@ pub fn check(new_disk: impl Fn() -> Disk) {
 /// The tests with their names.
 pub const CASES: &[Case] = &[
     ("a new store is empty", node::new_store_is_empty),
-    ("written entries survive a restart", log::written_is_there),
+    (
+        "written entries survive a restart",
+        log::written_entries_survive,
+    ),
     (
         "term and vote survive, alone and together with entries",
         node::vote_survives,
     ),
-    ("an empty write succeeds", log::nothing_is_written),
+    ("an empty write succeeds", log::empty_write_succeeds),
     (
         "a truncation within a run keeps its beginning",
-        log::cut_in_a_run,
+        log::truncation_within_a_run,
     ),
     (
         "a truncation at the start of a run removes all of it",
-        log::cut_at_a_border,
+        log::truncation_at_the_start_of_a_run,
     ),
     (
         "a truncation after the end has no effect",
-        log::cut_behind_the_end,
+        log::truncation_after_the_end,
     ),
     (
         "a truncation of all entries leaves an empty log",
-        log::cut_of_everything,
+        log::truncation_of_all_entries,
     ),
     (
         "a truncation and entries of a new term are one write",
-        log::cut_and_append,
+        log::truncation_with_append,
     ),
     (
         "the first entry of each term is recovered",
@@ -80,13 +83,16 @@ pub const CASES: &[Case] = &[
     ),
     (
         "an invalid configuration is reported at the next opening",
-        log::no_configuration_is_named,
+        log::invalid_configuration_is_reported,
     ),
     (
         "a read respects its range and its limit in bytes",
         log::reads_are_bounded,
     ),
-    ("a failed read returns the reason", log::reads_that_fail),
+    (
+        "a failed read returns the reason",
+        log::failed_reads_return_the_reason,
+    ),
     (
         "entries keep their kind and their data",
         log::entries_keep_their_bytes,
@@ -115,20 +121,23 @@ pub const CASES: &[Case] = &[
     ("another node is refused", node::other_node_is_refused),
     (
         "a store without an owner can be assigned to a node once",
-        node::is_given_once,
+        node::owner_is_assigned_once,
     ),
     (
         "a store without an owner belongs to the first node that opens it",
-        node::is_given_at_an_opening,
+        node::first_opener_becomes_the_owner,
     ),
-    ("a removed node is recognised", node::departed_is_told),
+    (
+        "a removed node is recognised",
+        node::removed_node_is_recognised,
+    ),
     (
         "invalid members are refused, and so is the node id 0",
-        node::what_cannot_be_is_refused,
+        node::invalid_members_are_refused,
     ),
     (
         "a closed store returns an error",
-        node::closed_store_says_so,
+        node::closed_store_returns_errors,
     ),
     (
         "the position of a named reader is stored, changed and deleted",
@@ -140,15 +149,15 @@ pub const CASES: &[Case] = &[
     ),
     (
         "an unfinished snapshot does not exist",
-        snapshot::unfinished_is_not_there,
+        snapshot::unfinished_does_not_exist,
     ),
     (
         "a finished snapshot without a write that refers to it is deleted at the next opening",
-        snapshot::unnamed_goes,
+        snapshot::unreferenced_is_deleted,
     ),
     (
         "a snapshot and the log after it survive",
-        snapshot::named_survives,
+        snapshot::referenced_survives,
     ),
     (
         "a compacted log can start within a run and between runs",
@@ -156,11 +165,11 @@ pub const CASES: &[Case] = &[
     ),
     (
         "the log can keep entries before the end of the snapshot",
-        snapshot::margin_is_kept,
+        snapshot::covered_entries_can_be_kept,
     ),
     (
         "an empty log continues after the snapshot",
-        snapshot::nothing_is_left,
+        snapshot::empty_log_continues,
     ),
     (
         "compactions can be repeated",
@@ -168,7 +177,7 @@ pub const CASES: &[Case] = &[
     ),
     (
         "existing readers are told which entries were compacted",
-        snapshot::readers_are_told,
+        snapshot::readers_see_compaction,
     ),
     (
         "the terms of a compacted log are recovered",
@@ -188,16 +197,19 @@ pub const CASES: &[Case] = &[
     ),
     (
         "a snapshot, a vote and the entries after it are one write",
-        snapshot::is_one_write_with_the_rest,
+        snapshot::is_atomic_with_vote_and_entries,
     ),
-    ("a log can be replaced repeatedly", snapshot::replaces_again),
+    (
+        "a log can be replaced repeatedly",
+        snapshot::replaces_the_log_repeatedly,
+    ),
     (
         "a write that refers to a snapshot deletes the older ones, and no newer one",
-        snapshot::older_ones_go,
+        snapshot::older_ones_are_deleted,
     ),
     (
         "a reader of a snapshot can continue when there is a newer one",
-        snapshot::readers_read_on,
+        snapshot::open_readers_continue,
     ),
     (
         "an unnecessary snapshot can be removed, and the current one cannot",
@@ -205,7 +217,7 @@ pub const CASES: &[Case] = &[
     ),
     (
         "a second snapshot that ends at the same entry replaces the first one",
-        snapshot::same_again,
+        snapshot::second_replaces_first,
     ),
     (
         "a write that refers to a missing snapshot is refused, and no write follows",
@@ -217,11 +229,11 @@ pub const CASES: &[Case] = &[
     ),
     (
         "a truncation of entries that a snapshot covers is refused",
-        snapshot::covered_is_not_cut,
+        snapshot::covered_entries_are_not_truncated,
     ),
     (
         "a closed store neither creates nor opens snapshots",
-        snapshot::closed_store_says_so,
+        snapshot::closed_store_returns_errors,
     ),
 ];
 

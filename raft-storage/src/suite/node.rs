@@ -111,7 +111,7 @@ pub(super) fn second_store_is_refused(disk: &Disk) {
 
 pub(super) fn other_node_is_refused(disk: &Disk) {
     drop(open(disk));
-    assert_is_not_of(disk, NodeId(4));
+    assert_wrong_node(disk, NodeId(4));
     assert_eq!(
         open(disk).identity.starts,
         2,
@@ -119,7 +119,7 @@ pub(super) fn other_node_is_refused(disk: &Disk) {
     );
 }
 
-pub(super) fn is_given_once(disk: &Disk) {
+pub(super) fn owner_is_assigned_once(disk: &Disk) {
     let open = || disk(None).expect("opens for nobody");
     let first = open().identity;
     assert_eq!(first.node, None);
@@ -134,7 +134,7 @@ pub(super) fn is_given_once(disk: &Disk) {
         opened.store.record(&joined).expect("is recorded");
     }
     drop(opened);
-    assert_is_not_of(disk, NodeId(4));
+    assert_wrong_node(disk, NodeId(4));
     let mut opened = open();
     let identity = &opened.identity;
     assert_eq!(identity.node, Some(NODE));
@@ -157,16 +157,16 @@ pub(super) fn is_given_once(disk: &Disk) {
     );
 }
 
-pub(super) fn is_given_at_an_opening(disk: &Disk) {
+pub(super) fn first_opener_becomes_the_owner(disk: &Disk) {
     drop(disk(None).expect("opens for nobody"));
     let identity = open(disk).identity;
     assert_eq!((identity.node, identity.starts), (Some(NODE), 2));
-    assert_is_not_of(disk, NodeId(4));
+    assert_wrong_node(disk, NodeId(4));
     let identity = disk(None).expect("opens for whoever it is of").identity;
     assert_eq!((identity.node, identity.starts), (Some(NODE), 3));
 }
 
-pub(super) fn departed_is_told(disk: &Disk) {
+pub(super) fn removed_node_is_recognised(disk: &Disk) {
     let left = |nodes: &[u64], last_id: u64| Configuration {
         last_id: NodeId(last_id),
         ..known(nodes)
@@ -188,7 +188,7 @@ pub(super) fn departed_is_told(disk: &Disk) {
     }
 }
 
-pub(super) fn what_cannot_be_is_refused(disk: &Disk) {
+pub(super) fn invalid_members_are_refused(disk: &Disk) {
     match disk(Some(NodeId(0))).expect_err("there is no node 0") {
         OpenError::Storage(error) => assert_refused(&error, ChangeError::NodeIdZero.into()),
         error => panic!("{error}"),
@@ -211,7 +211,7 @@ pub(super) fn what_cannot_be_is_refused(disk: &Disk) {
     }
 }
 
-pub(super) fn closed_store_says_so(disk: &Disk) {
+pub(super) fn closed_store_returns_errors(disk: &Disk) {
     let mut store = store(disk);
     write(&mut *store, &batch_of(1, 1..=1));
     let reader = store.reader();
@@ -290,7 +290,7 @@ fn record(node: Option<NodeId>, known: Option<Configuration>) -> MetadataUpdate 
     }
 }
 
-fn assert_is_not_of(disk: &Disk, other: NodeId) {
+fn assert_wrong_node(disk: &Disk, other: NodeId) {
     match disk(Some(other)).expect_err("another node") {
         OpenError::WrongNode {
             belongs_to, asked, ..

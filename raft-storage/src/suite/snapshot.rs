@@ -29,7 +29,7 @@ fn read(snapshots: &dyn Snapshots, last: LogId) -> Vec<u8> {
     chunks.collect::<Vec<_>>().concat()
 }
 
-fn is_there(snapshots: &dyn Snapshots, last: LogId) -> bool {
+fn snapshot_exists(snapshots: &dyn Snapshots, last: LogId) -> bool {
     match snapshots.open(last) {
         Ok(_) => true,
         Err(StorageError::NoSnapshot { last: asked }) if asked == last => false,
@@ -40,7 +40,7 @@ fn is_there(snapshots: &dyn Snapshots, last: LogId) -> bool {
 /// Waits until a snapshot was deleted. This can happen after the write that refers to a newer one.
 fn wait_until_gone(snapshots: &dyn Snapshots, last: LogId) {
     for _ in 0..6_000 {
-        if !is_there(snapshots, last) {
+        if !snapshot_exists(snapshots, last) {
             return;
         }
         std::thread::sleep(std::time::Duration::from_millis(10));
@@ -49,7 +49,7 @@ fn wait_until_gone(snapshots: &dyn Snapshots, last: LogId) {
 }
 
 /// Returns a batch that refers to a snapshot. It replaces the log, or the log starts after `start` from then on.
-fn named(last: LogId, start: LogId, replaces_log: bool) -> Batch {
+fn snapshot_batch(last: LogId, start: LogId, replaces_log: bool) -> Batch {
     let mut batch = Batch::new();
     batch.push_snapshot(SnapshotWrite {
         snapshot: meta(last.term.0, last.index.0),
@@ -66,7 +66,7 @@ fn compact(store: &mut dyn LogStore, last: LogId, start: LogId) {
         &meta(last.term.0, last.index.0),
         b"state",
     );
-    write(store, &named(last, start, false));
+    write(store, &snapshot_batch(last, start, false));
 }
 
 /// Installs a short snapshot that replaces the log.
@@ -76,11 +76,11 @@ fn install(store: &mut dyn LogStore, last: LogId) {
         &meta(last.term.0, last.index.0),
         b"state",
     );
-    write(store, &named(last, last, true));
+    write(store, &snapshot_batch(last, last, true));
 }
 
 /// Checks that the log is `expected` and starts after `start`, now and after the store was opened again.
-fn assert_log_behind(mut store: Box<dyn LogStore>, disk: &Disk, start: LogId, expected: &[Entry]) {
+fn assert_log_after(mut store: Box<dyn LogStore>, disk: &Disk, start: LogId, expected: &[Entry]) {
     let check = |store: &dyn LogStore| {
         let reader = store.reader();
         assert_eq!(read_from(&*reader, start.index.0 + 1), expected);
@@ -132,42 +132,42 @@ pub(super) fn is_read_as_written(disk: &Disk) {
     }
 }
 
-pub(super) fn unfinished_is_not_there(disk: &Disk) {
+pub(super) fn unfinished_does_not_exist(disk: &Disk) {
     let opened = open(disk);
     let snapshots = opened.store.snapshots();
     let meta = meta(1, 4);
     let mut sink = snapshots.create(&meta).expect("is begun");
     sink.write(&state(2 * CHUNK_BYTES)).expect("is written");
-    assert!(!is_there(&*snapshots, meta.last));
+    assert!(!snapshot_exists(&*snapshots, meta.last));
     drop(sink);
-    assert!(!is_there(&*snapshots, meta.last));
+    assert!(!snapshot_exists(&*snapshots, meta.last));
     let mut sink = snapshots.create(&meta).expect("is begun");
     sink.write(&state(2 * CHUNK_BYTES)).expect("is written");
-    // Like after a crash, nothing cleans up.
+    // As after a crash, the sink's destructor does not run.
     std::mem::forget(sink);
     drop((opened, snapshots));
-    assert!(!is_there(&*open(disk).store.snapshots(), meta.last));
+    assert!(!snapshot_exists(&*open(disk).store.snapshots(), meta.last));
 }
 
-pub(super) fn unnamed_goes(disk: &Disk) {
+pub(super) fn unreferenced_is_deleted(disk: &Disk) {
     let opened = open(disk);
     let snapshots = opened.store.snapshots();
     take(&*snapshots, &meta(1, 4), b"state");
-    assert!(is_there(&*snapshots, id(1, 4)));
+    assert!(snapshot_exists(&*snapshots, id(1, 4)));
     drop((opened, snapshots));
     let opened = open(disk);
-    assert!(!is_there(&*opened.store.snapshots(), id(1, 4)));
+    assert!(!snapshot_exists(&*opened.store.snapshots(), id(1, 4)));
     assert_eq!(opened.recovered.snapshot, None);
 }
 
-pub(super) fn named_survives(disk: &Disk) {
+pub(super) fn referenced_survives(disk: &Disk) {
     let mut store = store(disk);
     write(&mut *store, &batch_of(1, 1..=100));
     let state = state(CHUNK_BYTES + 9);
     take(&*store.snapshots(), &meta(1, 60), &state);
-    write(&mut *store, &named(id(1, 60), id(1, 60), false));
+    write(&mut *store, &snapshot_batch(id(1, 60), id(1, 60), false));
     write(&mut *store, &batch_of(1, 101..=110));
-    assert_log_behind(store, disk, id(1, 60), &entries(1, 61..=110));
+    assert_log_after(store, disk, id(1, 60), &entries(1, 61..=110));
     let opened = open(disk);
     assert_eq!(opened.recovered.snapshot, Some(meta(1, 60)));
     assert_eq!(read(&*opened.store.snapshots(), id(1, 60)), state);
@@ -181,26 +181,26 @@ pub(super) fn log_begins_anywhere(disk: &Disk) {
     }
     for start in [1, 9, 10, 11, 20, 57, 90, 99] {
         compact(&mut *store, id(1, start), id(1, start));
-        assert_log_behind(store, disk, id(1, start), &entries(1, start + 1..=100));
+        assert_log_after(store, disk, id(1, start), &entries(1, start + 1..=100));
         store = self::store(disk);
     }
 }
 
-pub(super) fn margin_is_kept(disk: &Disk) {
+pub(super) fn covered_entries_can_be_kept(disk: &Disk) {
     let mut store = store(disk);
     write(&mut *store, &batch_of(1, 1..=100));
     compact(&mut *store, id(1, 80), LogId::ZERO);
     compact(&mut *store, id(1, 90), id(1, 30));
     compact(&mut *store, id(1, 95), id(1, 30));
-    assert_log_behind(store, disk, id(1, 30), &entries(1, 31..=100));
+    assert_log_after(store, disk, id(1, 30), &entries(1, 31..=100));
     assert_eq!(open(disk).recovered.snapshot, Some(meta(1, 95)));
 }
 
-pub(super) fn nothing_is_left(disk: &Disk) {
+pub(super) fn empty_log_continues(disk: &Disk) {
     let mut store = store(disk);
     write(&mut *store, &batch_of(1, 1..=70));
     compact(&mut *store, id(1, 70), id(1, 70));
-    assert_log_behind(store, disk, id(1, 70), &[]);
+    assert_log_after(store, disk, id(1, 70), &[]);
     let mut store = self::store(disk);
     let read = store.reader().read(LogIndex(71), LogIndex(80), 1);
     assert!(
@@ -208,7 +208,7 @@ pub(super) fn nothing_is_left(disk: &Disk) {
         "{read:?}"
     );
     write(&mut *store, &batch_of(2, 71..=75));
-    assert_log_behind(store, disk, id(1, 70), &entries(2, 71..=75));
+    assert_log_after(store, disk, id(1, 70), &entries(2, 71..=75));
 }
 
 pub(super) fn compactions_follow_each_other(disk: &Disk) {
@@ -219,13 +219,13 @@ pub(super) fn compactions_follow_each_other(disk: &Disk) {
         compact(&mut *store, id(1, last - 10), id(1, last - 20));
         if round % 4 == 0 {
             let left = entries(1, last - 19..=last);
-            assert_log_behind(store, disk, id(1, last - 20), &left);
+            assert_log_after(store, disk, id(1, last - 20), &left);
             store = self::store(disk);
         }
     }
 }
 
-pub(super) fn readers_are_told(disk: &Disk) {
+pub(super) fn readers_see_compaction(disk: &Disk) {
     let mut store = store(disk);
     let reader = store.reader();
     write(&mut *store, &batch_of(1, 1..=300));
@@ -280,20 +280,20 @@ pub(super) fn replaces_a_shorter_log(disk: &Disk) {
     write(&mut *store, &batch_of(1, 1..=30));
     install(&mut *store, id(2, 500));
     write(&mut *store, &batch_of(2, 501..=510));
-    assert_log_behind(store, disk, id(2, 500), &entries(2, 501..=510));
+    assert_log_after(store, disk, id(2, 500), &entries(2, 501..=510));
 }
 
 pub(super) fn replaces_a_longer_log(disk: &Disk) {
     let mut store = store(disk);
     write(&mut *store, &batch_of(1, 1..=300));
     install(&mut *store, id(3, 100));
-    assert_log_behind(store, disk, id(3, 100), &[]);
+    assert_log_after(store, disk, id(3, 100), &[]);
     let mut store = self::store(disk);
     write(&mut *store, &batch_of(3, 101..=120));
-    assert_log_behind(store, disk, id(3, 100), &entries(3, 101..=120));
+    assert_log_after(store, disk, id(3, 100), &entries(3, 101..=120));
 }
 
-pub(super) fn is_one_write_with_the_rest(disk: &Disk) {
+pub(super) fn is_atomic_with_vote_and_entries(disk: &Disk) {
     let mut store = store(disk);
     write(&mut *store, &batch_of(1, 1..=30));
     take(&*store.snapshots(), &meta(4, 200), b"state");
@@ -307,13 +307,13 @@ pub(super) fn is_one_write_with_the_rest(disk: &Disk) {
     batch.push(Some(hard_state(5, Some(2))), None, entries(5, 201..=260));
     batch.push(None, Some(LogIndex(250)), entries(5, 250..=251));
     write(&mut *store, &batch);
-    assert_log_behind(store, disk, id(4, 200), &entries(5, 201..=251));
+    assert_log_after(store, disk, id(4, 200), &entries(5, 201..=251));
     let recovered = open(disk).recovered;
     assert_eq!(recovered.hard_state, hard_state(5, Some(2)));
     assert_eq!(recovered.snapshot, Some(meta(4, 200)));
 }
 
-pub(super) fn replaces_again(disk: &Disk) {
+pub(super) fn replaces_the_log_repeatedly(disk: &Disk) {
     let mut store = store(disk);
     for round in 1..=8 {
         let last = id(round, round * 100);
@@ -324,35 +324,35 @@ pub(super) fn replaces_again(disk: &Disk) {
         );
     }
     compact(&mut *store, id(8, 840), id(8, 820));
-    assert_log_behind(store, disk, id(8, 820), &entries(8, 821..=870));
+    assert_log_after(store, disk, id(8, 820), &entries(8, 821..=870));
 }
 
-pub(super) fn older_ones_go(disk: &Disk) {
+pub(super) fn older_ones_are_deleted(disk: &Disk) {
     let mut store = store(disk);
     write(&mut *store, &batch_of(1, 1..=100));
     let snapshots = store.snapshots();
     for index in [10, 20, 40] {
         take(&*snapshots, &meta(1, index), b"state");
     }
-    write(&mut *store, &named(id(1, 20), id(1, 20), false));
+    write(&mut *store, &snapshot_batch(id(1, 20), id(1, 20), false));
     wait_until_gone(&*snapshots, id(1, 10));
-    assert!(is_there(&*snapshots, id(1, 20)));
+    assert!(snapshot_exists(&*snapshots, id(1, 20)));
     assert!(
-        is_there(&*snapshots, id(1, 40)),
+        snapshot_exists(&*snapshots, id(1, 40)),
         "its write may be on its way"
     );
-    write(&mut *store, &named(id(1, 40), id(1, 40), false));
+    write(&mut *store, &snapshot_batch(id(1, 40), id(1, 40), false));
     wait_until_gone(&*snapshots, id(1, 20));
-    assert!(is_there(&*snapshots, id(1, 40)));
+    assert!(snapshot_exists(&*snapshots, id(1, 40)));
 }
 
-pub(super) fn readers_read_on(disk: &Disk) {
+pub(super) fn open_readers_continue(disk: &Disk) {
     let mut store = store(disk);
     write(&mut *store, &batch_of(1, 1..=100));
     let snapshots = store.snapshots();
     let state = state(3 * CHUNK_BYTES);
     take(&*snapshots, &meta(1, 10), &state);
-    write(&mut *store, &named(id(1, 10), id(1, 10), false));
+    write(&mut *store, &snapshot_batch(id(1, 10), id(1, 10), false));
     let source = snapshots.open(id(1, 10)).expect("is there");
     assert_eq!(
         source.read_chunk(0).expect("is whole"),
@@ -375,11 +375,14 @@ pub(super) fn unwanted_is_removed(disk: &Disk) {
     for last in [id(1, 90), id(1, 50), id(1, 77)] {
         snapshots.remove(last).expect("is removed, or left");
     }
-    assert!(!is_there(&*snapshots, id(1, 90)));
-    assert!(is_there(&*snapshots, id(1, 50)), "the log begins behind it");
+    assert!(!snapshot_exists(&*snapshots, id(1, 90)));
+    assert!(
+        snapshot_exists(&*snapshots, id(1, 50)),
+        "the log begins behind it"
+    );
 }
 
-pub(super) fn same_again(disk: &Disk) {
+pub(super) fn second_replaces_first(disk: &Disk) {
     let mut store = store(disk);
     write(&mut *store, &batch_of(1, 1..=100));
     let snapshots = store.snapshots();
@@ -391,7 +394,7 @@ pub(super) fn same_again(disk: &Disk) {
         first, second,
         "what was fetched of one does not go on with the other"
     );
-    write(&mut *store, &named(id(1, 50), id(1, 50), false));
+    write(&mut *store, &snapshot_batch(id(1, 50), id(1, 50), false));
     drop((store, snapshots));
     assert_eq!(read(&*self::store(disk).snapshots(), id(1, 50)), b"another");
 }
@@ -400,7 +403,7 @@ pub(super) fn absent_is_refused(disk: &Disk) {
     let mut store = store(disk);
     write(&mut *store, &batch_of(1, 1..=100));
     for _ in 0..2 {
-        let error = store.write(&named(id(1, 50), id(1, 50), false));
+        let error = store.write(&snapshot_batch(id(1, 50), id(1, 50), false));
         let error = error.expect_err("absent, and then poisoned");
         let absent = matches!(error, StorageError::Refused(InvalidWrite::SnapshotAbsent { last }) if last == id(1, 50));
         assert!(absent, "{error}");
@@ -430,7 +433,7 @@ pub(super) fn misplaced_is_refused(disk: &Disk) {
             b"state",
         );
         let error = store
-            .write(&named(last, start, false))
+            .write(&snapshot_batch(last, start, false))
             .expect_err("misplaced");
         let misplaced = matches!(
             error,
@@ -440,11 +443,11 @@ pub(super) fn misplaced_is_refused(disk: &Disk) {
         );
         assert!(misplaced, "{last} with {start}: {error}");
     }
-    assert_log_behind(store(disk), disk, id(1, 40), &entries(1, 41..=100));
+    assert_log_after(store(disk), disk, id(1, 40), &entries(1, 41..=100));
     assert_eq!(open(disk).recovered.snapshot, Some(meta(1, 50)));
 }
 
-pub(super) fn covered_is_not_cut(disk: &Disk) {
+pub(super) fn covered_entries_are_not_truncated(disk: &Disk) {
     let mut store = store(disk);
     write(&mut *store, &batch_of(1, 1..=100));
     compact(&mut *store, id(1, 50), id(1, 40));
@@ -462,10 +465,10 @@ pub(super) fn covered_is_not_cut(disk: &Disk) {
     drop(store);
     let mut expected = entries(1, 41..=50).to_vec();
     expected.extend_from_slice(&entries(2, 51..=52));
-    assert_log_behind(self::store(disk), disk, id(1, 40), &expected);
+    assert_log_after(self::store(disk), disk, id(1, 40), &expected);
 }
 
-pub(super) fn closed_store_says_so(disk: &Disk) {
+pub(super) fn closed_store_returns_errors(disk: &Disk) {
     let mut store = store(disk);
     write(&mut *store, &batch_of(1, 1..=100));
     compact(&mut *store, id(1, 50), id(1, 40));
@@ -479,5 +482,5 @@ pub(super) fn closed_store_says_so(disk: &Disk) {
     let refused = snapshots.open(id(1, 50)).map(drop);
     assert!(matches!(refused, Err(StorageError::Closed)));
     drop(store);
-    assert!(!is_there(&*self::store(disk).snapshots(), id(1, 60)));
+    assert!(!snapshot_exists(&*self::store(disk).snapshots(), id(1, 60)));
 }

@@ -18,7 +18,7 @@ async fn a_connecting_node_with_a_wiped_disk_is_refused() {
         known: folder(ONE),
         shown,
     };
-    let both = meet(wiped, TWO, local(TWO)).await;
+    let both = exchange_refusals(wiped, TWO, local(TWO)).await;
     assert_ne!(expected.without_secrets(), expected);
     assert_eq!(both, (expected.without_secrets(), expected));
 }
@@ -39,7 +39,7 @@ async fn an_accepting_node_with_a_wiped_disk_learns_it() {
         known: folder(TWO),
         shown,
     };
-    let both = meet(local(ONE), TWO, wiped).await;
+    let both = exchange_refusals(local(ONE), TWO, wiped).await;
     assert_ne!(expected.without_secrets(), expected);
     assert_eq!(both, (expected.without_secrets(), expected));
 }
@@ -57,18 +57,18 @@ async fn a_node_that_connects_to_itself_is_refused() {
             _ => None,
         })
         .await
-        .then(&mut received, &mut sent);
+        .store_in(&mut received, &mut sent);
     }
     assert_eq!(received, Some(expected.clone()));
     assert_eq!(sent, Some(expected));
 }
 
-trait Sort {
-    fn then(self, received: &mut Option<Refusal>, sent: &mut Option<Refusal>);
+trait SortRefusal {
+    fn store_in(self, received: &mut Option<Refusal>, sent: &mut Option<Refusal>);
 }
 
-impl Sort for (bool, Refusal) {
-    fn then(self, received: &mut Option<Refusal>, sent: &mut Option<Refusal>) {
+impl SortRefusal for (bool, Refusal) {
+    fn store_in(self, received: &mut Option<Refusal>, sent: &mut Option<Refusal>) {
         let place = if self.0 { received } else { sent };
         *place = Some(self.1);
     }
@@ -85,7 +85,7 @@ async fn another_process_with_the_id_of_this_node_is_refused() {
         DiskState::default(),
     );
     let expected = Refusal::DuplicateNode { node: TWO };
-    let both = meet(twin, TWO, local(TWO)).await;
+    let both = exchange_refusals(twin, TWO, local(TWO)).await;
     assert_eq!(both, (expected.clone(), expected));
 }
 
@@ -234,8 +234,8 @@ async fn both_sides_validate_by_the_same_rules() {
     assert!(received.contains("old copy"), "{received}");
 }
 
-/// Node 1 in its start with this number, with this state of its disk.
-fn came_back(starts: u64, term: u64, last: (u64, u64)) -> LocalNode {
+/// Returns node 1 after a restart, with this start count and this disk state.
+fn restarted(starts: u64, term: u64, last: (u64, u64)) -> LocalNode {
     let held = DiskState {
         term: Term(term),
         last: LogId::new(Term(last.0), LogIndex(last.1)),
@@ -254,7 +254,7 @@ fn came_back(starts: u64, term: u64, last: (u64, u64)) -> LocalNode {
 /// node 2. The first 8 of them are committed.
 async fn acknowledged() -> (Node, Node, PeerSender) {
     let two = Node::new(local(TWO));
-    let mut one = Node::new(came_back(1, 0, (0, 0)));
+    let mut one = Node::new(restarted(1, 0, (0, 0)));
     let to_two = one.dial(TWO, two.address);
     one.connected(TWO).await;
     assert!(two.local.witness(ONE, 1, claim(3, 10)));
@@ -279,7 +279,7 @@ async fn a_disk_without_acknowledged_entries_is_refused_in_both_directions() {
         let (mut two, _one, to_two) = acknowledged().await;
         to_two.stop();
         to_two.stopped().await;
-        let mut back = Node::new(came_back(2, term, last));
+        let mut back = Node::new(restarted(2, term, last));
         let _sender = back.dial(TWO, two.address);
         assert_eq!(back.refused().await, expected);
         assert_eq!(
@@ -293,7 +293,7 @@ async fn a_disk_without_acknowledged_entries_is_refused_in_both_directions() {
 
         let (mut two, _one, to_two) = acknowledged().await;
         to_two.stop();
-        let mut back = Node::new(came_back(2, term, last));
+        let mut back = Node::new(restarted(2, term, last));
         let _sender = two.dial(ONE, back.address);
         assert_eq!(two.refused().await, expected);
         let received = back
@@ -317,13 +317,13 @@ async fn a_disk_with_all_acknowledged_entries_is_accepted() {
         to_two.stopped().await;
         // The disk is checked at each start, and earlier claims remain valid.
         for starts in 2..4 {
-            let mut back = Node::new(came_back(starts, term, last));
+            let mut back = Node::new(restarted(starts, term, last));
             let sender = back.dial(TWO, two.address);
             back.connected(TWO).await;
             sender.stop();
             sender.stopped().await;
         }
-        let mut back = Node::new(came_back(4, 2, last));
+        let mut back = Node::new(restarted(4, 2, last));
         let _sender = back.dial(TWO, two.address);
         assert!(matches!(
             back.refused().await,
@@ -347,7 +347,7 @@ async fn messages_of_an_earlier_start_are_ignored() {
     let (two, _one, to_two) = acknowledged().await;
     to_two.stop();
     to_two.stopped().await;
-    let mut back = Node::new(came_back(2, 3, (3, 10)));
+    let mut back = Node::new(restarted(2, 3, (3, 10)));
     let _sender = back.dial(TWO, two.address);
     back.connected(TWO).await;
     // The message was delayed, and the later start was accepted without its claim.
@@ -359,7 +359,7 @@ async fn messages_of_an_earlier_start_are_ignored() {
 #[actix_rt::test]
 async fn messages_of_the_start_before_a_refused_one_are_ignored() {
     let (two, mut one, to_two) = acknowledged().await;
-    let mut back = Node::new(came_back(2, 3, (3, 9)));
+    let mut back = Node::new(restarted(2, 3, (3, 9)));
     let sender = back.dial(TWO, two.address);
     assert_eq!(back.refused().await, lost(10, 3, (3, 9)));
     assert!(two.local.take_lost().contains(&ONE));

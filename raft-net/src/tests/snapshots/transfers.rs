@@ -50,7 +50,7 @@ async fn a_snapshot_arrives_unchanged_and_delays_no_other_frames() {
     assert!(one.events.try_recv().is_err() && two.events.try_recv().is_err());
     assert!(returned.peak.load(Ordering::SeqCst) <= CHUNK as i64);
     assert!(returned.dropped.load(Ordering::SeqCst));
-    let stats = two.receptions().await;
+    let stats = two.incoming_transfers().await;
     let expected = ReceptionStats {
         offered: 1,
         chunks: BYTES.div_ceil(CHUNK as u64),
@@ -83,13 +83,13 @@ async fn an_interrupted_transfer_is_resumed() {
         }
         // The receiver can notice the end later than the sender.
         let start = Instant::now();
-        while two.receptions().await.broken < (broken + 1).min(BREAKS) as u64 {
-            assert!(start.elapsed() < PATIENCE);
+        while two.incoming_transfers().await.broken < (broken + 1).min(BREAKS) as u64 {
+            assert!(start.elapsed() < TEST_TIMEOUT);
             sleep(Duration::from_millis(1)).await;
         }
     }
     assert!(two.folder.finished.lock().unwrap()[..] == [content(0..BYTES)]);
-    let (stats, chunks) = (two.receptions().await, BYTES.div_ceil(CHUNK as u64));
+    let (stats, chunks) = (two.incoming_transfers().await, BYTES.div_ceil(CHUNK as u64));
     // Each chunk arrived once, although some were sent again after they had been lost.
     assert_eq!((stats.chunks, stats.bytes), (chunks, BYTES), "{lens:?}");
     assert_eq!((stats.resumed, stats.offered), (BREAKS as u64, 9));
@@ -130,7 +130,7 @@ async fn only_the_same_file_is_resumed_and_only_for_a_while() {
     .await;
     one.offers(&sender, TWO, address, 1 << 20);
     one.ended().await.unwrap();
-    let stats = two.receptions().await;
+    let stats = two.incoming_transfers().await;
     assert_eq!((stats.resumed, stats.arrived), (0, 1));
     assert_eq!(two.folder.begun.load(Ordering::SeqCst), 3);
 }
@@ -149,17 +149,17 @@ async fn the_sender_learns_why_a_snapshot_was_rejected() {
     assert_eq!(refused.to_string(), "it could not be stored: no room");
     set(&folder.refuses, false);
 
-    // When the disk is full, much data is on its way.
+    // The disk becomes full while many chunks are still in transit.
     folder.fails_at.store(3, Ordering::SeqCst);
     one.offers(&sender, TWO, two.address, 64 << 20);
     let full = not_taken(one.ended().await);
     assert_eq!(full.to_string(), "it could not be stored: the disk is full");
     assert_eq!(folder.abandoned.load(Ordering::SeqCst), 1);
 
-    set(&folder.of_no_use, true);
+    set(&folder.unwanted, true);
     one.offers(&sender, TWO, two.address, 10);
     assert_eq!(not_taken(one.ended().await).why, WhyNotTaken::Unwanted);
-    set(&folder.of_no_use, false);
+    set(&folder.unwanted, false);
 
     // A snapshot can be empty.
     one.offers(&sender, TWO, two.address, 0);
@@ -229,7 +229,7 @@ async fn a_new_transfer_of_the_same_file_continues_the_running_one() {
     // Either transfer can report first.
     let ends = [one.ended().await, one.ended().await];
     assert_ne!(ends[0].is_ok(), ends[1].is_ok(), "{ends:?}");
-    let stats = two.receptions().await;
+    let stats = two.incoming_transfers().await;
     assert_eq!((stats.resumed, stats.chunks), (1, 32));
     assert!(two.folder.finished.lock().unwrap()[..] == [content(0..2 << 20)]);
 }
@@ -289,7 +289,7 @@ async fn a_panic_ends_one_transfer_and_is_reported() {
     sender.send(TWO, address, offer(1 << 20), Box::new(source), received);
     assert!(matches!(one.ended().await, Err(TransferError::Panicked)));
     // The receiver may still be writing.
-    while two.receptions().await.broken == 0 {
+    while two.incoming_transfers().await.broken == 0 {
         sleep(Duration::from_millis(1)).await;
     }
 

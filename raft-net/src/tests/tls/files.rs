@@ -5,18 +5,18 @@ use super::*;
 #[test]
 fn files_can_be_checked_before_the_name_is_known() {
     let pki = Pki::new();
-    let files = pki.give(ONE, &Wanted::of(&["joins.example"]));
+    let files = pki.write_files(ONE, &CertificateSpec::of(&["joins.example"]));
     let named = load(ONE, files.clone()).unwrap_err();
     assert!(named.to_string().contains("joins.example"), "{named}");
     Tls::load(files.clone(), None).unwrap();
-    let over = Wanted {
+    let over = CertificateSpec {
         to: -1,
-        ..Wanted::of(&["joins.example"])
+        ..CertificateSpec::of(&["joins.example"])
     };
-    pki.give(ONE, &over);
+    pki.write_files(ONE, &over);
     let over = Tls::load(files.clone(), None).unwrap_err();
     assert!(over.to_string().contains("expired"), "{over}");
-    pki.give(ONE, &Wanted::of(&["joins.example"]));
+    pki.write_files(ONE, &CertificateSpec::of(&["joins.example"]));
     let other = TlsFiles {
         ca: Pki::new().files(ONE).ca,
         ..files
@@ -34,9 +34,9 @@ fn valid_files_are_reloaded_and_invalid_ones_are_reported_once() {
     tls.check_files();
     assert_eq!(reloads(), (0, 0));
     // A certificate whose key was not replaced yet. This is reported once, if it stays so.
-    let wanted = Wanted {
+    let wanted = CertificateSpec {
         to: 7 * DAY,
-        ..Wanted::of(&["node-1"])
+        ..CertificateSpec::of(&["node-1"])
     };
     let (cert, key) = pki.make(&wanted);
     let not_after = tls.stats().not_after;
@@ -73,11 +73,11 @@ fn a_chain_expires_with_its_first_certificate() {
     };
     for (intermediate, own, first) in [(7, 365, 6), (365, 7, 6)] {
         let (below, issuer) = pki.intermediate(intermediate * DAY);
-        let wanted = Wanted {
+        let wanted = CertificateSpec {
             to: own * DAY,
-            ..Wanted::of(&["node-1"])
+            ..CertificateSpec::of(&["node-1"])
         };
-        let files = below.give(ONE, &wanted);
+        let files = below.write_files(ONE, &wanted);
         let cert = fs::read_to_string(&files.cert).unwrap();
         fs::write(&files.cert, cert + &issuer).unwrap();
         assert_eq!(days_left(&load(ONE, files).unwrap()), first);
@@ -97,7 +97,7 @@ fn a_renewed_intermediate_extends_the_chain() {
         ([(-9, 7), (8, 100)], 6),
         ([(-9, -2), (-3, 900)], 364),
     ] {
-        let files = below.give(ONE, &Wanted::of(&["node-1"]));
+        let files = below.write_files(ONE, &CertificateSpec::of(&["node-1"]));
         let mut chain = fs::read_to_string(&files.cert).unwrap();
         for (from, to) in intermediates {
             chain += &pki.certify(&below, from * DAY, to * DAY);
@@ -127,7 +127,10 @@ async fn replacing_the_ca_closes_the_connections_of_old_certificates() {
     };
     let connected = tokio::time::timeout(Duration::from_secs(60), connected);
     connected.await.unwrap();
-    let (files, replacements) = (old.files(ONE), new.give(ONE, &Wanted::of(&["node-1"])));
+    let (files, replacements) = (
+        old.files(ONE),
+        new.write_files(ONE, &CertificateSpec::of(&["node-1"])),
+    );
     fs::copy(replacements.ca, files.ca).unwrap();
     fs::copy(replacements.cert, files.cert).unwrap();
     fs::copy(replacements.key, files.key).unwrap();
@@ -150,21 +153,21 @@ async fn replacing_the_ca_closes_the_connections_of_old_certificates() {
 async fn connections_stay_while_their_ca_is_trusted() {
     let (old, new) = (Pki::new(), Pki::new());
     let tls_two = old.tls(TWO);
-    let short = Wanted {
+    let short = CertificateSpec {
         to: 5,
-        ..Wanted::of(&["node-1"])
+        ..CertificateSpec::of(&["node-1"])
     };
-    let tls_one = load(ONE, old.give(ONE, &short)).unwrap();
+    let tls_one = load(ONE, old.write_files(ONE, &short)).unwrap();
     let (mut one, mut two) = (secured(ONE, &tls_one), secured(TWO, &tls_two));
     let to_two = one.dial(TWO, two.address);
     one.connected(TWO).await;
     let left = tls_one.stats().not_after.duration_since(SystemTime::now());
     tokio::time::sleep(left.unwrap_or_default() + Duration::from_secs(1)).await;
-    old.give(ONE, &Wanted::of(&["node-1"]));
+    old.write_files(ONE, &CertificateSpec::of(&["node-1"]));
     let ca = |pki: &Pki| fs::read(pki.files(ONE).ca).unwrap();
     let files = old.files(TWO);
     fs::write(&files.ca, [ca(&old), ca(&new)].concat()).unwrap();
-    let (cert, key) = new.make(&Wanted::of(&["node-2"]));
+    let (cert, key) = new.make(&CertificateSpec::of(&["node-2"]));
     write_key(&files.key, &key);
     fs::write(&files.cert, cert).unwrap();
     tls_one.reload().unwrap();
@@ -180,8 +183,8 @@ async fn connections_stay_while_their_ca_is_trusted() {
 fn errors_name_the_invalid_file_and_the_reason() {
     let pki = Pki::new();
     let (good, other) = (
-        pki.make(&Wanted::of(&["node-1"])),
-        pki.make(&Wanted::of(&["node-1"])),
+        pki.make(&CertificateSpec::of(&["node-1"])),
+        pki.make(&CertificateSpec::of(&["node-1"])),
     );
     let ca = fs::read_to_string(pki.files(ONE).ca).unwrap();
     let wrong = |ca: &str, cert: &str, key: &str| {
@@ -194,17 +197,17 @@ fn errors_name_the_invalid_file_and_the_reason() {
         assert!(error.to_string().contains(&path), "{error}");
         (error.file, error.problem.to_string())
     };
-    let cert_of = |wanted: Wanted<'_>| pki.make(&wanted);
-    let expired = cert_of(Wanted {
+    let cert_of = |wanted: CertificateSpec<'_>| pki.make(&wanted);
+    let expired = cert_of(CertificateSpec {
         to: -60,
-        ..Wanted::of(&["node-1"])
+        ..CertificateSpec::of(&["node-1"])
     });
-    let early = cert_of(Wanted {
+    let early = cert_of(CertificateSpec {
         from: 60,
-        ..Wanted::of(&["node-1"])
+        ..CertificateSpec::of(&["node-1"])
     });
-    let named = cert_of(Wanted::of(&["node-2", "b.example"]));
-    let foreign = Pki::new().make(&Wanted::of(&["node-1"]));
+    let named = cert_of(CertificateSpec::of(&["node-2", "b.example"]));
+    let foreign = Pki::new().make(&CertificateSpec::of(&["node-1"]));
     let long = "x".repeat((1 << 20) + 1);
     for ((file, problem), (expected, text)) in [
         (
@@ -254,7 +257,7 @@ fn errors_name_the_invalid_file_and_the_reason() {
     }
 
     fs::write(pki.files(ONE).ca, &ca).unwrap();
-    let files = pki.give(ONE, &Wanted::of(&["node-1"]));
+    let files = pki.write_files(ONE, &CertificateSpec::of(&["node-1"]));
     load(ONE, files.clone()).unwrap();
     fs::set_permissions(&files.key, fs::Permissions::from_mode(0o604)).unwrap();
     let exposed = load(ONE, files.clone()).unwrap_err();

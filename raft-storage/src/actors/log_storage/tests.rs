@@ -97,7 +97,7 @@ impl TestStorage {
 }
 
 /// Runs a test within an actor system, with a new memory disk.
-fn over_memory(test: impl AsyncFnOnce(MemoryDisk, TestStorage)) {
+fn with_memory_disk(test: impl AsyncFnOnce(MemoryDisk, TestStorage)) {
     System::new().block_on(async {
         let disk = MemoryDisk::new();
         let storage = TestStorage::new(disk.open(Some(NODE)).unwrap().store);
@@ -173,7 +173,7 @@ fn outcomes(durable: &DurableWrites) -> Vec<(NodeId, AppendOutcome)> {
 
 #[test]
 fn writes_that_arrive_during_a_sync_are_combined() {
-    over_memory(async |disk, storage| {
+    with_memory_disk(async |disk, storage| {
         storage.block(&disk);
         for index in 1..=10 {
             storage.write(persist(index, None, &[entry(1, index, 10)]));
@@ -187,7 +187,7 @@ fn writes_that_arrive_during_a_sync_are_combined() {
 
 #[test]
 fn nothing_is_confirmed_before_the_sync() {
-    over_memory(async |disk, storage| {
+    with_memory_disk(async |disk, storage| {
         disk.hold();
         storage.write(follow(&mut follower(), 1, &[entry(1, 1, 5)]));
         disk.wait_until_held();
@@ -200,7 +200,7 @@ fn nothing_is_confirmed_before_the_sync() {
 
 #[test]
 fn a_crash_before_the_sync_releases_no_message() {
-    over_memory(async |disk, storage| {
+    with_memory_disk(async |disk, storage| {
         disk.hold();
         storage.write(follow(&mut follower(), 1, &[entry(1, 1, 5)]));
         disk.wait_until_held();
@@ -212,7 +212,7 @@ fn a_crash_before_the_sync_releases_no_message() {
 
 #[test]
 fn an_acknowledgement_of_entries_that_the_same_batch_removes_is_dropped() {
-    over_memory(async |disk, storage| {
+    with_memory_disk(async |disk, storage| {
         let mut core = follower();
         let first = follow(&mut core, 1, &[1, 2, 3].map(|index| entry(1, index, 5)));
         assert_eq!(first.then.peek().len(), 1);
@@ -236,7 +236,7 @@ fn an_acknowledgement_of_entries_that_the_same_batch_removes_is_dropped() {
 
 #[test]
 fn messages_of_separate_batches_are_released_in_order() {
-    over_memory(async |_, storage| {
+    with_memory_disk(async |_, storage| {
         let mut core = follower();
         for matched in 1..=5 {
             let entries = (1..=matched).map(|index| entry(1, index, 5));
@@ -253,7 +253,7 @@ fn messages_of_separate_batches_are_released_in_order() {
 
 #[test]
 fn a_vote_alone_and_an_empty_write_are_confirmed() {
-    over_memory(async |disk, storage| {
+    with_memory_disk(async |disk, storage| {
         storage.write(persist(1, Some(4), &[]));
         assert_eq!(storage.next().unwrap().through, WriteId(1));
         storage.write(persist(2, None, &[]));
@@ -264,7 +264,7 @@ fn a_vote_alone_and_an_empty_write_are_confirmed() {
 
 #[test]
 fn a_large_batch_is_written_before_the_mailbox_is_empty() {
-    over_memory(async |disk, storage| {
+    with_memory_disk(async |disk, storage| {
         storage.block(&disk);
         for index in 1..=12 {
             storage.write(persist(index, None, &[entry(1, index, 1 << 20)]));
@@ -277,7 +277,7 @@ fn a_large_batch_is_written_before_the_mailbox_is_empty() {
 
 #[test]
 fn a_failed_write_is_reported_once_and_nothing_is_written_after_it() {
-    over_memory(async |disk, storage| {
+    with_memory_disk(async |disk, storage| {
         disk.fail_write(2);
         storage.write(persist(1, None, &[entry(1, 1, 5)]));
         storage.next().unwrap();
@@ -301,7 +301,7 @@ fn a_failed_write_is_reported_once_and_nothing_is_written_after_it() {
 
 #[test]
 fn a_snapshot_is_written_in_one_batch_with_other_writes() {
-    over_memory(async |disk, storage| {
+    with_memory_disk(async |disk, storage| {
         let last = LogId::new(Term(2), LogIndex(100));
         let meta = SnapshotMeta {
             last,
@@ -332,7 +332,7 @@ fn a_snapshot_is_written_in_one_batch_with_other_writes() {
 
 #[test]
 fn a_write_that_refers_to_a_missing_snapshot_fails() {
-    over_memory(async |_, storage| {
+    with_memory_disk(async |_, storage| {
         let last = LogId::new(Term(1), LogIndex(1));
         let snapshot = SnapshotMeta {
             last,
@@ -360,11 +360,11 @@ fn a_write_that_refers_to_a_missing_snapshot_fails() {
 }
 
 /// Does nothing except to count the calls of `settle`, and panics on a write.
-struct Panics {
+struct PanickingStore {
     settled: Arc<AtomicU64>,
 }
 
-impl LogStore for Panics {
+impl LogStore for PanickingStore {
     fn write(&mut self, _: &Batch) -> Result<(), StorageError> {
         panic!("on purpose")
     }
@@ -399,7 +399,7 @@ impl LogStore for Panics {
 fn a_panic_is_reported_like_any_other_failure() {
     System::new().block_on(async {
         let settled = Arc::default();
-        let storage = TestStorage::new(Box::new(Panics { settled }));
+        let storage = TestStorage::new(Box::new(PanickingStore { settled }));
         storage.write(persist(1, None, &[entry(1, 1, 1)]));
         let error = storage.next().unwrap_err();
         assert!(
@@ -415,7 +415,7 @@ fn a_panic_is_reported_like_any_other_failure() {
 fn an_idle_store_settles_within_a_second() {
     System::new().block_on(async {
         let settled = Arc::<AtomicU64>::default();
-        let store = Panics {
+        let store = PanickingStore {
             settled: settled.clone(),
         };
         let _bench = TestStorage::new(Box::new(store));
@@ -428,7 +428,7 @@ fn an_idle_store_settles_within_a_second() {
     });
 }
 
-async fn close_takes_what_waits(open: impl Fn() -> OpenedStore) {
+async fn check_close_writes_pending_data(open: impl Fn() -> OpenedStore) {
     let opened = open();
     let reads = LogReads::start(opened.store.reader());
     let storage = TestStorage::new(opened.store);
@@ -460,18 +460,21 @@ async fn close_takes_what_waits(open: impl Fn() -> OpenedStore) {
 fn close_writes_pending_data_and_releases_the_disk() {
     System::new().block_on(async {
         let disk = MemoryDisk::new();
-        close_takes_what_waits(|| disk.open(Some(NODE)).unwrap()).await;
+        check_close_writes_pending_data(|| disk.open(Some(NODE)).unwrap()).await;
         #[cfg(feature = "rocksdb")]
         {
             let dir = tempfile::tempdir().unwrap();
-            close_takes_what_waits(|| crate::open_rocksdb(dir.path(), Some(NODE)).unwrap()).await;
+            check_close_writes_pending_data(|| {
+                crate::open_rocksdb(dir.path(), Some(NODE)).unwrap()
+            })
+            .await;
         }
     });
 }
 
 #[test]
 fn the_actor_ends_when_its_listener_has_ended() {
-    over_memory(async |disk, storage| {
+    with_memory_disk(async |disk, storage| {
         storage.listener.send(StopListening).await.unwrap();
         storage.write(persist(1, None, &[entry(1, 1, 5)]));
         eventually("the disk is free", || disk.open(Some(NODE)).is_ok());
@@ -480,7 +483,7 @@ fn the_actor_ends_when_its_listener_has_ended() {
 
 #[test]
 fn the_actor_ends_when_its_last_address_is_dropped() {
-    over_memory(async |disk, storage| {
+    with_memory_disk(async |disk, storage| {
         storage.write(persist(1, None, &[entry(1, 1, 5)]));
         storage.next().unwrap();
         drop(storage.addr);
@@ -494,7 +497,7 @@ fn the_actor_ends_when_its_last_address_is_dropped() {
 
 #[test]
 fn all_waiting_writes_are_written_when_the_last_address_is_dropped() {
-    over_memory(async |disk, storage| {
+    with_memory_disk(async |disk, storage| {
         storage.block(&disk);
         for index in 1..=1000 {
             storage.write(persist(index, None, &[entry(1, index, 5)]));
@@ -539,9 +542,9 @@ fn writes_that_are_dropped_with_the_system_are_reported() {
 #[test]
 fn all_waiting_reads_are_answered_when_the_last_address_is_dropped() {
     /// Blocks until the test has dropped the sender.
-    struct Blocked(std::sync::Mutex<mpsc::Receiver<()>>);
+    struct BlockedReader(std::sync::Mutex<mpsc::Receiver<()>>);
 
-    impl LogReader for Blocked {
+    impl LogReader for BlockedReader {
         fn read(&self, _: LogIndex, _: LogIndex, _: usize) -> Result<Vec<Entry>, StorageError> {
             let _ = self.0.lock().unwrap().recv();
             Ok(Vec::new())
@@ -550,7 +553,7 @@ fn all_waiting_reads_are_answered_when_the_last_address_is_dropped() {
 
     System::new().block_on(async {
         let (release, blocked) = mpsc::channel();
-        let reads = LogReads::start(Arc::new(Blocked(blocked.into())));
+        let reads = LogReads::start(Arc::new(BlockedReader(blocked.into())));
         let read = ReadEntries {
             from: LogIndex(1),
             through: LogIndex(1),
@@ -567,11 +570,11 @@ fn all_waiting_reads_are_answered_when_the_last_address_is_dropped() {
 #[test]
 fn a_store_settles_although_writes_never_pause() {
     /// Requests another full batch during each write, so that the mailbox is never empty.
-    struct Busy(Arc<std::sync::OnceLock<Addr<LogStorage>>>, mpsc::Sender<()>);
+    struct BusyStore(Arc<std::sync::OnceLock<Addr<LogStorage>>>, mpsc::Sender<()>);
 
-    impl LogStore for Busy {
+    impl LogStore for BusyStore {
         fn write(&mut self, _: &Batch) -> Result<(), StorageError> {
-            let large = persist(1, None, &[entry(1, 1, BATCH_BYTES_MAX)]);
+            let large = persist(1, None, &[entry(1, 1, MAX_BATCH_BYTES)]);
             self.0.wait().do_send(Write(vec![large]));
             thread::sleep(Duration::from_millis(50));
             Ok(())
@@ -602,7 +605,7 @@ fn a_store_settles_although_writes_never_pause() {
 
     System::new().block_on(async {
         let (addr, (sender, settled)) = (Arc::default(), mpsc::channel());
-        let storage = TestStorage::new(Box::new(Busy(Arc::clone(&addr), sender)));
+        let storage = TestStorage::new(Box::new(BusyStore(Arc::clone(&addr), sender)));
         addr.set(storage.addr.clone()).unwrap();
         storage.write(persist(1, None, &[]));
         settled.recv_timeout(Duration::from_secs(10)).unwrap();

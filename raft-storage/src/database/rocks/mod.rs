@@ -29,10 +29,10 @@ use options::{LOG, STATE};
 
 const BACKGROUND_ERRORS: &str = "rocksdb.background-errors";
 /// A temporary folder within the data folder. The first release deletes it under this name, too.
-const LINKS: &str = "judge";
-/// How often small table files are merged. A node that often writes records other than log entries creates them without
-/// a restart.
-const MERGE_EVERY: Duration = Duration::from_secs(60);
+const LINKS_FOLDER: &str = "judge";
+/// How often small table files are merged. Such files appear at each restart, and also while a node often writes
+/// records other than log entries.
+const MERGE_INTERVAL: Duration = Duration::from_secs(60);
 
 /// An open database.
 pub(crate) struct RocksDb {
@@ -53,7 +53,7 @@ pub(super) fn open_checked<T>(
 ) -> Result<(Box<dyn Database>, T), OpenError> {
     let path = dir.join(DATABASE);
     let links = match purpose {
-        Purpose::Create | Purpose::Start => dir.join(LINKS),
+        Purpose::Create | Purpose::Start => dir.join(LINKS_FOLDER),
         _ => std::env::temp_dir().join(format!("raft-links-{}", random_id()?)),
     };
     manifest::remove(&links).map_err(StorageError::io("remove", &links))?;
@@ -70,8 +70,8 @@ pub(super) fn open_checked<T>(
         return Err(damage.into());
     };
     // If the disk is full or too many files are open, the folder is not damaged.
-    let failed = |error| StorageError::io("repair the list of files in", dir)(error);
-    let opened = RocksDb::open(torn.link().map_err(failed)?, purpose);
+    let database_error = |error| StorageError::io("repair the list of files in", dir)(error);
+    let opened = RocksDb::open(torn.link().map_err(database_error)?, purpose);
     let opened = opened.map_err(OpenError::from);
     match opened.and_then(|db| Ok((check(&db)?, db))) {
         Ok((checked, db)) => {
@@ -94,7 +94,7 @@ impl RocksDb {
         if purpose == Purpose::Create {
             return Self::open_writable(path, true);
         }
-        let families = options::column_families(&present(path)?);
+        let families = options::column_families(&existing_families(path)?);
         let options = options::read_only(purpose == Purpose::ReadInUse);
         let db = DB::open_cf_descriptors_read_only(&options, path, families, false);
         Self::of(path, db, None)
@@ -102,7 +102,7 @@ impl RocksDb {
 
     /// If `fresh` is set, the database is created if it is missing.
     fn open_writable(path: &Path, fresh: bool) -> Result<Self, StorageError> {
-        let families = options::column_families(&present(path)?);
+        let families = options::column_families(&existing_families(path)?);
         let db = DB::open_cf_descriptors(&options::database(fresh), path, families);
         Self::of(path, db, Some(options::synced()))
     }
@@ -113,7 +113,7 @@ impl RocksDb {
         synced: Option<WriteOptions>,
     ) -> Result<Self, StorageError> {
         Ok(Self {
-            db: db.map_err(failed(path, "be opened"))?,
+            db: db.map_err(database_error(path, "be opened"))?,
             path: path.to_owned(),
             synced,
             torn: None,
@@ -133,7 +133,7 @@ impl RocksDb {
     ) -> Result<(), StorageError> {
         let log = self.family(LOG);
         if from == LogIndex::ZERO {
-            batch.delete_range_cf(log, run::key(from), options::upper(last));
+            batch.delete_range_cf(log, run::key(from), options::upper_bound(last));
             return Ok(());
         }
         // A truncation deletes only a few keys. A range tombstone would slow down every later read.
@@ -153,7 +153,7 @@ impl Database for RocksDb {
         let rows = self.db.iterator_cf(self.family(STATE), IteratorMode::Start);
         let rows = rows.map(|row| row.map(|(key, value)| (key.into(), value.into())));
         let rows = rows.collect::<Result<_, _>>();
-        rows.map_err(failed(&self.path, "read"))
+        rows.map_err(database_error(&self.path, "read"))
     }
 
     fn scan(&self, from: LogIndex, through: LogIndex, each: &mut dyn FnMut(LogPart<'_>) -> bool) {
@@ -191,7 +191,7 @@ impl Database for RocksDb {
         }
         let synced = self.synced.as_ref().ok_or(StorageError::Closed)?;
         let written = self.db.write_opt(batch, synced);
-        written.map_err(failed(&self.path, "write"))?;
+        written.map_err(database_error(&self.path, "write"))?;
         Ok(Written::default())
     }
 
@@ -200,7 +200,7 @@ impl Database for RocksDb {
     fn check(&self) -> Result<(), StorageError> {
         let errors = self.db.property_int_value(BACKGROUND_ERRORS);
         let errors = errors
-            .map_err(failed(&self.path, "report its errors"))?
+            .map_err(database_error(&self.path, "report its errors"))?
             .unwrap_or(0);
         if errors == 0 {
             return Ok(());
@@ -216,32 +216,36 @@ impl Database for RocksDb {
 
     fn drop_before(&self, first: LogIndex) -> Result<(), StorageError> {
         // The run that contains the first entry can start before it.
-        let kept = (self as &dyn Database).run_with(first)?;
+        let kept = (self as &dyn Database).run_containing(first)?;
         let kept = kept.map_or(first, |(run, _)| run.first.index);
         let (from, last) = (run::key(LogIndex::ZERO), run::key(kept.prev()));
         let dropped = self
             .db
             .delete_file_in_range_cf(self.family(LOG), from, last);
-        dropped.map_err(failed(&self.path, "delete old files"))
+        dropped.map_err(database_error(&self.path, "delete old files"))
     }
 
-    fn maintain(&self, goes_on: &dyn Fn() -> bool) -> Result<Duration, StorageError> {
-        self.merge_small_tables(goes_on).map(|()| MERGE_EVERY)
+    fn maintain(&self, should_continue: &dyn Fn() -> bool) -> Result<Duration, StorageError> {
+        self.merge_small_tables(should_continue)
+            .map(|()| MERGE_INTERVAL)
     }
 }
 
 /// Returns the column families of a database. This is called before a database is opened, so the list of files is
 /// scanned before RocksDB reads it.
-fn present(path: &Path) -> Result<Vec<String>, StorageError> {
+fn existing_families(path: &Path) -> Result<Vec<String>, StorageError> {
     if !path.join("CURRENT").exists() {
         return Ok(Vec::new());
     }
     manifest::check(path)?;
     let listed = DB::list_cf(&Options::default(), path);
-    listed.map_err(failed(path, "be listed"))
+    listed.map_err(database_error(path, "be listed"))
 }
 
-fn failed(path: &Path, action: &'static str) -> impl FnOnce(rocksdb::Error) -> StorageError {
+fn database_error(
+    path: &Path,
+    action: &'static str,
+) -> impl FnOnce(rocksdb::Error) -> StorageError {
     move |cause| StorageError::Database {
         action,
         path: path.to_owned(),

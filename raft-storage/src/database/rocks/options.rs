@@ -25,7 +25,7 @@ const TABLE_WRITE_BYTES: u64 = 256 << 10;
 const LOG_FILES_RECYCLED: usize = 2;
 /// The minimum and the maximum number of table files that stay open. In between, they are a quarter of the files that
 /// the process can open, so that enough are left for connections.
-const OPEN_TABLES: (u64, u64) = (20, 128);
+const OPEN_TABLES_RANGE: (u64, u64) = (20, 128);
 /// The other records have a few hundred bytes, and are rewritten with each vote.
 const STATE_MEMTABLE_BYTES: usize = 4 << 20;
 
@@ -67,7 +67,9 @@ pub(super) fn database(fresh: bool) -> Options {
 
     // Without a limit, every table file would stay open. Their number grows with the log, until the process cannot open
     // more files. If a file was closed, reading old entries has to open it and read its index again.
-    options.set_max_open_files((files_limit() / 4).clamp(OPEN_TABLES.0, OPEN_TABLES.1) as i32);
+    options.set_max_open_files(
+        (files_limit() / 4).clamp(OPEN_TABLES_RANGE.0, OPEN_TABLES_RANGE.1) as i32,
+    );
     // By default, each opening starts 16 threads per column family, to open only a few files.
     options.set_max_file_opening_threads(1);
 
@@ -91,9 +93,9 @@ pub(super) fn read_only(written: bool) -> Options {
 
 /// Returns the column families: ours, and all others that exist. RocksDB opens a database only if all of them are
 /// named, and if a newer version has added some, the error should be about versions.
-pub(super) fn column_families(present: &[String]) -> Vec<ColumnFamilyDescriptor> {
+pub(super) fn column_families(existing_families: &[String]) -> Vec<ColumnFamilyDescriptor> {
     let mut names = vec![LOG, STATE];
-    let others = present.iter().map(String::as_str);
+    let others = existing_families.iter().map(String::as_str);
     names.extend(others.filter(|name| ![LOG, STATE].contains(name)));
     names
         .into_iter()
@@ -135,7 +137,7 @@ pub(super) fn synced() -> WriteOptions {
 pub(super) fn iterator(through: LogIndex) -> ReadOptions {
     let mut options = ReadOptions::default();
     options.set_iterate_lower_bound(run::key(LogIndex::ZERO));
-    options.set_iterate_upper_bound(upper(through));
+    options.set_iterate_upper_bound(upper_bound(through));
     options.set_verify_checksums(true);
     // The log is read in order, so what was read is not needed again. Not caching it saves a quarter of the reader's
     // CPU time per megabyte.
@@ -144,7 +146,7 @@ pub(super) fn iterator(through: LogIndex) -> ReadOptions {
 }
 
 /// Returns the first key after all runs of this group that start at or before `last`.
-pub(super) fn upper(last: LogIndex) -> [u8; 16] {
+pub(super) fn upper_bound(last: LogIndex) -> [u8; 16] {
     let next = last.0.checked_add(1).map(|next| run::key(LogIndex(next)));
     next.unwrap_or_else(run::key_of_next_group)
 }

@@ -8,7 +8,7 @@
 use raft_core::LogIndex;
 use rocksdb::DBRawIterator;
 
-use super::{RocksDb, failed, options};
+use super::{RocksDb, database_error, options};
 use crate::{
     Damage, StorageError, StoredItem,
     database::{Database, LogPart},
@@ -32,7 +32,7 @@ pub(super) fn scan(
     // The index after everything that was passed to `each`.
     let mut next = from;
     loop {
-        let goes_on = match current(db, &runs) {
+        let should_continue = match current(db, &runs) {
             Ok(None) => false,
             Ok(Some((run, value))) => {
                 next = next.max(run.last().next());
@@ -40,7 +40,7 @@ pub(super) fn scan(
             }
             Err(error @ StorageError::Damaged { .. }) => each(LogPart::Damaged(error)),
             Err(cause) => {
-                let found = skip(db, &mut runs, next);
+                let found = skip_unreadable(db, &mut runs, next);
                 let unreadable = LogPart::Unreadable {
                     from: next,
                     through: found.map(LogIndex::prev),
@@ -54,7 +54,7 @@ pub(super) fn scan(
                 continue;
             }
         };
-        if !goes_on {
+        if !should_continue {
             return;
         }
         runs.next();
@@ -67,7 +67,7 @@ fn current<'i>(
     runs: &'i DBRawIterator<'_>,
 ) -> Result<Option<(Run, &'i [u8])>, StorageError> {
     let Some((key, value)) = runs.item() else {
-        runs.status().map_err(failed(db.path(), "read"))?;
+        runs.status().map_err(database_error(db.path(), "read"))?;
         return Ok(None);
     };
     let first = run::first_of(key).ok_or_else(|| db.damaged(StoredItem::Key, Damage::Length))?;
@@ -79,14 +79,14 @@ fn current<'i>(
 
 /// Returns the first readable run after a range that cannot be read, which starts at or before `from`. It jumps ahead,
 /// farther each time, and then goes back to the end of the range.
-fn skip(db: &RocksDb, runs: &mut DBRawIterator<'_>, from: LogIndex) -> Option<LogIndex> {
-    let mut leap: u64 = 1;
+fn skip_unreadable(db: &RocksDb, runs: &mut DBRawIterator<'_>, from: LogIndex) -> Option<LogIndex> {
+    let mut distance: u64 = 1;
     let mut first = loop {
-        runs.seek(run::key(LogIndex(from.0.checked_add(leap)?)));
+        runs.seek(run::key(LogIndex(from.0.checked_add(distance)?)));
         if let Ok(found) = current(db, runs) {
             break found?.0.first.index;
         }
-        leap = leap.checked_mul(2)?;
+        distance = distance.checked_mul(2)?;
     };
     loop {
         runs.prev();

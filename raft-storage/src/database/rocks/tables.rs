@@ -3,13 +3,13 @@
 //! Each start writes the content of the write-ahead log into a new table file, even if it is small. Because keys only
 //! increase, these files never overlap, and RocksDB moves them down its levels without merging them. So neighbouring
 //! small files are merged here. The log then has at most one table file for each [`SMALL_BYTES`] or [`SMALL_ENTRIES`],
-//! and [`TOGETHER`] more.
+//! and [`MIN_TABLES_PER_MERGE`] more.
 //!
 //! Invariant: a file that is not small is not written again.
 
 use rocksdb::{BottommostLevelCompaction, CompactOptions};
 
-use super::{RocksDb, failed, options::LOG};
+use super::{RocksDb, database_error, options::LOG};
 use crate::{StorageError, format::run};
 
 /// Smaller files are merged with their neighbours.
@@ -18,9 +18,9 @@ const SMALL_BYTES: usize = 4 << 20;
 /// whose table file is small. Merging such files would cost a node under full load a tenth of its CPU time.
 const SMALL_ENTRIES: u64 = 4096;
 /// Small files are merged as soon as there are this many.
-const TOGETHER: usize = 8;
+const MIN_TABLES_PER_MERGE: usize = 8;
 /// The maximum number of files that are merged at a time, so that closing the database does not take long.
-const TOGETHER_MAX: usize = 16;
+const MAX_TABLES_PER_MERGE: usize = 16;
 
 /// A table file of the log.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -39,13 +39,13 @@ impl Table {
 }
 
 impl RocksDb {
-    /// Merges small table files of the log until there are only a few, or `goes_on` returns false.
+    /// Merges small table files of the log until there are only a few, or `should_continue` returns false.
     pub(super) fn merge_small_tables(
         &self,
-        goes_on: impl Fn() -> bool,
+        should_continue: impl Fn() -> bool,
     ) -> Result<(), StorageError> {
         let mut tables = self.log_tables()?;
-        while goes_on()
+        while should_continue()
             && let Some((first, last)) = next_merge(&tables)
         {
             let mut options = CompactOptions::default();
@@ -68,7 +68,7 @@ impl RocksDb {
     fn log_tables(&self) -> Result<Vec<Table>, StorageError> {
         let files = self.db.live_files();
         let mut tables: Vec<_> = files
-            .map_err(failed(&self.path, "list its files"))?
+            .map_err(database_error(&self.path, "list its files"))?
             .into_iter()
             .filter(|file| file.column_family_name == LOG)
             .map(|file| Table {
@@ -86,9 +86,9 @@ impl RocksDb {
 fn next_merge(tables: &[Table]) -> Option<(&[u8], &[u8])> {
     let small = |table: &Table| table.bytes < SMALL_BYTES && table.entries() < SMALL_ENTRIES;
     let groups = tables.chunk_by(|one, next| small(one) && small(next));
-    let mut groups = groups.filter(|group| group.len() >= TOGETHER);
+    let mut groups = groups.filter(|group| group.len() >= MIN_TABLES_PER_MERGE);
     let group = groups.next()?;
-    let last = group.get(TOGETHER_MAX - 1).or(group.last())?;
+    let last = group.get(MAX_TABLES_PER_MERGE - 1).or(group.last())?;
     Some((&group[0].first, &last.last))
 }
 
@@ -99,7 +99,7 @@ mod tests {
     use super::*;
 
     /// Returns the numbers of the first and the last table that are merged, if all have so many entries and these sizes.
-    fn merged_of(entries: u64, sizes: &[usize]) -> Option<(u64, u64)> {
+    fn merged_with_entries(entries: u64, sizes: &[usize]) -> Option<(u64, u64)> {
         let table = |(at, bytes): (u64, &usize)| Table {
             first: run::key(LogIndex(at * entries)).into(),
             last: run::key(LogIndex((at + 1) * entries - 1)).into(),
@@ -111,15 +111,15 @@ mod tests {
     }
 
     fn merged(sizes: &[usize]) -> Option<(u64, u64)> {
-        merged_of(10, sizes)
+        merged_with_entries(10, sizes)
     }
 
     #[test]
     fn only_neighbouring_small_tables_are_merged() {
         let large = SMALL_BYTES;
         assert_eq!(merged(&[]), None);
-        assert_eq!(merged(&[1; TOGETHER - 1]), None);
-        assert_eq!(merged(&[1; TOGETHER]), Some((0, 7)));
+        assert_eq!(merged(&[1; MIN_TABLES_PER_MERGE - 1]), None);
+        assert_eq!(merged(&[1; MIN_TABLES_PER_MERGE]), Some((0, 7)));
         assert_eq!(merged(&[large; 100]), None);
         assert_eq!(merged(&[1; 100]), Some((0, 15)));
         let mut parted = vec![1; 15];
@@ -131,7 +131,10 @@ mod tests {
 
     #[test]
     fn tables_with_many_compressed_entries_are_not_merged() {
-        assert_eq!(merged_of(SMALL_ENTRIES, &[1; 100]), None);
-        assert_eq!(merged_of(SMALL_ENTRIES - 1, &[1; 100]), Some((0, 15)));
+        assert_eq!(merged_with_entries(SMALL_ENTRIES, &[1; 100]), None);
+        assert_eq!(
+            merged_with_entries(SMALL_ENTRIES - 1, &[1; 100]),
+            Some((0, 15))
+        );
     }
 }

@@ -27,15 +27,16 @@ const SPARE: &str = "spare";
 const LOCK: &str = "LOCK";
 
 /// The size of the first segment. Each further one is twice as large, so that small logs need little space.
-pub(super) const FIRST_BYTES: u64 = 1 << 20;
+pub(super) const FIRST_SEGMENT_BYTES: u64 = 1 << 20;
 /// The size up to which segments grow.
-const MAX_BYTES: u64 = 32 << 20;
+const MAX_SEGMENT_BYTES: u64 = 32 << 20;
 /// The most old segments that are kept for reuse. This is what a compaction frees with the default settings.
 const MAX_SPARES: usize = 8;
-/// If no segment was begun for so long, one spare is enough.
+/// If no segment was started for this long, all spare files but one are deleted.
 const SPARE_TIMEOUT: Duration = Duration::from_secs(2);
-/// So many zeros are written and synced at a time, so that they do not delay the syncs of the log for long.
-const ZEROS_BYTES: u64 = 128 << 10;
+/// The number of zero bytes that are written and synced at a time. It is small, so that the log's syncs are not
+/// delayed.
+const ZERO_FILL_BYTES: u64 = 128 << 10;
 
 /// The files in the folder of the database.
 pub(super) struct SegmentFiles {
@@ -55,7 +56,7 @@ impl SegmentFiles {
     pub(super) fn new(dir: &Path) -> Self {
         Self {
             dir: dir.to_owned(),
-            max_bytes: MAX_BYTES,
+            max_bytes: MAX_SEGMENT_BYTES,
             spares: Mutex::default(),
         }
     }
@@ -78,7 +79,7 @@ impl SegmentFiles {
 
     /// Returns the size of a segment. It is only exceeded by a frame that is alone in it.
     pub(super) fn capacity(&self, segment: u64) -> u64 {
-        (FIRST_BYTES << segment.saturating_sub(1).min(16)).min(self.max_bytes)
+        (FIRST_SEGMENT_BYTES << segment.saturating_sub(1).min(16)).min(self.max_bytes)
     }
 
     /// Returns the numbers of the segments.
@@ -163,7 +164,7 @@ impl SegmentFiles {
     pub(super) fn write_spare(
         &self,
         segment: u64,
-        goes_on: &dyn Fn() -> bool,
+        should_continue: &dyn Fn() -> bool,
     ) -> Result<(), StorageError> {
         let (path, bytes) = (self.spare_path(segment), self.capacity(segment));
         let disk = rustix::fs::statvfs(&self.dir);
@@ -177,8 +178,8 @@ impl SegmentFiles {
             Err(error) if error.kind() == ErrorKind::AlreadyExists => return Ok(()),
             created => created.map_err(StorageError::io("create", &path))?,
         };
-        let zeros = vec![0; bytes.min(ZEROS_BYTES) as usize];
-        for _ in (0..bytes / zeros.len() as u64).take_while(|_| goes_on()) {
+        let zeros = vec![0; bytes.min(ZERO_FILL_BYTES) as usize];
+        for _ in (0..bytes / zeros.len() as u64).take_while(|_| should_continue()) {
             if let Err(error) = file.write_all(&zeros).and_then(|()| file.sync_data()) {
                 remove_file(&path)?;
                 return Err(StorageError::io("write", &path)(error));

@@ -60,7 +60,7 @@ pub(crate) struct Header {
     pub(crate) log: u64,
     pub(crate) number: u64,
     len: u64,
-    items_sum: u32,
+    items_checksum: u32,
 }
 
 impl Header {
@@ -75,21 +75,21 @@ impl Header {
             log: rest.get_u64(),
             number: rest.get_u64(),
             len: rest.get_u64(),
-            items_sum: rest.get_u32(),
+            items_checksum: rest.get_u32(),
         };
-        (rest.get_u32() == header_sum(header, at)).then_some(decoded)
+        (rest.get_u32() == header_checksum(header, at)).then_some(decoded)
     }
 
     /// Returns the frame with which `bytes` begin, if it is intact.
     pub(crate) fn frame<'b>(&self, bytes: &'b [u8]) -> Option<&'b [u8]> {
         let frame = bytes.get(..usize::try_from(self.len).ok()?)?;
         let mut runs_intact = true;
-        let (sum, padding) = items_sum(frame.get(HEADER_LEN..)?, |key, value| {
+        let (sum, padding) = items_checksum(frame.get(HEADER_LEN..)?, |key, value| {
             runs_intact &= checksummed::is_intact(key, value);
         });
         let padded = frame.len() == (frame.len() - padding.len()).next_multiple_of(SECTOR)
             && padding.iter().all(|byte| *byte == 0);
-        (sum == self.items_sum && runs_intact && padded).then_some(frame)
+        (sum == self.items_checksum && runs_intact && padded).then_some(frame)
     }
 }
 
@@ -103,24 +103,24 @@ pub(crate) fn encode(change: &mut Change, log: u64, number: u64, at: Position) -
 
 /// Fills in the header of a frame that contains its items and its padding.
 pub(crate) fn write_header(frame: &mut [u8], log: u64, number: u64, at: Position) {
-    let (len, (sum, _)) = (frame.len(), items_sum(&frame[HEADER_LEN..], |_, _| {}));
+    let (len, (sum, _)) = (frame.len(), items_checksum(&frame[HEADER_LEN..], |_, _| {}));
     frame[..4].copy_from_slice(&[VERSION_3, 0, 0, 0]);
     frame[4..12].copy_from_slice(&log.to_be_bytes());
     frame[12..20].copy_from_slice(&number.to_be_bytes());
     frame[20..28].copy_from_slice(&(len as u64).to_be_bytes());
     frame[28..32].copy_from_slice(&sum.to_be_bytes());
-    let sum = header_sum(frame, at);
+    let sum = header_checksum(frame, at);
     frame[32..HEADER_LEN].copy_from_slice(&sum.to_be_bytes());
 }
 
-fn header_sum(header: &[u8], at: Position) -> u32 {
+fn header_checksum(header: &[u8], at: Position) -> u32 {
     let position = u128::from(at.segment) << 64 | u128::from(at.offset);
     crc32c_append(crc32c(&position.to_be_bytes()), &header[..32])
 }
 
 /// Returns the checksum of the items at the start of `rest`, and what follows them. Calls `each_run` with the key and
 /// the value of each run.
-fn items_sum(mut rest: &[u8], mut each_run: impl FnMut(&[u8], &[u8])) -> (u32, &[u8]) {
+fn items_checksum(mut rest: &[u8], mut each_run: impl FnMut(&[u8], &[u8])) -> (u32, &[u8]) {
     let mut sum = 0;
     while let Some((item, len)) = Item::decode(rest) {
         let mut covered = len;

@@ -60,7 +60,7 @@ impl Extent {
     }
 }
 
-/// Where the entries of the log are.
+/// Maps log indexes to positions in the segments.
 #[derive(Debug, Default)]
 pub(crate) struct Index {
     extents: VecDeque<Extent>,

@@ -33,7 +33,7 @@ use raft_core::LogIndex;
 use super::{Change, Database, LogPart, Purpose, Records, Written};
 use crate::{
     Damage, StorageError, StoredItem,
-    folder::{files::KnownFile, mark::MarkRecord},
+    folder::{files::WatchedFile, mark::MarkRecord},
     lock::lock,
     snapshot::random_id,
 };
@@ -45,10 +45,10 @@ use replay::Replay;
 
 /// Zeros are only written ahead while the average frame is smaller. For larger ones, they cost more than they save.
 const SMALL_FRAME_BYTES: u64 = 64 << 10;
-/// So many extents are copied from the index at a time.
-const EXTENTS_AT_ONCE: usize = 64;
+/// The most extents that a scan copies from the index while it holds the lock.
+const EXTENTS_PER_BATCH: usize = 64;
 
-/// A frame, as the mark file claims it.
+/// Identifies a frame. The mark file records the last durable one.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct FrameId {
     pub(crate) segment: u64,
@@ -77,7 +77,7 @@ struct Writer {
     number: u64,
     end: Position,
     /// The newest segment, or `None` if the database is only read.
-    file: Option<(File, KnownFile)>,
+    file: Option<(File, WatchedFile)>,
     /// The length that the newest segment had when it was opened. Frames beyond it extend the file.
     prepared_bytes: u64,
     /// A moving average of the lengths of the frames.
@@ -90,24 +90,24 @@ impl Writer {
     /// Returns whether small frames are extending a large segment. They would take very long to fill it.
     fn extends_slowly(&self) -> bool {
         self.frame_bytes < SMALL_FRAME_BYTES
-            && self.end.offset >= self.prepared_bytes.max(files::FIRST_BYTES)
+            && self.end.offset >= self.prepared_bytes.max(files::FIRST_SEGMENT_BYTES)
     }
 
     fn set_file(&mut self, file: File, path: &Path) -> Result<(), StorageError> {
         self.prepared_bytes = file.metadata().map_or(0, |file| file.len());
-        self.file = Some((file, KnownFile::new(path)?));
+        self.file = Some((file, WatchedFile::new(path)?));
         Ok(())
     }
 }
 
 /// Returns whether there are segments in `dir`.
-pub(super) fn exist_in(dir: &Path) -> Result<bool, StorageError> {
+pub(super) fn has_segments(dir: &Path) -> Result<bool, StorageError> {
     Ok(!SegmentFiles::new(dir).segments()?.is_empty())
 }
 
 impl Segments {
-    /// Reads all segments in `dir`. Beside a running node, the frames after the one that `mark` claims may be written
-    /// while they are read, so they cannot show damage.
+    /// Reads all segments in `dir`. If a node is running, it may be writing the frames after the one that `mark`
+    /// records, so invalid data there is not damage.
     pub(super) fn open(
         dir: &Path,
         mark: &MarkRecord,
@@ -259,7 +259,7 @@ impl Database for Segments {
                 return;
             }
             let extents = index.since(next).take_while(|e| e.first <= through);
-            let extents: Vec<Extent> = extents.take(EXTENTS_AT_ONCE).cloned().collect();
+            let extents: Vec<Extent> = extents.take(EXTENTS_PER_BATCH).cloned().collect();
             drop(index);
             let mut outdated = false;
             let mut each = |part: LogPart<'_>| {
@@ -272,8 +272,8 @@ impl Database for Segments {
                 }
             };
             let scan = |extent| self.scan_extent(extent, (next, through), &mut bytes, &mut each);
-            if extents.iter().all(scan) && extents.len() == EXTENTS_AT_ONCE {
-                next = extents[EXTENTS_AT_ONCE - 1].last.next();
+            if extents.iter().all(scan) && extents.len() == EXTENTS_PER_BATCH {
+                next = extents[EXTENTS_PER_BATCH - 1].last.next();
             } else if !outdated {
                 return;
             }
@@ -337,10 +337,10 @@ impl Database for Segments {
         self.files.remove_before(oldest)
     }
 
-    fn maintain(&self, goes_on: &dyn Fn() -> bool) -> Result<Duration, StorageError> {
+    fn maintain(&self, should_continue: &dyn Fn() -> bool) -> Result<Duration, StorageError> {
         match self.wanted_spare.swap(0, Ordering::Relaxed) {
             0 => {}
-            segment => self.files.write_spare(segment, goes_on)?,
+            segment => self.files.write_spare(segment, should_continue)?,
         }
         self.files.remove_spares()
     }

@@ -25,7 +25,7 @@ use crate::{
     },
 };
 
-/// What the segments that were read so far contain.
+/// The state that is rebuilt from the segments read so far.
 #[derive(Debug, Default)]
 pub(crate) struct Replay {
     /// The id of the log, from its first frame.
@@ -38,9 +38,9 @@ pub(crate) struct Replay {
     pub(crate) end: Position,
     /// The last intact frame.
     pub(crate) last_frame: Option<(Position, Vec<u8>)>,
-    /// What is wrong, with the number of the segment.
+    /// The damage that was found, each with the number of its segment.
     pub(crate) damage: Vec<(u64, Damage)>,
-    /// Beside a running node, the last frame that is known to be complete. Later ones count as far as they follow it.
+    /// If a node is writing, the last frame that is known to be complete. Later frames are used up to the first gap.
     pub(crate) written_after: Option<u64>,
     segments: Vec<u64>,
 }
@@ -124,7 +124,7 @@ impl Replay {
         Position::start_of(self.end.segment.saturating_add(1))
     }
 
-    /// Reports where the next frame should be, because there is a later one at `later`.
+    /// Reports the next frame as missing, because a frame with a higher number exists at `later`.
     fn report_gap(&mut self, later: Position) {
         let next = self.next_segment();
         let lost = match self.end.offset > 0 && later > next {
@@ -145,7 +145,7 @@ impl Replay {
     }
 }
 
-/// Carries out an item if it changes a record.
+/// Applies an item to `records`, if it sets or deletes a record.
 pub(super) fn apply(records: &mut Records, item: Item<'_>) {
     match item {
         Item::Record { key, value } => drop(records.insert(key.to_vec(), value.to_vec())),

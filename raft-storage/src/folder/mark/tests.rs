@@ -61,12 +61,16 @@ fn reopened(dir: &Path) -> DurableState {
 
 fn overwrite(dir: &Path, slot: usize, bytes: &[u8]) {
     let file = OpenOptions::new().write(true).open(dir.join(FILE)).unwrap();
-    file.write_all_at(bytes, SLOT_AT[slot]).unwrap();
+    file.write_all_at(bytes, SLOT_OFFSETS[slot]).unwrap();
 }
 
 fn slot_claim(dir: &Path, slot: usize) -> DurableState {
     let file = File::open(dir.join(FILE)).unwrap();
-    read_slot(&file, SLOT_AT[slot]).unwrap().unwrap().1.claim
+    read_slot(&file, SLOT_OFFSETS[slot])
+        .unwrap()
+        .unwrap()
+        .1
+        .claim
 }
 
 #[test]
@@ -77,7 +81,7 @@ fn a_new_mark_claims_nothing_and_a_missing_one_is_none() {
     let record = Mark::open(dir.path()).unwrap().unwrap().record();
     assert_eq!((record.node, record.incarnation), (None, INCARNATION));
     assert_eq!(record.claim, DurableState::default());
-    assert!(!dir.path().join(FILE_NEW).exists());
+    assert!(!dir.path().join(NEW_FILE).exists());
 }
 
 #[test]
@@ -101,7 +105,7 @@ fn the_slot_that_was_synced_last_is_not_written() {
     for round in 1..=5 {
         mark.write_synced(claim(round, (round, 10 * round)))
             .unwrap();
-        let synced = 1 - mark.scratch;
+        let synced = 1 - mark.writable_slot;
         for step in 1..=3 {
             mark.write_position(id(round, 10 * round + step)).unwrap();
             assert_eq!(
@@ -120,10 +124,10 @@ fn a_damaged_slot_is_written_first() {
     let dir = tempfile::tempdir().unwrap();
     let mut mark = Mark::create(dir.path(), record(Some(NODE))).unwrap();
     mark.write_synced(claim(1, (1, 1))).unwrap();
-    let torn = mark.scratch;
+    let torn = mark.writable_slot;
     overwrite(dir.path(), torn, &[0; SLOT_LEN]);
     let mark = Mark::open(dir.path()).unwrap().unwrap();
-    assert_eq!(mark.scratch, torn);
+    assert_eq!(mark.writable_slot, torn);
 }
 
 #[test]
@@ -214,7 +218,7 @@ fn the_owner_is_written_to_both_slots() {
     mark.write_both(Some(NODE), claim(2, (1, 5))).unwrap();
     drop(mark);
     let file = File::open(dir.path().join(FILE)).unwrap();
-    for at in SLOT_AT {
+    for at in SLOT_OFFSETS {
         let (_, record) = read_slot(&file, at).unwrap().unwrap();
         assert_eq!((record.node, record.claim), (Some(NODE), claim(2, (1, 5))));
     }

@@ -24,7 +24,7 @@ use crate::{StorageError, snapshot::files::SnapshotFiles};
 /// How long the thread waits after the maintenance has failed.
 const RETRY_AFTER: Duration = Duration::from_secs(60);
 
-/// The running thread.
+/// A handle to the cleanup thread.
 pub(super) struct CleanupThread {
     wake: Option<Sender<()>>,
     stopping: Arc<AtomicBool>,
@@ -77,10 +77,10 @@ fn run(
     loop {
         match woken.recv_timeout(pause) {
             Ok(()) => {
-                // A single cleanup answers all requests that have arrived.
+                // One cleanup serves all pending requests.
                 while woken.try_recv().is_ok() {}
                 let cleaned = shared.drop_files().and_then(|()| snapshots.remove_older());
-                warn_of(
+                warn_on_error(
                     cleaned,
                     "cannot delete old files: trying again after the next compaction",
                 );
@@ -90,14 +90,14 @@ fn run(
         }
         let maintained = shared.maintain(&|| !stopping.load(Ordering::Relaxed));
         pause = *maintained.as_ref().unwrap_or(&RETRY_AFTER);
-        warn_of(
+        warn_on_error(
             maintained.map(drop),
             "cannot maintain the files of the log: no data is lost",
         );
     }
 }
 
-fn warn_of(result: Result<(), StorageError>, consequence: &str) {
+fn warn_on_error(result: Result<(), StorageError>, consequence: &str) {
     match result {
         Ok(()) | Err(StorageError::Closed) => {}
         Err(error) => tracing::warn!(%error, "{consequence}"),

@@ -21,7 +21,7 @@ use crate::{
 };
 
 /// The size of the last entries that are passed to `raft_core`, for followers that are slightly behind.
-const TAIL_BYTES_MAX: usize = 1 << 20;
+const MAX_TAIL_BYTES: usize = 1 << 20;
 
 /// Everything in a database, except for older entries.
 pub(crate) struct DatabaseContent {
@@ -78,7 +78,7 @@ impl DatabaseContent {
             }
             last_runs.push_back((begins, value.len()));
             last_bytes += value.len();
-            while last_bytes > TAIL_BYTES_MAX {
+            while last_bytes > MAX_TAIL_BYTES {
                 last_bytes -= last_runs.pop_front().map_or(0, |(_, bytes)| bytes);
             }
             Ok(true)
@@ -105,7 +105,7 @@ impl DatabaseContent {
         self.state.hard_state
     }
 
-    /// Returns the claim of a mark file for this content and this number of starts.
+    /// Returns the state that the mark file should record for this content and this number of starts.
     pub(crate) fn claim(&self, starts: u64) -> DurableState {
         DurableState {
             starts,
@@ -194,10 +194,10 @@ impl DatabaseContent {
             || self.state.records < marked.records
             || theirs.term < ours.term
             || theirs.term == ours.term && theirs.voted_for.is_none() && ours.voted_for.is_some()
-            || !self.outline.contained(marked.position);
+            || !self.outline.contains_or_compacted(marked.position);
         if lost {
             let found = DurableState {
-                position: self.at_or_last(marked.position.index),
+                position: self.entry_at_or_last(marked.position.index),
                 ..self.claim(starts)
             };
             let (marked, found) = (marked.into(), found.into());
@@ -207,7 +207,7 @@ impl DatabaseContent {
     }
 
     /// Returns the entry at `index`, or the last one if there is none.
-    fn at_or_last(&self, index: LogIndex) -> LogId {
+    fn entry_at_or_last(&self, index: LogIndex) -> LogId {
         self.outline.id_at(index).unwrap_or(self.outline.last())
     }
 }
@@ -252,13 +252,15 @@ pub(crate) fn each_entry(
             }
             _ => {}
         }
-        let mut goes_on = true;
+        let mut should_continue = true;
         // The entries of a run share this copy.
         let decoded = run::decode(run, &Bytes::copy_from_slice(value), from, |entry| {
-            goes_on = entry.id.index < through;
-            goes_on &= each(entry);
-            goes_on
+            should_continue = entry.id.index < through;
+            should_continue &= each(entry);
+            should_continue
         });
-        decoded.map(|()| goes_on).map_err(db.damaged_run(run))
+        decoded
+            .map(|()| should_continue)
+            .map_err(db.damaged_run(run))
     })
 }

@@ -24,7 +24,7 @@ use raft_core::{Entry, HardState, LogId, LogIndex, SnapshotMeta, Term};
 
 use super::{
     Folder,
-    files::KnownFile,
+    files::WatchedFile,
     mark::{self, Mark},
 };
 use crate::{
@@ -43,7 +43,7 @@ use crash_point::CrashPoint;
 use read::SharedDatabase;
 use state::NodeRecords;
 
-/// The open store.
+/// The log store of an open data folder.
 struct FolderStore {
     shared: Arc<SharedDatabase>,
     mark: Mark,
@@ -59,9 +59,9 @@ struct FolderStore {
     /// The change that is being prepared. It is kept so that its memory is used again.
     change: Change,
     /// The folder, and files that stay in it as long as the store is open.
-    known_files: Vec<KnownFile>,
+    watched_files: Vec<WatchedFile>,
     /// The snapshot to which the database refers.
-    snapshot_file: Option<KnownFile>,
+    snapshot_file: Option<WatchedFile>,
     /// Released last, after the database and the mark file were closed.
     folder: Option<Folder>,
 }
@@ -83,8 +83,8 @@ impl FolderStore {
     }
 
     fn check_files(&self) -> Result<(), StorageError> {
-        let mut files = self.known_files.iter().chain(&self.snapshot_file);
-        files.try_for_each(KnownFile::check)
+        let mut files = self.watched_files.iter().chain(&self.snapshot_file);
+        files.try_for_each(WatchedFile::check)
     }
 
     fn try_write(&mut self, batch: &Batch) -> Result<(), StorageError> {
@@ -94,7 +94,7 @@ impl FolderStore {
             return Ok(());
         }
         let file = match batch.snapshot() {
-            Some((SnapshotMeta { last, .. }, _)) => Some(self.snapshots.name(*last)?),
+            Some((SnapshotMeta { last, .. }, _)) => Some(self.snapshots.reserve(*last)?),
             None => None,
         };
         let shared = self.shared.clone();
@@ -126,8 +126,8 @@ impl FolderStore {
         self.outline = after;
         self.update_mark(batch, records_changed)?;
         if let Some(file) = file {
-            self.snapshot_file = Some(KnownFile::new(&self.snapshots.file(file.last))?);
-            self.snapshots.set_named(file);
+            self.snapshot_file = Some(WatchedFile::new(&self.snapshots.file(file.last))?);
+            self.snapshots.set_current(file);
             self.cleanup.wake();
         }
         Ok(())
@@ -159,11 +159,11 @@ impl FolderStore {
         };
         self.mark.lower_position(remaining)?;
         crash_point::reached(CrashPoint::MarkLowered)?;
-        Ok(self.lower_forced(remaining))
+        Ok(self.truncate_forced_configuration(remaining))
     }
 
     fn append_entries(&mut self, batch: &Batch) {
-        let mut before = self.before_entries(batch);
+        let mut before = self.term_before_entries(batch);
         run::split(batch.entries(), |run| {
             self.change.put_entries(before, run);
             before = run[0].id.term;
@@ -190,7 +190,7 @@ impl FolderStore {
     }
 
     /// Returns the term of the entry before those in the batch.
-    fn before_entries(&self, batch: &Batch) -> Term {
+    fn term_before_entries(&self, batch: &Batch) -> Term {
         match (batch.replaced(), batch.truncate_from()) {
             (Some(start), _) => start.term,
             (None, Some(from)) => self.outline.last_below(from).term,
@@ -201,7 +201,7 @@ impl FolderStore {
     /// Adapts an operator's configuration to a log that is truncated after `last`. This configuration replaces all
     /// others up to the end that the log had at that time. Entries that replace a part of this log come from the
     /// recovered cluster, and count like any others. Returns whether the record has changed.
-    fn lower_forced(&mut self, last: LogId) -> bool {
+    fn truncate_forced_configuration(&mut self, last: LogId) -> bool {
         let Some(forced) = self
             .state
             .forced
@@ -219,7 +219,7 @@ impl FolderStore {
     /// Removes the entries from `from` on, which is in the log.
     fn truncate(&mut self, db: &dyn Database, from: LogIndex) -> Result<(), StorageError> {
         let last = self.outline.last().index;
-        let Some((run, value)) = db.run_with(from)? else {
+        let Some((run, value)) = db.run_containing(from)? else {
             return Err(db.damaged(StoredItem::Entry(from), Damage::Absent));
         };
         self.change.delete_runs(run.first.index, last);
@@ -253,7 +253,7 @@ impl FolderStore {
         let checked = record.check(bound, self.state.cluster);
         checked.map_err(StorageError::Refused)?;
         let given = record.node.filter(|asked| node != Some(*asked));
-        let cursors = record.cursors_over(&self.state.cursors);
+        let cursors = record.updated_cursors(&self.state.cursors);
         let mut state = NodeRecords {
             cursors: cursors.map_err(StorageError::Refused)?,
             ..self.state.clone()
@@ -328,7 +328,7 @@ fn first_run(
         return Ok(LogIndex::ZERO);
     }
     Ok(db
-        .run_with(first)?
+        .run_containing(first)?
         .map_or(first, |(run, _)| run.first.index))
 }
 

@@ -25,7 +25,7 @@ use crate::{
     database::{self, Change, Database, Purpose},
     folder::{
         Folder, check_no_unrelated_file, exists,
-        files::KnownFile,
+        files::WatchedFile,
         limits,
         mark::{self, Mark, MarkRecord},
         sync_folder,
@@ -78,7 +78,7 @@ fn open(
     segment_bytes: u64,
 ) -> Result<OpenedStore, OpenError> {
     check_id(node).map_err(StorageError::Refused)?;
-    let folder = Folder::open(dir).map_err(OpenError::or_refused)?;
+    let folder = Folder::open(dir).map_err(OpenError::with_advice)?;
     limits::check(dir)?;
     crash_point::reached(CrashPoint::FolderMade)?;
     let opened = open_locked(folder, node, new, segment_bytes);
@@ -113,8 +113,8 @@ fn open_locked(
     };
     record_start(&folder, &mut mark, &*db, &found, owner)?;
 
-    let named = found.state.pointer.as_ref().map(SnapshotPointer::named);
-    let snapshots = SnapshotFiles::new(folder.path(), found.state.cluster, named);
+    let current = found.state.pointer.as_ref().map(SnapshotPointer::file_id);
+    let snapshots = SnapshotFiles::new(folder.path(), found.state.cluster, current);
     snapshots.remove_others()?;
     let recovered = found.recovered();
     let DatabaseContent {
@@ -135,9 +135,9 @@ fn open_locked(
         dir.join(mark::FILE),
         folder.database().join("LOCK"),
     ];
-    let known_files = files.iter().map(|file| KnownFile::new(file));
-    let known_files = known_files.collect::<Result<_, _>>()?;
-    let snapshot_file = named.map(|named| KnownFile::new(&snapshots.file(named.last)));
+    let watched_files = files.iter().map(|file| WatchedFile::new(file));
+    let watched_files = watched_files.collect::<Result<_, _>>()?;
+    let snapshot_file = current.map(|current| WatchedFile::new(&snapshots.file(current.last)));
     let snapshot_file = snapshot_file.transpose()?;
     let shared = SharedDatabase::new(db, &outline);
     let cleanup = CleanupThread::start(shared.clone(), snapshots.clone())?;
@@ -153,7 +153,7 @@ fn open_locked(
         cleanup,
         failure: None,
         change: Change::new(),
-        known_files,
+        watched_files,
         snapshot_file,
         folder: Some(folder),
     };
@@ -195,7 +195,7 @@ fn record_start(
     mark.write_both(owner.node, found.claim(owner.starts))
 }
 
-/// A database that was read and contains everything that it must, with its content and its owner.
+/// A database that was checked against the mark file, with its content and its owner.
 pub(crate) type CheckedDatabase = (Box<dyn Database>, DatabaseContent, FolderOwner);
 
 /// What a node would find in an existing data folder.
@@ -212,7 +212,7 @@ pub(crate) fn inspect(dir: &Path) -> Result<FolderView, OpenError> {
     inspect_folder(Folder::unlocked(dir), purpose).map_err(|error| error.in_folder(dir))
 }
 
-/// Does the same for a folder that may be locked already.
+/// Like [`inspect`], for a folder that may be locked already.
 pub(crate) fn inspect_folder(folder: Folder, purpose: Purpose) -> Result<FolderView, OpenError> {
     let dir = folder.path();
     check_no_unrelated_file(dir)?;
@@ -253,7 +253,7 @@ pub(crate) fn open_checked(
 
 /// Checks that the snapshot before the start of the log exists and has a valid header and trailer.
 fn check_snapshot(folder: &Folder, pointer: &SnapshotPointer) -> Result<(), OpenError> {
-    let Err(error) = folder.snapshot(pointer.named()) else {
+    let Err(error) = folder.snapshot(pointer.file_id()) else {
         return Ok(());
     };
     let file = folder.snapshot_file(pointer.meta.last);
@@ -304,7 +304,7 @@ fn open_mark(folder: &Folder, node: Option<NodeId>, new: StoreKind) -> Result<Ma
 
 impl OpenError {
     /// Adds advice to errors of the disk or the operating system.
-    fn or_refused(self) -> Self {
+    fn with_advice(self) -> Self {
         match self {
             Self::Storage(cause @ StorageError::Io { .. }) => Self::Refused { cause },
             error => error,
@@ -324,7 +324,7 @@ impl OpenError {
             Self::Storage(cause @ StorageError::Damaged { .. }) => Self::Damaged { dir, cause },
             Self::Storage(cause) if cause.is_corruption() => Self::Damaged { dir, cause },
             Self::Storage(cause @ StorageError::Database { .. }) => Self::Refused { cause },
-            error => error.or_refused(),
+            error => error.with_advice(),
         }
     }
 }

@@ -88,10 +88,13 @@ impl SharedDatabase {
     }
 
     /// See [`Database::maintain`].
-    pub(super) fn maintain(&self, goes_on: &dyn Fn() -> bool) -> Result<Duration, StorageError> {
+    pub(super) fn maintain(
+        &self,
+        should_continue: &dyn Fn() -> bool,
+    ) -> Result<Duration, StorageError> {
         let guard = self.lock();
         let db = guard.as_ref().ok_or(StorageError::Closed)?;
-        db.maintain(goes_on)
+        db.maintain(should_continue)
     }
 }
 

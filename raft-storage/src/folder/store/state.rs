@@ -50,7 +50,7 @@ pub(crate) struct NodeRecords {
 
 impl NodeRecords {
     /// Returns a checksum of everything that is written rarely.
-    fn sum(&self) -> u32 {
+    fn checksum(&self) -> u32 {
         let mut all = Vec::new();
         self.records.write(&mut all);
         self.cluster.map(|cluster| cluster.0).write(&mut all);
@@ -93,14 +93,14 @@ impl NodeRecords {
             records: counted.map_or(0, |counted| counted.records),
         };
         // A folder without records has no checksum, either.
-        let sum = counted.map_or_else(|| Self::default().sum(), |counted| counted.sum);
-        if sum != state.sum() {
+        let sum = counted.map_or_else(|| Self::default().checksum(), |counted| counted.sum);
+        if sum != state.checksum() {
             return Err(db.damaged(StoredItem::Record("records"), Damage::NotTogether));
         }
         Ok(state)
     }
 
-    /// Sets the known members, here and in `change`.
+    /// Sets the known members, in `self` and in `change`.
     pub(crate) fn set_known(&mut self, change: &mut Change, known: &Configuration) {
         if self.members.take().is_some() {
             change.delete_record(&key("members"));
@@ -109,10 +109,11 @@ impl NodeRecords {
         self.known = Some(known.clone());
     }
 
-    /// Completes a change of the rarely written records, which was also made here: counts it, and adds the checksum.
+    /// Counts a change of the rarely written records, and adds their new checksum to `change`. `self` must already
+    /// contain the changed records.
     pub(crate) fn count_change(&mut self, change: &mut Change) {
         self.records += 1;
-        let (records, sum) = (self.records, self.sum());
+        let (records, sum) = (self.records, self.checksum());
         put(change, "records", &RecordCount { records, sum });
     }
 }
@@ -168,7 +169,7 @@ mod tests {
             records: 3,
             ..NodeRecords::default()
         };
-        assert_eq!(state.sum(), 0x752f776d);
+        assert_eq!(state.checksum(), 0x752f776d);
         let known = state.known();
         assert_eq!(known, Some(Configuration::of_folders(members)));
         assert_ne!(
@@ -176,8 +177,8 @@ mod tests {
                 known,
                 ..state.clone()
             }
-            .sum(),
-            state.sum()
+            .checksum(),
+            state.checksum()
         );
     }
 }

@@ -73,7 +73,7 @@ fn a_backup_overwrites_nothing_and_refuses_damaged_folders() {
 
         let damaged = copy(dir.path());
         let table = table_file(damaged.path());
-        flip(&table, 100);
+        flip_bit(&table, 100);
         let error = backup(damaged.path(), &to).unwrap_err().to_string();
         assert!(error.contains(damaged.path().to_str().unwrap()), "{error}");
         assert_eq!(fs::read_dir(temp.path()).unwrap().count(), 1);
@@ -95,7 +95,7 @@ fn a_backup_of_a_busy_folder_contains_all_acknowledged_entries() {
         let temp = tempfile::tempdir().unwrap();
         let mut backups = 0;
         thread::scope(|scope| {
-            let _stops = Stops(&stop);
+            let _stops = StopOnDrop(&stop);
             let writer = scope.spawn(|| {
                 each_store().find(|kind| *kind == store);
                 write_until(dir.path(), &stop, &acknowledged);
@@ -137,9 +137,9 @@ fn a_backup_of_a_busy_folder_contains_all_acknowledged_entries() {
 }
 
 /// Ends the writer. Otherwise, a failed test would wait for it.
-struct Stops<'s>(&'s AtomicBool);
+struct StopOnDrop<'s>(&'s AtomicBool);
 
-impl Drop for Stops<'_> {
+impl Drop for StopOnDrop<'_> {
     fn drop(&mut self) {
         self.0.store(true, Ordering::Relaxed);
     }

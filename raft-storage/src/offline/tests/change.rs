@@ -17,7 +17,7 @@ fn exported(dir: &Path, to: &Path) -> PathBuf {
 }
 
 /// Returns a folder of the same cluster without a snapshot. Its entries from `from` on are of term 9.
-fn behind(last: u64, from: u64) -> TempDir {
+fn lagging_member(last: u64, from: u64) -> TempDir {
     let dir = tempfile::tempdir().unwrap();
     let mut store = open(dir.path()).store;
     store.record(&identity()).unwrap();
@@ -93,7 +93,7 @@ fn an_import_keeps_the_entries_after_the_snapshot() {
     for _ in each_store() {
         let temp = tempfile::tempdir().unwrap();
         let file = exported(member_with_snapshot().path(), temp.path());
-        let dir = behind(270, 1000);
+        let dir = lagging_member(270, 1000);
         let before = files(dir.path());
         let import = Import::plan(dir.path(), &file).unwrap();
         assert_eq!(import.effect, ImportEffect::Begins { keeps: 20 });
@@ -123,7 +123,7 @@ fn an_import_replaces_a_log_without_the_snapshots_last_entry() {
         let temp = tempfile::tempdir().unwrap();
         let file = exported(member_with_snapshot().path(), temp.path());
         for (last, from) in [(120, 1000), (280, 240)] {
-            let dir = behind(last, from);
+            let dir = lagging_member(last, from);
             let import = Import::plan(dir.path(), &file).unwrap();
             assert!(
                 matches!(import.effect, ImportEffect::Replaces { last: l } if l.index.0 == last)
@@ -145,7 +145,7 @@ fn an_unusable_snapshot_file_is_not_reported_as_damage_of_the_folder() {
     for _ in each_store() {
         let temp = tempfile::tempdir().unwrap();
         let file = exported(member_with_snapshot().path(), temp.path());
-        let dir = behind(270, 1000);
+        let dir = lagging_member(270, 1000);
         let bytes = fs::read(&file).unwrap();
         let refused = |content: &[u8]| {
             fs::write(&file, content).unwrap();
@@ -188,7 +188,7 @@ fn an_import_refuses_unsuitable_snapshots() {
     for _ in each_store() {
         let temp = tempfile::tempdir().unwrap();
         let file = exported(member_with_snapshot().path(), temp.path());
-        let dir = behind(270, 1000);
+        let dir = lagging_member(270, 1000);
         let refused = |dir: &Path, file: &Path| {
             let before = files(dir);
             let error = Import::plan(dir, file).unwrap_err();
@@ -200,7 +200,7 @@ fn an_import_refuses_unsuitable_snapshots() {
         let damaged = temp.path().join("damaged");
         for at in [3, 40, 1000, 300_000, bytes.len() - 3] {
             fs::write(&damaged, &bytes).unwrap();
-            flip(&damaged, at);
+            flip_bit(&damaged, at);
             let error = refused(dir.path(), &damaged).to_string();
             assert!(error.contains(damaged.to_str().unwrap()), "{error}");
             fs::write(&damaged, &bytes[..at]).unwrap();

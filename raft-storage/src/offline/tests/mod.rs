@@ -165,7 +165,7 @@ fn table_file(dir: &Path) -> PathBuf {
     tables.pop().expect("there is one")
 }
 
-fn flip(path: &Path, at: usize) {
+fn flip_bit(path: &Path, at: usize) {
     let mut bytes = fs::read(path).unwrap();
     bytes[at] ^= 0x10;
     fs::write(path, bytes).unwrap();

@@ -5,7 +5,7 @@ use crate::folder::mark::Mark;
 use std::os::unix::fs::symlink;
 
 /// Runs all operations that only read.
-fn look_everywhere(dir: &Path) {
+fn run_all_reads(dir: &Path) {
     let outside = tempfile::tempdir().unwrap();
     let file = outside.path().join("file");
     let _ = status(dir);
@@ -26,7 +26,7 @@ fn the_status_describes_an_intact_folder_without_changing_it() {
     for _ in each_store() {
         let dir = member_with_snapshot();
         let before = files(dir.path());
-        look_everywhere(dir.path());
+        run_all_reads(dir.path());
         assert_eq!(files(dir.path()), before);
 
         let status = status(dir.path()).unwrap();
@@ -211,14 +211,14 @@ fn the_status_reports_the_same_damage_as_a_node() {
                 let dir = copy(whole.path());
                 let file = dir.path().join(name);
                 match way {
-                    "flip early" => flip(&file, len / 3),
-                    "flip late" => flip(&file, len - 1 - len / 9),
+                    "flip early" => flip_bit(&file, len / 3),
+                    "flip late" => flip_bit(&file, len - 1 - len / 9),
                     "half" => fs::write(&file, &content[..len / 2]).unwrap(),
                     _ => fs::remove_file(&file).unwrap(),
                 }
                 let what = format!("{way}: {}", name.display());
                 let before = files(dir.path());
-                look_everywhere(dir.path());
+                run_all_reads(dir.path());
                 let seen = status(dir.path()).unwrap();
                 let report = verify(dir.path()).unwrap();
                 assert!(files(dir.path()) == before, "{what}: changed");
@@ -243,14 +243,14 @@ fn all_problems_are_listed_and_not_only_the_first() {
     let snapshot = status(dir.path()).unwrap().snapshot.unwrap().file;
     test_stores::rewrite(dir.path(), |db, change| {
         // The key of an earlier run has the value of a later one, and another run is missing.
-        let (_, value) = db.run_with(LogIndex(150)).unwrap().unwrap();
+        let (_, value) = db.run_containing(LogIndex(150)).unwrap().unwrap();
         change.put_run(LogIndex(131), &value);
         change.delete_runs(LogIndex(171), LogIndex(171));
         let (key, _) = db.records().unwrap().pop_first().unwrap();
         change.put_record(&key, b"nonsense");
     });
-    flip(&snapshot, 1000);
-    flip(&snapshot, 590_000);
+    flip_bit(&snapshot, 1000);
+    flip_bit(&snapshot, 590_000);
 
     let before = files(dir.path());
     let report = verify(dir.path()).unwrap();
@@ -295,8 +295,8 @@ fn a_scan_continues_after_an_unreadable_part_of_a_table_file() {
     open(dir.path()).store.close().unwrap();
     let table = table_file(dir.path());
     let len = fs::metadata(&table).unwrap().len() as usize;
-    flip(&table, len / 3);
-    flip(&table, len / 3 * 2);
+    flip_bit(&table, len / 3);
+    flip_bit(&table, len / 3 * 2);
     let report = verify(dir.path()).unwrap();
     let unreadable: Vec<_> = report
         .problems
@@ -313,11 +313,11 @@ fn one_damaged_slot_is_a_note_and_two_are_problems() {
     for _ in each_store() {
         let dir = member();
         let mark = dir.path().join("mark");
-        flip(&mark, 100);
+        flip_bit(&mark, 100);
         let report = verify(dir.path()).unwrap();
         // Whether something is lost depends on which slot is the current one.
         assert_eq!(report.notes.len(), 1, "{report:?}");
-        flip(&mark, 4196);
+        flip_bit(&mark, 4196);
         let report = verify(dir.path()).unwrap();
         assert_eq!(report.problems.len(), 2, "{report:?}");
         assert!(Mark::read(dir.path()).is_err());

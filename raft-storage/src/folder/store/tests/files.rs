@@ -9,7 +9,7 @@ use crate::{database::manifest, folder::store::open::inspect};
 /// thread that reads ends with the process.
 const LIMIT: Duration = Duration::from_secs(20);
 
-fn list_of(dir: &Path) -> PathBuf {
+fn manifest_path(dir: &Path) -> PathBuf {
     let current = fs::read_to_string(dir.join("db/CURRENT")).unwrap();
     dir.join("db").join(current.trim())
 }
@@ -23,7 +23,7 @@ fn records(list: &[u8]) -> Vec<usize> {
     std::iter::successors(Some(0), next).collect()
 }
 
-fn in_time<T: Send + 'static>(what: &str, ask: impl FnOnce() -> T + Send + 'static) -> T {
+fn with_timeout<T: Send + 'static>(what: &str, ask: impl FnOnce() -> T + Send + 'static) -> T {
     let (answer, answered) = mpsc::channel();
     thread::spawn(move || answer.send(ask()));
     let Ok(answer) = answered.recv_timeout(LIMIT) else {
@@ -34,17 +34,17 @@ fn in_time<T: Send + 'static>(what: &str, ask: impl FnOnce() -> T + Send + 'stat
 
 /// Opens a folder with a damaged list, which must either contain everything, or be refused with the path of the list
 /// and remain unchanged. Returns whether it was opened.
-fn opens_whole(dir: &Path, what: &str) -> bool {
-    let list = list_of(dir);
+fn opens_or_is_refused(dir: &Path, what: &str) -> bool {
+    let list = manifest_path(dir);
     let before = files(dir);
     let folder = dir.to_owned();
-    let seen = in_time(what, move || inspect(&folder).map(drop));
+    let seen = with_timeout(what, move || inspect(&folder).map(drop));
     assert!(
         before == files(dir),
         "{what}: inspecting has changed the folder"
     );
     let folder = dir.to_owned();
-    match in_time(what, move || {
+    match with_timeout(what, move || {
         open(&folder).map(|opened| opened.recovered.last)
     }) {
         Ok(last) => {
@@ -66,19 +66,19 @@ fn opens_whole(dir: &Path, what: &str) -> bool {
 #[test]
 fn no_record_type_in_a_damaged_list_blocks_a_start() {
     let dir = folder();
-    let list = fs::read(list_of(dir.path())).unwrap();
+    let list = fs::read(manifest_path(dir.path())).unwrap();
     let records = records(&list);
     assert!(records.len() > 5, "{records:?}");
     let mut refused = 0;
     for at in records.iter().rev() {
         // The types of recycled log files, and some that RocksDB reports or skips.
         for kind in [5, 6, 7, 8, 11, 131, 0, 2, 9, 255] {
-            let damaged = killed(dir.path());
-            change_from(&list_of(damaged.path()), *at as u64, |bytes| {
+            let damaged = copy_as_after_kill(dir.path());
+            change_from(&manifest_path(damaged.path()), *at as u64, |bytes| {
                 bytes[6] = kind;
             });
             let what = format!("kind {kind} at byte {at}");
-            refused += usize::from(!opens_whole(damaged.path(), &what));
+            refused += usize::from(!opens_or_is_refused(damaged.path(), &what));
         }
     }
     assert!(refused > 0, "each record can be spared");
@@ -90,12 +90,12 @@ fn an_incomplete_list_of_files_is_repaired() {
     // RocksDB's reader does not skip.
     for kind in [1, 5] {
         let dir = folder();
-        let mut torn = fs::read(list_of(dir.path())).unwrap();
+        let mut torn = fs::read(manifest_path(dir.path())).unwrap();
         torn.extend_from_slice(&[0x11, 0x22, 0x33, 0x44, 40, 0, kind]);
         torn.extend_from_slice(&[0; 40]);
-        fs::write(list_of(dir.path()), &torn).unwrap();
+        fs::write(manifest_path(dir.path()), &torn).unwrap();
         let folder = dir.path().to_owned();
-        let opened = in_time("a torn list", move || open(&folder)).unwrap();
+        let opened = with_timeout("a torn list", move || open(&folder)).unwrap();
         assert_eq!(opened.recovered.last, id(3, 50));
         assert_eq!(opened.recovered.hard_state.voted_for, Some(NodeId(1)));
         drop(opened);
@@ -107,11 +107,11 @@ fn an_incomplete_list_of_files_is_repaired() {
 #[test]
 fn a_record_that_is_being_written_does_not_prevent_reading() {
     let dir = folder();
-    let whole = fs::read(list_of(dir.path())).unwrap();
+    let whole = fs::read(manifest_path(dir.path())).unwrap();
     let first = &whole[..records(&whole)[1]];
     for len in 1..first.len() {
         let bytes = [&whole, &first[..len]].concat();
-        fs::write(list_of(dir.path()), bytes).unwrap();
+        fs::write(manifest_path(dir.path()), bytes).unwrap();
         manifest::check(&dir.path().join("db")).unwrap();
         if [6, 7, first.len() - 1].contains(&len) {
             let view = inspect(dir.path()).unwrap();
@@ -125,8 +125,8 @@ fn a_record_that_is_being_written_does_not_prevent_reading() {
 #[test]
 fn a_damaged_list_of_files_is_refused_and_not_changed() {
     let dir = folder();
-    change_from(&list_of(dir.path()), 10, |bytes| bytes[0] ^= 1);
-    assert!(!opens_whole(dir.path(), "the first record"));
+    change_from(&manifest_path(dir.path()), 10, |bytes| bytes[0] ^= 1);
+    assert!(!opens_or_is_refused(dir.path(), "the first record"));
 }
 
 #[test]
@@ -152,7 +152,7 @@ fn a_missing_or_invalid_list_of_files_is_refused_with_its_path() {
         assert!(error.contains("copy it again completely"), "{error}");
     }
     fs::write(&current, &right).unwrap();
-    let list = list_of(dir.path());
+    let list = manifest_path(dir.path());
     let bytes = fs::read(&list).unwrap();
     fs::remove_file(&list).unwrap();
     let error = refused(dir.path()).to_string();

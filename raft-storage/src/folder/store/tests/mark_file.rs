@@ -52,7 +52,7 @@ fn after_a_kill_the_database_and_the_mark_are_complete() {
         let mut store = open(dir.path()).unwrap().store;
         store.write(&vote(1, None)).unwrap();
         store.write(&suite::batch_of(1, 1..=100)).unwrap();
-        let killed = killed(dir.path());
+        let killed = copy_as_after_kill(dir.path());
         assert_eq!(
             Mark::open(killed.path())
                 .unwrap()
@@ -77,7 +77,7 @@ fn a_write_ahead_log_that_lost_synced_records_is_refused() {
     }
     let length = newest_wal(dir.path()).metadata().unwrap().len();
     for damage in 0..4 {
-        let killed = killed(dir.path());
+        let killed = copy_as_after_kill(dir.path());
         let wal = newest_wal(killed.path());
         match damage {
             0 => cut_end(&wal, 1),
@@ -103,7 +103,7 @@ fn an_incomplete_unacknowledged_record_does_not_prevent_a_start() {
     store.write(&suite::batch_of(3, 51..=51)).unwrap();
     crash_point::stop_at(CrashPoint::BatchWritten);
     store.write(&suite::batch_of(3, 52..=60)).unwrap_err();
-    let killed = killed(dir.path());
+    let killed = copy_as_after_kill(dir.path());
     cut_end(&newest_wal(killed.path()), 100);
     assert_eq!(open(killed.path()).unwrap().recovered.last, id(3, 51));
 }
@@ -133,7 +133,7 @@ fn a_database_that_lacks_what_the_mark_claims_is_refused() {
         ];
         for (what, lie) in lies {
             let dir = folder();
-            remark(dir.path(), lie);
+            rewrite_mark(dir.path(), lie);
             let error = refused(dir.path());
             assert!(
                 matches!(error, OpenError::LogLost { .. }),
@@ -152,7 +152,7 @@ fn a_database_that_lacks_what_the_mark_claims_is_refused() {
 fn a_vote_that_only_the_mark_contains_is_refused() {
     for _ in each_store() {
         let dir = folder();
-        remark(dir.path(), |claim| {
+        rewrite_mark(dir.path(), |claim| {
             claim.hard_state.voted_for = Some(NodeId(2))
         });
         match refused(dir.path()) {
@@ -172,7 +172,7 @@ fn a_vote_that_only_the_mark_contains_is_refused() {
             .store
             .write(&vote(3, None))
             .unwrap();
-        remark(dir.path(), |claim| {
+        rewrite_mark(dir.path(), |claim| {
             claim.hard_state.voted_for = Some(NodeId(2))
         });
         assert!(matches!(refused(dir.path()), OpenError::LogLost { .. }));
@@ -183,7 +183,7 @@ fn a_vote_that_only_the_mark_contains_is_refused() {
 #[test]
 fn an_old_copy_of_the_database_is_refused() {
     let dir = folder();
-    let old = killed(dir.path());
+    let old = copy_as_after_kill(dir.path());
     drop(open(dir.path()).unwrap());
     fs::remove_dir_all(dir.path().join("db")).unwrap();
     copy(&old.path().join("db"), &dir.path().join("db"));

@@ -88,7 +88,7 @@ fn copy(from: &Path, to: &Path) {
 }
 
 /// Returns a copy of the files while the store is open, which is what remains after a kill.
-fn killed(dir: &Path) -> TempDir {
+fn copy_as_after_kill(dir: &Path) -> TempDir {
     let copied = tempfile::tempdir().unwrap();
     copy(dir, copied.path());
     copied
@@ -116,7 +116,7 @@ fn change_from(file: &Path, at: u64, change: impl FnOnce(&mut [u8])) {
     fs::write(file, bytes).unwrap();
 }
 
-fn remark(dir: &Path, change: impl FnOnce(&mut DurableState)) {
+fn rewrite_mark(dir: &Path, change: impl FnOnce(&mut DurableState)) {
     let mut mark = Mark::open(dir).unwrap().unwrap();
     let mut claim = mark.record().claim;
     change(&mut claim);
@@ -287,7 +287,7 @@ fn a_refused_folder_is_not_changed() {
     for index in 1..=30 {
         store.write(&suite::batch_of(1, index..=index)).unwrap();
     }
-    let killed = killed(dir.path());
+    let killed = copy_as_after_kill(dir.path());
     let wal = newest_wal(killed.path());
     let middle = wal.metadata().unwrap().len() / 2;
     change_from(&wal, middle, |bytes| bytes[0] ^= 1);
@@ -305,7 +305,7 @@ fn meta(last: LogId) -> SnapshotMeta {
     }
 }
 
-fn named(last: LogId, log_start: LogId, replaces_log: bool) -> Batch {
+fn snapshot_batch(last: LogId, log_start: LogId, replaces_log: bool) -> Batch {
     let mut batch = Batch::new();
     batch.push_snapshot(raft_core::SnapshotWrite {
         snapshot: meta(last),
@@ -326,7 +326,9 @@ fn folder_with_snapshot() -> (TempDir, PathBuf) {
     let dir = folder();
     let mut store = open(dir.path()).unwrap().store;
     take(&*store, id(3, 40));
-    store.write(&named(id(3, 40), id(3, 40), false)).unwrap();
+    store
+        .write(&snapshot_batch(id(3, 40), id(3, 40), false))
+        .unwrap();
     store.close().unwrap();
     let file = dir.path().join(format!("snapshots/{:020}-3.snap", 40));
     assert!(file.is_file());
@@ -351,7 +353,7 @@ fn a_missing_old_record_is_detected_although_later_ones_exist() {
         store.record(&cursor).unwrap();
         store.close().unwrap();
         for name in ["cluster", "known"] {
-            let damaged = killed(dir.path());
+            let damaged = copy_as_after_kill(dir.path());
             rewrite(damaged.path(), |_, rows| {
                 rows.delete_record(&records::key(name));
             });
@@ -443,7 +445,9 @@ fn a_forced_configuration_ends_at_the_entries_of_the_recovered_cluster() {
         let dir = forced(100);
         let mut store = open(dir.path()).unwrap().store;
         take(&*store, id(5, 95));
-        store.write(&named(id(5, 95), id(5, 95), true)).unwrap();
+        store
+            .write(&snapshot_batch(id(5, 95), id(5, 95), true))
+            .unwrap();
         store.write(&suite::batch_of(5, 96..=120)).unwrap();
         drop(store);
         assert_eq!(configurations(dir.path()), []);

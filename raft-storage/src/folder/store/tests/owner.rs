@@ -6,7 +6,7 @@ use super::*;
 use crate::format::records::FolderOwner;
 
 /// Returns a folder without an owner.
-fn nobodys() -> TempDir {
+fn folder_without_owner() -> TempDir {
     let dir = tempfile::tempdir().unwrap();
     let mut opened = test_stores::open(dir.path(), None).unwrap();
     assert_eq!(opened.identity.node, None);
@@ -33,8 +33,8 @@ fn marked(dir: &Path) -> Option<NodeId> {
 }
 
 /// Returns a folder after a power failure when the database contained the owner, and the mark file did not.
-fn half_given() -> TempDir {
-    let dir = nobodys();
+fn folder_with_incomplete_owner() -> TempDir {
+    let dir = folder_without_owner();
     let mut store = test_stores::open(dir.path(), None).unwrap().store;
     crash_point::stop_at(CrashPoint::NodeWritten);
     let error = store.record(&joined()).unwrap_err();
@@ -48,7 +48,7 @@ fn half_given() -> TempDir {
 fn an_incomplete_owner_is_completed_by_the_next_start() {
     for _ in each_store() {
         for node in [None, Some(NODE)] {
-            let dir = half_given();
+            let dir = folder_with_incomplete_owner();
             let identity = test_stores::open(dir.path(), node).unwrap().identity;
             assert_eq!((identity.node, identity.starts), (Some(NODE), 3));
             assert_eq!(identity.cluster, Some(ClusterId(7)));
@@ -61,7 +61,7 @@ fn an_incomplete_owner_is_completed_by_the_next_start() {
 #[test]
 fn a_folder_with_an_incomplete_owner_is_refused_to_other_nodes() {
     for _ in each_store() {
-        let dir = half_given();
+        let dir = folder_with_incomplete_owner();
         let before = files(dir.path());
         let error = test_stores::open(dir.path(), Some(NodeId(6))).unwrap_err();
         assert!(
@@ -75,10 +75,10 @@ fn a_folder_with_an_incomplete_owner_is_refused_to_other_nodes() {
 #[test]
 fn a_new_owner_is_in_the_mark_before_the_response() {
     for _ in each_store() {
-        let dir = nobodys();
+        let dir = folder_without_owner();
         let mut store = test_stores::open(dir.path(), None).unwrap().store;
         store.record(&joined()).unwrap();
-        let killed = killed(dir.path());
+        let killed = copy_as_after_kill(dir.path());
         assert_eq!(marked(killed.path()), Some(NODE));
         let identity = test_stores::open(killed.path(), None).unwrap().identity;
         assert_eq!(identity.node, Some(NODE));
@@ -88,7 +88,7 @@ fn a_new_owner_is_in_the_mark_before_the_response() {
 #[test]
 fn a_database_without_its_identity_has_lost_synced_data() {
     for _ in each_store() {
-        let dir = nobodys();
+        let dir = folder_without_owner();
         let mut store = test_stores::open(dir.path(), None).unwrap().store;
         store.record(&joined()).unwrap();
         store.close().unwrap();
@@ -118,10 +118,10 @@ fn a_database_without_its_identity_has_lost_synced_data() {
 #[cfg(feature = "rocksdb")]
 #[test]
 fn a_log_file_that_lost_the_assigned_id_is_refused() {
-    let dir = nobodys();
+    let dir = folder_without_owner();
     let mut store = test_stores::open(dir.path(), None).unwrap().store;
     store.record(&joined()).unwrap();
-    let killed = killed(dir.path());
+    let killed = copy_as_after_kill(dir.path());
     cut_end(&newest_wal(killed.path()), 1);
     let error = refused(killed.path());
     assert!(matches!(error, OpenError::LogLost { .. }), "{error}");
@@ -184,7 +184,7 @@ fn a_node_that_never_took_part_can_join_under_another_id() {
 }
 
 /// Returns the folder of a member as an earlier version has written it.
-fn of_an_earlier_version() -> TempDir {
+fn folder_of_earlier_version() -> TempDir {
     let dir = folder();
     rewrite(dir.path(), |db, rows| {
         let mut state = NodeRecords::load(db).unwrap();
@@ -198,7 +198,7 @@ fn of_an_earlier_version() -> TempDir {
 #[test]
 fn members_stored_by_an_earlier_version_are_read() {
     for _ in each_store() {
-        let dir = of_an_earlier_version();
+        let dir = folder_of_earlier_version();
         let cursor = MetadataUpdate {
             cursors: [("mail".to_owned(), Some(LogIndex(3)))].into(),
             ..MetadataUpdate::default()

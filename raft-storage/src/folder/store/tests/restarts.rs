@@ -9,7 +9,7 @@ use super::*;
 
 const LIMIT: Duration = Duration::from_secs(30);
 /// Eight small tables, after which they are merged, and the tables of the other records.
-const TABLES_MAX: usize = 12;
+const MAX_TABLES: usize = 12;
 
 fn tables(dir: &Path) -> usize {
     let files = fs::read_dir(dir.join("db")).unwrap();
@@ -33,7 +33,7 @@ fn restarts_do_not_accumulate_table_files() {
         store.write(&suite::batch_of(3, index..=index)).unwrap();
         // They are merged while the node is running.
         let began = Instant::now();
-        while tables(dir.path()) > TABLES_MAX {
+        while tables(dir.path()) > MAX_TABLES {
             let tables = tables(dir.path());
             assert!(began.elapsed() < LIMIT, "{tables} after {index} starts");
             thread::sleep(Duration::from_millis(5));

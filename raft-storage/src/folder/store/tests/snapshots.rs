@@ -13,9 +13,11 @@ fn a_crash_around_an_installed_snapshot_leaves_the_old_log_or_the_new_one() {
             let mut store = open(dir.path()).unwrap().store;
             take(&*store, id(4, 20));
             crash_point::stop_at(point);
-            let error = store.write(&named(id(4, 20), id(4, 20), true)).unwrap_err();
+            let error = store
+                .write(&snapshot_batch(id(4, 20), id(4, 20), true))
+                .unwrap_err();
             assert!(matches!(error, StorageError::Injected), "{error}");
-            let killed = killed(dir.path());
+            let killed = copy_as_after_kill(dir.path());
             drop(store);
             let recovered = open(killed.path()).unwrap().recovered;
             assert_eq!(recovered.last, last, "{point:?}");
@@ -130,7 +132,9 @@ fn disk_space_before_the_start_of_the_log_is_freed() {
     }
     let full = size();
     take(&*store, id(1, 310));
-    store.write(&named(id(1, 310), id(1, 300), false)).unwrap();
+    store
+        .write(&snapshot_batch(id(1, 310), id(1, 300), false))
+        .unwrap();
     let given_back = (0..6_000).any(|_| {
         std::thread::sleep(std::time::Duration::from_millis(10));
         size() < full / 2
@@ -192,7 +196,7 @@ fn a_snapshot_that_a_write_will_refer_to_is_not_removed() {
         let snapshots = store.snapshots();
         crash_point::stop_at(CrashPoint::BatchWritten);
         store
-            .write(&named(id(3, 40), id(3, 40), false))
+            .write(&snapshot_batch(id(3, 40), id(3, 40), false))
             .unwrap_err();
         snapshots.remove(id(3, 40)).unwrap();
         drop((store, snapshots));
