@@ -1,7 +1,7 @@
-# `make help` lists the commands for every day. ARCHITECTURE.md describes the targets that run one verification tool each.
+# `make help` lists the everyday commands. ARCHITECTURE.md describes the targets that run one verification tool each.
 #
 # CARGO_TARGET_DIR   cargo's target folder (default: target)
-# RAFT_ACTOR_CACHE   what is kept between builds: the RocksDB archive, tools, released programs (default: ~/.cache/raft-actor)
+# RAFT_ACTOR_CACHE   the cache for the RocksDB archive, tools and released programs (default: ~/.cache/raft-actor)
 # PROFILE            the profile of the nodes and the harness: release (default) or dev, which has debug assertions
 # STORE=segments     `make demo` and `make chat` without RocksDB; kill, crash and the benchmarks with this store only
 # QUICK=1            the short form of a verification tool or benchmark
@@ -20,12 +20,12 @@ PROGRAMS = $(TARGET)/$(PROFILE_FOLDER)
 export CARGO_TARGET_DIR := $(TARGET)
 # Programs that measure write their figures here, and print them as `FIGURE area.name value unit floor ok|missed`.
 export FIGURES_DIR := $(TARGET)/figures
-# The recipes pass these on by value.
+# The recipes pass these as arguments, so they are kept out of the environment.
 unexport PROFILE SEED
 
 # Cargo.lock is committed, so a build never changes the versions of the dependencies.
 LOCKED := $(if $(wildcard Cargo.lock),--locked)
-# Always the whole workspace: a part of it would need other features of the dependencies, and compile them again.
+# Always build the whole workspace. A part of it would select other features, and recompile the dependencies.
 BUILD = cargo build $(LOCKED) --workspace --profile $(PROFILE)
 # With --examples, the dependencies get the same features as for the tests, so the libraries are compiled only once.
 ALL_PROGRAMS = --bins $(if $(filter dev,$(PROFILE)),--examples)
@@ -74,10 +74,10 @@ test: rocksdb ## run every unit and integration test
 	$(BUILD) $(ALL_PROGRAMS)
 	DEMO_CHAT=$(PROGRAMS)/demo-chat scripts/tests $(LOCKED) --workspace --no-fail-fast
 
-# What `verify` runs. CI compiles `verify-programs` during the first tools, so those that judge latencies come last.
+# The targets that `verify` runs. CI compiles `verify-programs` during the first ones, so latency tests come last.
 VERIFY := order kill crash cluster upgrade docs-check package semver sim nodes model mutants fuzz instructions api failover catchup hostile
 
-# Compiles in advance what `verify` needs in other profiles than that of `make test`.
+# Precompiles the programs that `verify` needs in profiles other than that of `make test`.
 .PHONY: verify-programs
 verify-programs: rocksdb
 	scripts/semver --install
@@ -123,12 +123,12 @@ bench: rocksdb ## measure throughput, latency and CPU time of clusters
 	cargo build $(LOCKED) --profile $(PROFILE) --package bench --bins
 	$(PROGRAMS)/bench matrix $(STORE_FLAG) $(if $(QUICK),--quick) $(if $(ONLY),--only "$(ONLY)")
 
-# PWD is the folder in which make was called, and not the one that -C names.
+# PWD is the folder from which make was called, not the one given with -C.
 .PHONY: archive-toml
 archive-toml: setup ## print the lines with which your own project links the compiled RocksDB
 	@scripts/rocksdb-archive --toml --for "$(PWD)"
 
-# The same as exports for one shell: eval "$(make -s archive-env)"
+# Prints the same settings as exports for one shell: eval "$(make -s archive-env)"
 .PHONY: archive-env
 archive-env: setup
 	@scripts/rocksdb-archive --env
@@ -165,7 +165,7 @@ order: programs
 kill: programs
 	$(HARNESS) kill $(STORE_FLAG) $(if $(ROUNDS),--rounds $(ROUNDS)) $(FORM)
 
-# Mounting needs root, and failing system calls need strace. The short form skips by name what it cannot do.
+# Mounting needs root, and injecting faults needs strace. Without them, the short form lists the parts it skips.
 .PHONY: crash
 crash: programs
 	@scripts/setup crash$(if $(QUICK), || true)
@@ -179,14 +179,14 @@ api: programs
 cluster: programs
 	$(HARNESS) cluster $(PART) $(if $(RUNS),--runs $(RUNS)) $(FORM)
 
-# The released programs are built from the history, once, in the dev profile.
+# The released programs are built once from the git history, in the dev profile.
 .PHONY: upgrade
 upgrade: programs
 	for commit in $(or $(PART),6500476 fcc1f02); do \
 		released=$$(scripts/released $$commit); $(HARNESS) upgrade --commit $$commit --released "$$released" $(FORM); \
 	done
 
-# Network namespaces and resetting connections need root. The short form skips by name what it cannot do.
+# Network namespaces and resetting connections need root. Without it, the short form lists the parts it skips.
 .PHONY: failover
 failover: programs
 	@scripts/setup failover$(if $(QUICK), || true)
@@ -205,7 +205,7 @@ docs-check: programs
 	@scripts/setup docs
 	$(HARNESS) docs $(if $(QUICK),--quick) $(DOCS)
 
-# Programs that use the crates as packages, and through git.
+# Tests programs that depend on the crates as packages and through git.
 .PHONY: package
 package: programs
 	HARNESS=$(HARNESS) scripts/package
@@ -231,7 +231,7 @@ else
 	$(TARGET)/release/sim --twice 50
 endif
 
-# Whole nodes on disks of memory: without RocksDB.
+# Simulates whole nodes with in-memory storage, so it builds without RocksDB.
 .PHONY: nodes
 nodes: setup
 	cargo build $(LOCKED) --release --package nodes
@@ -274,12 +274,12 @@ sequences: rocksdb
 
 # The other benchmarks.
 
-# ARGS are criterion's: a name, or --save-baseline before, and later --baseline before.
+# ARGS are passed to criterion: a benchmark name, `--save-baseline before`, or `--baseline before`.
 .PHONY: bench-micro
 bench-micro: rocksdb
 	cargo bench $(LOCKED) --package parts --bench micro -- $(ARGS)
 
-# Not the whole workspace: nothing else is built in release for this. KEEP=1 records the figures as the new limits.
+# Builds only one package, to avoid a release build of the workspace. KEEP=1 records the figures as the new limits.
 .PHONY: instructions
 instructions: rocksdb
 	@scripts/setup bench$(if $(QUICK), || true)
@@ -293,14 +293,14 @@ bench-storage: rocksdb
 	cargo build $(LOCKED) --release --workspace --bins
 	$(TARGET)/release/bench storage $(STORE_FLAG) $(if $(QUICK),--quick)
 
-# A workspace of its own, and a folder of its own in the target folder. An interrupted run continues where it stopped.
+# bench/peers is a separate workspace with its own target subfolder. An interrupted run continues where it stopped.
 .PHONY: peers
 peers: rocksdb
 	@mkdir -p $(FIGURES_DIR)
 	cargo build $(LOCKED) --profile $(PROFILE) --package bench --bins
 	scripts/peers --bench $(PROGRAMS)/bench $(STORE_FLAG) $(if $(QUICK),--quick) $(if $(PEERS),--peers $(PEERS))
 
-# Known vulnerabilities, if the advisory database can be downloaded.
+# Checks the dependencies for known vulnerabilities, if the advisory database can be downloaded.
 .PHONY: audit
 audit: setup
 	scripts/audit

@@ -1,10 +1,8 @@
-//! The targets of `make fuzz`. What each of them does is in the crate that it drives, in a module `fuzz`, where
-//! `cargo test` runs it over the corpus; here is what only a fuzzing build has: libFuzzer, and an allocator that
-//! counts.
+//! Support for the targets of `make fuzz`: the libFuzzer entry point and a limit on memory use. The body of each target
+//! is in the `fuzz` module of the crate under test, where `cargo test` also runs it over the corpus.
 #![allow(missing_docs)]
 
-/// Runs `target` on `input`, and panics if that took more memory at once than `floor` and `factor` times the
-/// input, in bytes.
+/// Runs `target` on `input`, and panics if its peak memory use exceeds `floor + factor * input.len()` bytes.
 pub fn run(target: fn(&[u8]), input: &[u8], floor: u64, factor: u64) {
     let used = allocation_counter::measure(|| target(input)).bytes_max;
     let max = floor + factor * input.len() as u64;

@@ -1,45 +1,45 @@
-//! One node, three, five; restarts, pauses, minorities.
+//! Clusters of one, three and five nodes through restarts, pauses and the loss of a majority.
 
+use std::sync::Arc;
+
+use harness::chat::node::Node;
 use harness::chat::output::Outcome;
 use processes::Signal;
 
-use crate::{WAIT, running, texts, works};
+use crate::{WAIT, check_cluster, start_cluster, texts, wait_delivery};
 
 #[test]
 fn a_single_node_is_a_cluster() {
-    let (mut cluster, leader) = running("single", 1);
+    let (mut cluster, leader) = start_cluster("single", 1);
     assert_eq!(leader, 1);
-    works(&cluster, "alone");
+    check_cluster(&cluster, "alone");
     cluster.kill(&[1]).unwrap();
     cluster.start_all().unwrap();
-    works(&cluster, "again");
+    check_cluster(&cluster, "again");
 }
 
 #[test]
-fn five_nodes_go_on_without_two() {
-    let (mut cluster, leader) = running("five", 5);
-    works(&cluster, "all");
+fn five_nodes_tolerate_two_failures() {
+    let (mut cluster, leader) = start_cluster("five", 5);
+    check_cluster(&cluster, "all");
     let other = leader % 5 + 1;
     cluster.kill(&[leader, other]).unwrap();
     cluster.wait_leader(WAIT).unwrap();
-    works(&cluster, "three");
+    check_cluster(&cluster, "three");
     cluster.start(leader).unwrap();
     cluster.start(other).unwrap();
     cluster.wait_leader(WAIT).unwrap();
-    works(&cluster, "five");
+    check_cluster(&cluster, "five");
 }
 
 #[test]
 fn a_restart_shows_the_history() {
-    let (mut cluster, _) = running("restart", 3);
-    works(&cluster, "before");
-    let before: Vec<_> = cluster
-        .running()
-        .iter()
-        .map(|node| node.output.lock().deliveries.clone())
-        .collect();
+    let (mut cluster, _) = start_cluster("restart", 3);
+    check_cluster(&cluster, "before");
+    let history = |node: &Arc<Node>| node.output.lock().deliveries.clone();
+    let before: Vec<_> = cluster.running().iter().map(history).collect();
     cluster.terminate().unwrap();
-    // Nobody leads yet that could tell a node alone what is committed: it is shown when a majority is there.
+    // A restarted node delivers its history only when a leader has confirmed what is committed, so start all nodes.
     cluster.start_all().unwrap();
     for (node, before) in cluster.running().iter().zip(before) {
         let count = before.len();
@@ -48,17 +48,17 @@ fn a_restart_shows_the_history() {
         });
         assert_eq!(after.unwrap(), before);
     }
-    works(&cluster, "after");
+    check_cluster(&cluster, "after");
 }
 
 #[test]
-fn a_leader_that_is_stopped_is_replaced_and_follows_when_it_goes_on() {
-    let (cluster, leader) = running("paused", 3);
-    works(&cluster, "before");
+fn a_paused_leader_is_replaced_and_resumes_as_a_follower() {
+    let (cluster, leader) = start_cluster("paused", 3);
+    check_cluster(&cluster, "before");
     let paused = cluster.node(leader).unwrap();
     paused.signal(Signal::STOP);
     let other = cluster.node(leader % 3 + 1).unwrap();
-    // The first may be lost with the leader, as long as it is not acknowledged.
+    // A message that was forwarded to the paused leader may be lost. Retry until one is acknowledged.
     let deadline = std::time::Instant::now() + WAIT;
     let mut number = 0;
     let index = loop {
@@ -72,23 +72,15 @@ fn a_leader_that_is_stopped_is_replaced_and_follows_when_it_goes_on() {
         }
     };
     paused.signal(Signal::CONT);
-    paused
-        .wait(WAIT, "what was said while it was stopped", |printed| {
-            printed
-                .deliveries
-                .iter()
-                .any(|d| d.index == index)
-                .then_some(())
-        })
-        .unwrap();
+    wait_delivery(&paused, |delivery| delivery.index == index);
     cluster.wait_leader(WAIT).unwrap();
-    works(&cluster, "after");
+    check_cluster(&cluster, "after");
 }
 
 #[test]
 fn a_minority_acknowledges_nothing_and_recovers() {
-    let (mut cluster, leader) = running("minority", 3);
-    works(&cluster, "before");
+    let (mut cluster, leader) = start_cluster("minority", 3);
+    check_cluster(&cluster, "before");
     let others: Vec<_> = cluster
         .ids()
         .into_iter()
@@ -102,14 +94,14 @@ fn a_minority_acknowledges_nothing_and_recovers() {
         cluster.start(id).unwrap();
     }
     cluster.wait_leader(WAIT).unwrap();
-    works(&cluster, "after");
-    let heard = texts(&node)
+    check_cluster(&cluster, "after");
+    let copies = texts(&node)
         .iter()
         .filter(|text| *text == "too few to hear it")
         .count();
-    let may = usize::from(matches!(outcome, Outcome::Unknown(_)));
+    let max_copies = usize::from(matches!(outcome, Outcome::Unknown(_)));
     assert!(
-        heard <= may,
-        "{outcome:?}, and it stands {heard} times in the log"
+        copies <= max_copies,
+        "{outcome:?}, and it stands {copies} times in the log"
     );
 }

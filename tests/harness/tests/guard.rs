@@ -1,14 +1,17 @@
-//! Nothing outlives the harness, however it ends.
+//! Tests that no node outlives the harness, however the harness exits.
 
 use std::fs;
 use std::io::{BufRead as _, BufReader};
 use std::process::{Command, Stdio};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use harness::programs::target;
+use processes::wait_for;
 use rustix::process::{Pid, Signal, kill_process};
 
 use crate::demo_chat;
+
+const TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The processes whose parent is `parent`.
 fn children(parent: u32) -> Vec<u32> {
@@ -23,7 +26,7 @@ fn children(parent: u32) -> Vec<u32> {
     processes.collect()
 }
 
-fn ends_all_children_on(signal: Signal) {
+fn assert_nodes_exit_after(signal: Signal) {
     let mut harness = Command::new(env!("CARGO_BIN_EXE_harness"))
         .args(["kill", "--rounds", "1000"])
         .env("DEMO_CHAT", demo_chat())
@@ -35,50 +38,34 @@ fn ends_all_children_on(signal: Signal) {
     let mut lines = BufReader::new(harness.stdout.take().unwrap()).lines();
     let first = lines.next().unwrap().unwrap();
     assert!(first.contains("seed"), "{first}");
-    let deadline = Instant::now() + Duration::from_secs(10);
-    let nodes = loop {
-        let nodes = children(harness.id());
-        if nodes.len() == 3 {
-            break nodes;
-        }
-        assert!(Instant::now() < deadline, "the harness started {nodes:?}");
-        std::thread::sleep(Duration::from_millis(10));
-    };
+    let started = || Some(children(harness.id())).filter(|nodes| nodes.len() == 3);
+    let nodes = wait_for(TIMEOUT, started).expect("the harness starts three nodes");
     kill_process(
         Pid::from_raw(i32::try_from(harness.id()).unwrap()).unwrap(),
         signal,
     )
     .unwrap();
-    let deadline = Instant::now() + Duration::from_secs(10);
-    while harness.try_wait().unwrap().is_none() {
-        if Instant::now() >= deadline {
-            harness.kill().unwrap();
-            panic!("the harness did not end by {signal:?}");
-        }
-        std::thread::sleep(Duration::from_millis(10));
+    if wait_for(TIMEOUT, || harness.try_wait().unwrap()).is_none() {
+        harness.kill().unwrap();
+        panic!("the harness did not end by {signal:?}");
     }
     for node in nodes {
-        while fs::read_to_string(format!("/proc/{node}/stat"))
-            .is_ok_and(|stat| !stat.contains(") Z "))
-        {
-            assert!(
-                Instant::now() < deadline,
-                "node process {node} outlived the harness"
-            );
-            std::thread::sleep(Duration::from_millis(10));
-        }
+        let stat = format!("/proc/{node}/stat");
+        let runs = || fs::read_to_string(&stat).is_ok_and(|stat| !stat.contains(") Z "));
+        let exited = wait_for(TIMEOUT, || (!runs()).then_some(()));
+        assert!(exited.is_some(), "node process {node} outlived the harness");
     }
     let folder = target().unwrap().join("harness");
     fs::remove_dir_all(folder.join(format!("kill-{}", harness.id()))).unwrap();
 }
 
 #[test]
-fn a_harness_killed_with_9_takes_its_nodes_with_it() {
-    ends_all_children_on(Signal::KILL);
+fn nodes_exit_when_the_harness_gets_sigkill() {
+    assert_nodes_exit_after(Signal::KILL);
 }
 
-/// Not by an interrupt: a shell that starts the tests in the background has that one ignored.
+/// Uses SIGTERM rather than SIGINT, which is ignored if a shell has started the tests in the background.
 #[test]
-fn a_harness_that_is_terminated_takes_its_nodes_with_it() {
-    ends_all_children_on(Signal::TERM);
+fn nodes_exit_when_the_harness_gets_sigterm() {
+    assert_nodes_exit_after(Signal::TERM);
 }

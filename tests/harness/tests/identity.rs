@@ -1,4 +1,4 @@
-//! Folders and processes that are not who they say: each is told so, takes no part, and the others go on.
+//! Nodes with a wrong id or data folder. Each logs why it is refused and stays out, and the cluster continues.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -7,14 +7,15 @@ use std::time::{Duration, Instant};
 
 use harness::chat::cluster::Cluster;
 use harness::chat::node::{Node, Spec};
+use harness::crash::harm::copy;
 use processes::free_ports;
 
-use crate::{WAIT, running, works};
+use crate::{WAIT, check_cluster, start_cluster, texts};
 
-/// Demands that a process that must not take part did not, and ended by itself, if it did, with an error. Called when it was
-/// refused, and the others have committed something since.
-fn took_no_part(node: &Node) {
-    // It may end while it is asked.
+/// Asserts that a refused node has not led, committed or delivered anything. If it has exited, the code must be an
+/// error. Call this after the other nodes have committed something.
+fn assert_excluded(node: &Node) {
+    // The node may exit during the request.
     let status = node.runs().then(|| node.status(WAIT));
     if let Some(Ok(status)) = status {
         assert_ne!(status.role, "leader", "{status:?}\n{}", node.tail(20));
@@ -54,7 +55,7 @@ fn listen_elsewhere(spec: &mut Spec) {
 
 #[test]
 fn an_unknown_node_is_refused_on_both_sides() {
-    let (mut cluster, _) = running("unknown", 3);
+    let (mut cluster, _) = start_cluster("unknown", 3);
     let mut spec = cluster.spec(1).unwrap().clone();
     let port = free_ports(1).unwrap()[0];
     (spec.id, spec.name) = (4, "n4".into());
@@ -68,12 +69,12 @@ fn an_unknown_node_is_refused_on_both_sides() {
         node.logged(&["node 4 is not known", "list of peers"], WAIT)
             .unwrap();
     }
-    works(&cluster, "after");
-    took_no_part(&stranger);
+    check_cluster(&cluster, "after");
+    assert_excluded(&stranger);
 }
 
-/// Does what a refused node is told to do: moves its folder away, and joins again from the same address.
-fn joins_again(cluster: &Cluster, refused: &Node) -> Arc<Node> {
+/// Follows the advice in a refused node's log: moves its folder away, and joins again from the same address.
+fn rejoin(cluster: &Cluster, refused: &Node) -> Arc<Node> {
     let log = refused.output.lock().log_text();
     let advice =
         "if that is lost, move this one away and `join` the cluster again from the same address";
@@ -93,8 +94,8 @@ fn joins_again(cluster: &Cluster, refused: &Node) -> Arc<Node> {
     start(cluster, &spec, "joined")
 }
 
-/// The node that has joined votes in the place of `old`, and has all that was said.
-fn takes_the_place_of(cluster: &Cluster, old: u64, joined: &Node) {
+/// Asserts that `joined` has replaced `old` as a voter and has the complete history.
+fn assert_replaced(cluster: &Cluster, old: u64, joined: &Node) {
     joined.say("again", WAIT).unwrap();
     let member = &cluster.running()[0];
     let deadline = Instant::now() + WAIT;
@@ -121,9 +122,9 @@ fn takes_the_place_of(cluster: &Cluster, old: u64, joined: &Node) {
 }
 
 #[test]
-fn a_wiped_node_is_told_so_and_the_others_go_on() {
-    let (mut cluster, leader) = running("wiped", 3);
-    works(&cluster, "before");
+fn a_wiped_node_is_refused_and_the_others_continue() {
+    let (mut cluster, leader) = start_cluster("wiped", 3);
+    check_cluster(&cluster, "before");
     cluster.kill(&[leader]).unwrap();
     fs::remove_dir_all(cluster.folder.join(format!("node{leader}"))).unwrap();
     let spec = cluster.spec(leader).unwrap().clone();
@@ -139,21 +140,21 @@ fn a_wiped_node_is_told_so_and_the_others_go_on() {
             .unwrap();
     }
     cluster.wait_leader(WAIT).unwrap();
-    works(&cluster, "two of three");
-    took_no_part(&wiped);
-    // It is told by which folder it is known, as far as it may know.
+    check_cluster(&cluster, "two of three");
+    assert_excluded(&wiped);
+    // The error shows only a prefix of the expected folder id.
     let log = wiped.output.lock().log_text();
     assert!(log.contains("…, but runs on data folder "), "{log}");
     assert!(!log.contains(&"0".repeat(24)), "{log}");
-    let joined = joins_again(&cluster, &wiped);
-    takes_the_place_of(&cluster, leader, &joined);
+    let joined = rejoin(&cluster, &wiped);
+    assert_replaced(&cluster, leader, &joined);
 }
 
 #[test]
-fn all_but_one_wiped_elect_nobody() {
+fn a_wiped_majority_cannot_elect_a_leader() {
     // Two empty folders must not outvote what the third has committed.
-    let (mut cluster, _) = running("two-wiped", 3);
-    works(&cluster, "before");
+    let (mut cluster, _) = start_cluster("two-wiped", 3);
+    check_cluster(&cluster, "before");
     cluster.kill(&[1, 2, 3]).unwrap();
     for id in [1, 2] {
         fs::remove_dir_all(cluster.folder.join(format!("node{id}"))).unwrap();
@@ -168,21 +169,21 @@ fn all_but_one_wiped_elect_nobody() {
     for node in &wiped {
         node.logged(&["is known by data folder"], WAIT).unwrap();
     }
-    // It has tried for several election timeouts.
+    // By the time of this message, several election timeouts have passed.
     whole.logged(&["no leader has been known"], WAIT).unwrap();
     for node in &wiped {
-        took_no_part(node);
+        assert_excluded(node);
     }
     assert_eq!(whole.status(WAIT).unwrap().leader, None);
 }
 
 #[test]
 fn a_folder_of_another_cluster_is_refused() {
-    let (mut other, _) = running("cluster-a", 3);
-    works(&other, "of a");
+    let (mut other, _) = start_cluster("cluster-a", 3);
+    check_cluster(&other, "of a");
     other.terminate().unwrap();
-    let (mut cluster, _) = running("cluster-b", 3);
-    works(&cluster, "of b");
+    let (mut cluster, _) = start_cluster("cluster-b", 3);
+    check_cluster(&cluster, "of b");
     cluster.kill(&[3]).unwrap();
     let mut spec = cluster.spec(3).unwrap().clone();
     spec.data = other.folder.join("node3");
@@ -191,26 +192,20 @@ fn a_folder_of_another_cluster_is_refused() {
     for node in cluster.running() {
         node.logged(&["belongs to", "cluster"], WAIT).unwrap();
     }
-    works(&cluster, "two of three");
-    // It may show what it has, and nothing of this cluster.
-    assert!(
-        stranger
-            .output
-            .lock()
-            .deliveries
-            .iter()
-            .all(|d| d.text.starts_with("of a"))
-    );
+    check_cluster(&cluster, "two of three");
+    // The node may deliver its own history, but nothing from this cluster.
+    let delivered = texts(&stranger);
+    assert!(delivered.iter().all(|text| text.starts_with("of a")));
     drop(stranger);
     cluster.start(3).unwrap();
     cluster.wait_leader(WAIT).unwrap();
-    works(&cluster, "after");
+    check_cluster(&cluster, "after");
 }
 
 #[test]
 fn the_same_id_with_another_folder_is_refused() {
-    let (mut cluster, _) = running("same-id", 3);
-    works(&cluster, "before");
+    let (mut cluster, _) = start_cluster("same-id", 3);
+    check_cluster(&cluster, "before");
     let mut spec = cluster.spec(3).unwrap().clone();
     spec.data = cluster.folder.join("another");
     listen_elsewhere(&mut spec);
@@ -218,21 +213,21 @@ fn the_same_id_with_another_folder_is_refused() {
     second
         .logged(&["node 3 is known by data folder"], WAIT)
         .unwrap();
-    works(&cluster, "after");
-    took_no_part(&second);
+    check_cluster(&cluster, "after");
+    assert_excluded(&second);
 }
 
 #[test]
-fn a_copy_of_a_folder_beside_the_node_is_refused() {
-    let (mut cluster, _) = running("copy", 3);
-    works(&cluster, "before");
+fn a_copy_of_a_running_nodes_folder_is_refused() {
+    let (mut cluster, _) = start_cluster("copy", 3);
+    check_cluster(&cluster, "before");
     cluster.kill(&[3]).unwrap();
     let mut spec = cluster.spec(3).unwrap().clone();
     let copied = cluster.folder.join("copy");
-    copy(&spec.data, &copied);
+    copy(&spec.data, &copied).unwrap();
     cluster.start(3).unwrap();
     cluster.wait_leader(WAIT).unwrap();
-    works(&cluster, "between");
+    check_cluster(&cluster, "between");
     spec.data = copied;
     listen_elsewhere(&mut spec);
     let second = start(&cluster, &spec, "second");
@@ -243,52 +238,52 @@ fn a_copy_of_a_folder_beside_the_node_is_refused() {
             printed.log.iter().find(is_named).cloned()
         })
         .unwrap();
-    // The rightful one, and the cluster, go on.
-    works(&cluster, "after");
+    // The original node and the cluster are unaffected.
+    check_cluster(&cluster, "after");
 }
 
-/// A folder is put back from a copy that was made before the node's last start.
+/// A folder is restored from a copy that was made before the node's last start.
 #[test]
-fn an_old_copy_of_a_folder_is_named_as_that_and_the_node_joins_again() {
-    let (mut cluster, leader) = running("old-copy", 3);
-    works(&cluster, "before");
+fn an_old_copy_of_a_folder_is_refused_and_the_node_can_rejoin() {
+    let (mut cluster, leader) = start_cluster("old-copy", 3);
+    check_cluster(&cluster, "before");
     let victim = leader % 3 + 1;
     cluster.kill(&[victim]).unwrap();
     let data = cluster.spec(victim).unwrap().data.clone();
     let copied = cluster.folder.join("copy");
-    copy(&data, &copied);
+    copy(&data, &copied).unwrap();
     cluster.start(victim).unwrap();
     cluster.wait_leader(WAIT).unwrap();
-    works(&cluster, "between");
+    check_cluster(&cluster, "between");
     cluster.kill(&[victim]).unwrap();
     fs::remove_dir_all(&data).unwrap();
     fs::rename(&copied, &data).unwrap();
     let spec = cluster.spec(victim).unwrap().clone();
     let old = start(&cluster, &spec, "old");
-    let told = old.logged(&["runs on an old copy of its data folder"], WAIT);
-    told.unwrap();
-    took_no_part(&old);
+    let refusal = old.logged(&["runs on an old copy of its data folder"], WAIT);
+    refusal.unwrap();
+    assert_excluded(&old);
     let log = old.output.lock().log_text();
     assert!(!log.contains("another process runs"), "{log}");
-    let joined = joins_again(&cluster, &old);
-    takes_the_place_of(&cluster, victim, &joined);
+    let joined = rejoin(&cluster, &old);
+    assert_replaced(&cluster, victim, &joined);
 }
 
-/// The log loses its end between two syncs of the mark, and the mark with it: nothing in the folder shows it.
+/// The end of the log is lost and the mark is rolled back with it, so only the leader can detect the loss.
 #[test]
-fn a_node_that_lost_what_it_acknowledged_is_told_so_and_the_others_go_on() {
-    let (mut cluster, leader) = running("lost-end", 3);
-    works(&cluster, "before");
+fn a_node_that_lost_acknowledged_entries_exits_and_the_others_continue() {
+    let (mut cluster, leader) = start_cluster("lost-end", 3);
+    check_cluster(&cluster, "before");
     cluster.converge(WAIT).unwrap();
     let victim = leader % 3 + 1;
     let data = cluster.spec(victim).unwrap().data.clone();
     let (mark, wal) = (data.join("mark"), newest_wal(&data));
     let (old_mark, old_len) = (fs::read(&mark).unwrap(), wal.metadata().unwrap().len());
-    works(&cluster, "acknowledged");
+    check_cluster(&cluster, "acknowledged");
     cluster.converge(WAIT).unwrap();
     cluster.kill(&[victim]).unwrap();
     let whole = cluster.folder.join("whole");
-    copy(&data, &whole);
+    copy(&data, &whole).unwrap();
     assert_eq!(newest_wal(&data), wal);
     let file = fs::File::options().write(true).open(&wal).unwrap();
     assert!(file.metadata().unwrap().len() > old_len);
@@ -303,17 +298,17 @@ fn a_node_that_lost_what_it_acknowledged_is_told_so_and_the_others_go_on() {
     cluster.node(leader).unwrap().logged(&lost, WAIT).unwrap();
     drop(damaged);
     assert_eq!(cluster.wait_leader(WAIT).unwrap(), leader);
-    works(&cluster, "two of three");
+    check_cluster(&cluster, "two of three");
 
-    // The folder as it was is as good as ever. Who met the damaged one before it ended takes the next start of
-    // this one, which has the same number, for a copy; the one after that is newer than both.
+    // The undamaged folder still works, but needs two starts. Its first start has the same start counter as the
+    // damaged run, so peers that saw that run take it for a copy.
     fs::remove_dir_all(&data).unwrap();
     fs::rename(&whole, &data).unwrap();
     cluster.start(victim).unwrap().status(WAIT).unwrap();
     cluster.kill(&[victim]).unwrap();
     cluster.start(victim).unwrap();
     cluster.wait_leader(WAIT).unwrap();
-    works(&cluster, "after");
+    check_cluster(&cluster, "after");
 }
 
 /// The write-ahead log that is being written.
@@ -322,17 +317,4 @@ fn newest_wal(data: &Path) -> PathBuf {
     let files = files.map(|file| file.unwrap().path());
     let wals = files.filter(|path| path.extension().is_some_and(|extension| extension == "log"));
     wals.max().unwrap()
-}
-
-fn copy(from: &Path, to: &Path) {
-    fs::create_dir(to).unwrap();
-    for entry in fs::read_dir(from).unwrap() {
-        let path = entry.unwrap().path();
-        let target = to.join(path.file_name().unwrap());
-        if path.is_dir() {
-            copy(&path, &target)
-        } else {
-            fs::copy(&path, &target).map(drop).unwrap()
-        }
-    }
 }

@@ -1,13 +1,13 @@
 //! Whole-cluster tests on real processes, sockets and disks. One binary, so that it links once.
 //!
-//! - [`clusters`] one node, three, five; restarts, pauses, minorities
-//! - [`plain`] what `--plain` promises to scripts
-//! - [`starting`] starts that must fail, each with exit code and message
-//! - [`identity`] folders and processes that are not who they say
-//! - [`wire`] what strangers send to a node's port
-//! - [`membership`] nodes that lead, join, leave and are removed, as `demo-chat` has it
-//! - [`recovery`] what raftctl does for a cluster that lost its majority, and to a running node's folder
-//! - [`guard`] nothing outlives the harness
+//! - [`clusters`] clusters of one, three and five nodes through restarts, pauses and the loss of a majority
+//! - [`plain`] the input and output of `demo-chat --plain`, on which scripts rely
+//! - [`starting`] the exit codes and messages of failed starts
+//! - [`identity`] nodes with a wrong id or data folder
+//! - [`wire`] invalid input on a node's port
+//! - [`membership`] founding, joining and leaving a cluster with `demo-chat`
+//! - [`recovery`] `raftctl recover` after the loss of a majority, and backups of a running node
+//! - [`guard`] no node outlives the harness
 
 #![allow(
     clippy::unwrap_used,
@@ -29,31 +29,33 @@ use std::time::Duration;
 
 use harness::chat::cluster::Cluster;
 use harness::chat::node::Node;
+use harness::chat::output::Delivery;
 
-/// The chat, built anew unless `DEMO_CHAT` names one.
+/// The path of `demo-chat`: the value of `DEMO_CHAT`, or else a fresh build.
 fn demo_chat() -> PathBuf {
     harness::programs::built_demo_chat().unwrap()
 }
 
-/// `count` nodes, none of them started.
+/// Creates a cluster of `count` nodes without starting them.
 fn cluster(name: &str, count: usize) -> Cluster {
     Cluster::temporary(&demo_chat(), name, count).unwrap()
 }
 
-/// A running cluster, and who leads it.
-fn running(name: &str, count: usize) -> (Cluster, u64) {
+/// Starts a cluster, and returns it with the id of its leader.
+fn start_cluster(name: &str, count: usize) -> (Cluster, u64) {
     let mut cluster = cluster(name, count);
     let leader = cluster.start_all().unwrap();
     (cluster, leader)
 }
 
-/// Every running node takes a message and delivers all of them, in the same order. `mark` must be new.
-fn works(cluster: &Cluster, mark: &str) {
+/// Sends a message from each running node, and asserts that all deliver the same history. `mark` makes the texts
+/// unique, so it must differ between calls.
+fn check_cluster(cluster: &Cluster, mark: &str) {
     let nodes = cluster.running();
-    let said = |node: &Node| format!("{mark} {}", node.spec.id);
-    let all: BTreeSet<_> = nodes.iter().map(|node| said(node)).collect();
+    let message = |node: &Node| format!("{mark} {}", node.spec.id);
+    let all: BTreeSet<_> = nodes.iter().map(|node| message(node)).collect();
     for node in &nodes {
-        node.say(&said(node), WAIT).unwrap();
+        node.say(&message(node), WAIT).unwrap();
     }
     let mut histories = Vec::new();
     for node in &nodes {
@@ -74,7 +76,15 @@ fn works(cluster: &Cluster, mark: &str) {
     );
 }
 
-/// What a node has delivered.
+/// Waits until the node has delivered a message that `is_wanted` accepts.
+fn wait_delivery(node: &Node, is_wanted: impl Fn(&Delivery) -> bool) {
+    let delivered = node.wait(WAIT, "a delivery", |printed| {
+        printed.deliveries.iter().any(&is_wanted).then_some(())
+    });
+    delivered.unwrap();
+}
+
+/// The texts that a node has delivered so far.
 fn texts(node: &Node) -> Vec<String> {
     node.output
         .lock()

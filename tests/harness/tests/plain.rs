@@ -1,4 +1,4 @@
-//! What `--plain` promises to scripts; [`terminal`] has what the screen promises to people.
+//! The input and output of `demo-chat --plain`, on which scripts rely. [`terminal`] tests the interactive screen.
 
 mod terminal;
 
@@ -9,11 +9,11 @@ use harness::chat::node::Node;
 use harness::chat::output::Outcome;
 use processes::Signal;
 
-use crate::{WAIT, cluster, running, texts, works};
+use crate::{WAIT, check_cluster, cluster, start_cluster, texts, wait_delivery};
 
 #[test]
 fn sigterm_and_quit_end_a_node_with_0() {
-    let (cluster, _) = running("end", 3);
+    let (cluster, _) = start_cluster("end", 3);
     let nodes = cluster.running();
     nodes[0].signal(Signal::TERM);
     nodes[1].command("/quit");
@@ -32,8 +32,8 @@ fn sigterm_and_quit_end_a_node_with_0() {
 
 #[test]
 fn signals_that_come_twice_do_not_interrupt_the_shutdown() {
-    let (mut cluster, leader) = running("twice", 3);
-    works(&cluster, "said");
+    let (mut cluster, leader) = start_cluster("twice", 3);
+    check_cluster(&cluster, "said");
     let node = cluster.node(leader).unwrap();
     // `timeout` signals the program and then its process group; a terminal and a wrapper may send one each.
     for signal in [Signal::TERM, Signal::INT, Signal::TERM] {
@@ -46,7 +46,7 @@ fn signals_that_come_twice_do_not_interrupt_the_shutdown() {
 
 #[test]
 fn a_change_without_a_quorum_fails_and_says_who_is_missing() {
-    let (mut cluster, leader) = running("no-quorum", 3);
+    let (mut cluster, leader) = start_cluster("no-quorum", 3);
     let node = cluster.node(leader).unwrap();
     let others: Vec<_> = cluster
         .ids()
@@ -72,8 +72,8 @@ fn a_change_without_a_quorum_fails_and_says_who_is_missing() {
     );
 }
 
-/// The first entry of the node's log.
-fn log_begins(node: &Node) -> u64 {
+/// The index of the first entry in the node's log.
+fn first_index(node: &Node) -> u64 {
     node.status(SOON).unwrap();
     let printed = node.output.lock();
     let (_, line) = printed.statuses.back().unwrap();
@@ -94,28 +94,22 @@ fn after_a_restart_the_chat_continues_where_the_log_begins_and_says_what_is_miss
     cluster.start_all().unwrap();
     let node = cluster.node(1).unwrap();
     let deadline = Instant::now() + WAIT;
-    let mut said = 0;
-    while log_begins(&node) == 1 {
+    let mut sent = 0;
+    while first_index(&node) == 1 {
         assert!(Instant::now() < deadline, "the log keeps everything");
         for _ in 0..100 {
-            said += 1;
-            node.send(&format!("before {said}"));
+            sent += 1;
+            node.send(&format!("before {sent}"));
         }
-        node.outcome(said, WAIT).unwrap();
+        node.outcome(sent, WAIT).unwrap();
     }
     cluster.terminate().unwrap();
 
     cluster.start_all().unwrap();
     let node = cluster.node(1).unwrap();
-    let last = format!("before {said}");
-    let first = node.wait(WAIT, "what was said last", |printed| {
-        let is_there = printed
-            .deliveries
-            .iter()
-            .any(|delivery| delivery.text == last);
-        is_there.then(|| printed.deliveries[0].index)
-    });
-    let first = first.unwrap();
+    let last = format!("before {sent}");
+    wait_delivery(&node, |delivery| delivery.text == last);
+    let first = node.output.lock().deliveries[0].index;
     let missing = node.wait(WAIT, "what is missing", |printed| {
         let mut log = printed.log.iter();
         log.find_map(|line| {
@@ -129,13 +123,13 @@ fn after_a_restart_the_chat_continues_where_the_log_begins_and_says_what_is_miss
     let missing: u64 = missing.unwrap();
     assert!(1 < missing && missing < first, "{missing}, {first}");
     assert!(!texts(&node).contains(&"before 1".to_owned()));
-    works(&cluster, "after");
+    check_cluster(&cluster, "after");
 }
 
 #[test]
 fn status_is_one_line_of_json() {
-    let (cluster, leader) = running("status", 3);
-    works(&cluster, "said");
+    let (cluster, leader) = start_cluster("status", 3);
+    check_cluster(&cluster, "said");
     for node in cluster.running() {
         let status = node.status(SOON).unwrap();
         assert_eq!(status.id, node.spec.id);
@@ -161,21 +155,13 @@ fn status_is_one_line_of_json() {
 
 #[test]
 fn the_end_of_input_leaves_the_node_running() {
-    let (cluster, _) = running("eof", 3);
+    let (cluster, _) = start_cluster("eof", 3);
     let nodes = cluster.running();
     nodes[0].say("the last from here", SOON).unwrap();
     nodes[0].close_input();
     std::thread::sleep(Duration::from_millis(500));
     nodes[1].say("still there?", SOON).unwrap();
-    nodes[0]
-        .wait(SOON, "what another said", |printed| {
-            printed
-                .deliveries
-                .iter()
-                .any(|d| d.text == "still there?")
-                .then_some(())
-        })
-        .unwrap();
+    wait_delivery(&nodes[0], |delivery| delivery.text == "still there?");
     assert!(nodes[0].runs());
     nodes[0].signal(Signal::TERM);
     assert_eq!(nodes[0].wait_exit(SOON).unwrap().code(), Some(0));
@@ -183,7 +169,7 @@ fn the_end_of_input_leaves_the_node_running() {
 
 #[test]
 fn control_characters_are_escaped_and_text_is_not() {
-    let (cluster, _) = running("escape", 3);
+    let (cluster, _) = start_cluster("escape", 3);
     let nodes = cluster.running();
     nodes[0].say("a\tb\u{1b}[31mc\u{7}d\re", SOON).unwrap();
     nodes[0].say("grüße, 世界 🦀", SOON).unwrap();
@@ -207,7 +193,7 @@ fn control_characters_are_escaped_and_text_is_not() {
 
 #[test]
 fn a_message_over_the_limit_is_refused_and_the_next_is_not() {
-    let (cluster, leader) = running("large", 3);
+    let (cluster, leader) = start_cluster("large", 3);
     for id in [leader, leader % 3 + 1] {
         let node = cluster.node(id).unwrap();
         let large = node.send(&"x".repeat((1 << 20) + 1));
@@ -217,11 +203,11 @@ fn a_message_over_the_limit_is_refused_and_the_next_is_not() {
             other => panic!("{other:?}"),
         }
         assert!(matches!(node.outcome(next, SOON).unwrap(), Outcome::Ack(_)));
-        // Nearly as much as may be.
+        // A message just below the limit is accepted.
         node.say(&format!("{id}{}", "y".repeat((1 << 20) - 1000)), SOON)
             .unwrap();
     }
-    works(&cluster, "after");
+    check_cluster(&cluster, "after");
     assert!(
         !texts(&cluster.running()[0])
             .iter()
@@ -231,7 +217,7 @@ fn a_message_over_the_limit_is_refused_and_the_next_is_not() {
 
 #[test]
 fn many_lines_at_once_are_answered_each() {
-    let (cluster, leader) = running("burst", 3);
+    let (cluster, leader) = start_cluster("burst", 3);
     let node = cluster.node(leader % 3 + 1).unwrap();
     for number in 1..=2000 {
         node.send(&format!("burst {number}"));

@@ -1,4 +1,4 @@
-//! Starts that must fail, each with exit code 2 and a message that says what is wrong; and some that must not.
+//! Starts that must fail with exit code 2 and a helpful message, and unusual starts that must succeed.
 
 use std::fs;
 use std::net::TcpListener;
@@ -13,10 +13,10 @@ use harness::chat::node::{Node, Spec, run_to_end};
 use processes::Signal;
 use processes::free_ports;
 
-use crate::{WAIT, cluster, demo_chat, running, works};
+use crate::{WAIT, check_cluster, cluster, demo_chat, start_cluster};
 
-/// Starts it, demands that it ends with 2, and that its log contains every one of `words`.
-fn refuses(spec: Spec, words: &[&str]) {
+/// Starts a node, and asserts that it exits with code 2 and that its log contains all of `words`.
+fn assert_refused(spec: Spec, words: &[&str]) {
     let (code, log) = run_to_end(spec, SOON).unwrap();
     assert_eq!(code, Some(2), "{log}");
     let lower = log.to_lowercase();
@@ -54,31 +54,31 @@ fn a_first_start_waits_for_the_missing_node_and_says_so() {
         assert!(waiting_for.contains('3'), "{waiting_for}");
         assert_eq!((status.leader, status.commit), (None, 0), "{status:?}");
     }
-    // A message waits, too, and is not lost by waiting.
+    // A message that is sent before the cluster forms is queued, not lost.
     let early = cluster.node(1).unwrap();
     let number = early.send("said early");
     std::thread::sleep(Duration::from_millis(300));
     cluster.start(3).unwrap();
     cluster.wait_leader(WAIT).unwrap();
     early.outcome(number, WAIT).unwrap();
-    works(&cluster, "complete");
+    check_cluster(&cluster, "complete");
 }
 
 #[test]
-fn a_list_that_cannot_be_is_refused() {
+fn an_invalid_list_of_peers_is_refused() {
     let mut cluster = cluster("lists", 3);
     let mut twice = spec(&mut cluster, 1);
     twice.peers = "1=127.0.0.1:7001,2=127.0.0.1:7002,2=127.0.0.1:7003".into();
-    refuses(twice, &["2", "twice"]);
+    assert_refused(twice, &["2", "twice"]);
     let mut same_address = spec(&mut cluster, 1);
     same_address.peers = "1=127.0.0.1:7001,2=127.0.0.1:7001".into();
-    refuses(same_address, &["same address", "127.0.0.1:7001"]);
+    assert_refused(same_address, &["same address", "127.0.0.1:7001"]);
     let mut not_listed = spec(&mut cluster, 1);
     not_listed.id = 4;
-    refuses(not_listed, &["4", "not in"]);
+    assert_refused(not_listed, &["4", "not in"]);
     let mut zero = spec(&mut cluster, 1);
     zero.peers = "0=127.0.0.1:7001,1=127.0.0.1:7002".into();
-    refuses(zero, &["0"]);
+    assert_refused(zero, &["0"]);
     for nonsense in [
         "1=127.0.0.1",
         "1",
@@ -88,9 +88,9 @@ fn a_list_that_cannot_be_is_refused() {
     ] {
         let mut spec = spec(&mut cluster, 1);
         spec.peers = nonsense.into();
-        refuses(spec, &[]);
+        assert_refused(spec, &[]);
     }
-    // None of these has left a folder behind that would be in the way of the next start.
+    // None of the failed starts has created a data folder.
     assert!(!cluster.folder.join("node1").exists());
 }
 
@@ -101,34 +101,34 @@ fn an_address_in_use_is_refused() {
     let address = listener.local_addr().unwrap().to_string();
     let mut spec = spec(&mut cluster, 1);
     spec.args = vec!["--listen".into(), address.clone()];
-    refuses(spec, &[&address, "in use"]);
+    assert_refused(spec, &[&address, "in use"]);
 }
 
 #[test]
 fn a_second_process_on_a_folder_is_refused_and_the_first_goes_on() {
-    let (mut cluster, _) = running("locked", 3);
+    let (mut cluster, _) = start_cluster("locked", 3);
     let mut second = spec(&mut cluster, 2);
     second.args = vec![
         "--listen".into(),
         format!("127.0.0.1:{}", free_ports(1).unwrap()[0]),
     ];
     second.log = cluster.folder.join("second.log");
-    refuses(second, &["in use by another process"]);
-    works(&cluster, "after");
+    assert_refused(second, &["in use by another process"]);
+    check_cluster(&cluster, "after");
 }
 
 #[test]
 fn a_folder_of_another_node_is_refused() {
-    let (mut cluster, _) = running("other-node", 3);
-    works(&cluster, "before");
+    let (mut cluster, _) = start_cluster("other-node", 3);
+    check_cluster(&cluster, "before");
     cluster.kill(&[3]).unwrap();
     let mut wrong = spec(&mut cluster, 2);
     wrong.data = cluster.folder.join("node3");
     wrong.log = cluster.folder.join("wrong.log");
-    refuses(wrong, &["belongs to node 3", "node 2"]);
+    assert_refused(wrong, &["belongs to node 3", "node 2"]);
     cluster.start(3).unwrap();
     cluster.wait_leader(WAIT).unwrap();
-    works(&cluster, "after");
+    check_cluster(&cluster, "after");
 }
 
 #[test]
@@ -138,30 +138,30 @@ fn a_folder_that_is_no_data_folder_is_refused_and_left_alone() {
     fs::create_dir_all(&spec.data).unwrap();
     let letter = spec.data.join("letter.txt");
     fs::write(&letter, "dear diary").unwrap();
-    refuses(spec, &["letter.txt"]);
+    assert_refused(spec, &["letter.txt"]);
     assert_eq!(fs::read_to_string(letter).unwrap(), "dear diary");
 }
 
 #[test]
-fn another_list_than_the_cluster_was_born_with_is_refused() {
-    let (mut cluster, _) = running("other-list", 3);
-    works(&cluster, "before");
+fn a_changed_list_of_peers_is_refused() {
+    let (mut cluster, _) = start_cluster("other-list", 3);
+    check_cluster(&cluster, "before");
     cluster.kill(&[1]).unwrap();
     let mut longer = spec(&mut cluster, 1);
     longer.peers = format!("{},4=127.0.0.1:{}", longer.peers, free_ports(1).unwrap()[0]);
-    refuses(longer, &["4"]);
+    assert_refused(longer, &["4"]);
     cluster.start(1).unwrap();
     cluster.wait_leader(WAIT).unwrap();
-    works(&cluster, "after");
+    check_cluster(&cluster, "after");
 }
 
 #[test]
 fn a_folder_that_lost_a_part_is_refused_and_the_others_go_on() {
-    let (mut cluster, _) = running("torn", 3);
-    works(&cluster, "before");
+    let (mut cluster, _) = start_cluster("torn", 3);
+    check_cluster(&cluster, "before");
     cluster.kill(&[1, 2]).unwrap();
     let mut parts = 0;
-    // Whatever lies in the folder beside the lock is needed: without it, the node does not start.
+    // The node needs everything in its folder except the lock.
     let folder = cluster.folder.join("node1");
     for entry in fs::read_dir(&folder).unwrap() {
         let path = entry.unwrap().path();
@@ -171,7 +171,7 @@ fn a_folder_that_lost_a_part_is_refused_and_the_others_go_on() {
         }
         let aside = cluster.folder.join("aside");
         fs::rename(&path, &aside).unwrap();
-        refuses(spec(&mut cluster, 1), &["node1"]);
+        assert_refused(spec(&mut cluster, 1), &["node1"]);
         if path.exists() {
             let remove = if path.is_dir() {
                 fs::remove_dir_all(&path)
@@ -190,13 +190,13 @@ fn a_folder_that_lost_a_part_is_refused_and_the_others_go_on() {
     );
     cluster.start(2).unwrap();
     cluster.wait_leader(WAIT).unwrap();
-    works(&cluster, "without it");
+    check_cluster(&cluster, "without it");
     cluster.start(1).unwrap();
     cluster.wait_leader(WAIT).unwrap();
-    works(&cluster, "with it");
+    check_cluster(&cluster, "with it");
 }
 
-/// A folder that all users can reach, with a copy of demo-chat in it. Dropped, it is removed.
+/// A folder that all users can access, with a copy of demo-chat. It is removed on drop.
 struct Volume {
     folder: PathBuf,
     demo_chat: PathBuf,
@@ -208,7 +208,8 @@ impl Volume {
         fs::create_dir(&folder).unwrap();
         fs::set_permissions(&folder, fs::Permissions::from_mode(0o755)).unwrap();
         let demo_chat = folder.join("demo-chat");
-        // By a process of its own: one that this process writes cannot be run while another thread starts a program.
+        // Copy in a child process. If this process wrote the file, a concurrent fork could inherit the open handle,
+        // and running the file would fail with ETXTBSY.
         let copied = Command::new("cp")
             .args([&crate::demo_chat(), &demo_chat])
             .status();
@@ -216,7 +217,7 @@ impl Volume {
         Self { folder, demo_chat }
     }
 
-    /// A folder of root's with this group and mode.
+    /// Creates a subfolder that root owns, with this group and mode.
     fn owned_by_root(&self, group: u32, mode: u32) -> PathBuf {
         let dir = self.folder.join(format!("{mode:o}"));
         fs::create_dir(&dir).unwrap();
@@ -236,13 +237,13 @@ fn mode(path: &Path) -> u32 {
     fs::metadata(path).unwrap().permissions().mode() & 0o7777
 }
 
-/// Starts a node that leads a cluster of one on `data`, by a script whose last line begins with `prepare`. One that runs is ended
-/// in order. Gives the exit code and the log.
-fn leads_once(prepare: &str, demo_chat: &Path, data: &Path) -> (Option<i32>, String) {
+/// Runs a single-node cluster on `data`, through a shell script that puts `prepare` before the command. If the node
+/// starts, it is shut down cleanly. Returns the exit code and the log.
+fn run_single_node(prepare: &str, demo_chat: &Path, data: &Path) -> (Option<i32>, String) {
     static NUMBER: AtomicU32 = AtomicU32::new(0);
     let number = NUMBER.fetch_add(1, Ordering::Relaxed);
     let script = data.with_extension(format!("{number}.sh"));
-    // By a process of its own, as in `Volume::new`.
+    // Write the script in a child process, for the reason given in `Volume::new`.
     let text = format!("#!/bin/sh\n{prepare} {} \"$@\"", demo_chat.display());
     let written = Command::new("sh")
         .args([
@@ -273,7 +274,7 @@ fn leads_once(prepare: &str, demo_chat: &Path, data: &Path) -> (Option<i32>, Str
     (code, log)
 }
 
-/// As in a Kubernetes volume: root owns its root, and a group may write to it (`fsGroup`), or everybody (`emptyDir`).
+/// As in a Kubernetes volume: root owns the folder, and a group (`fsGroup`) or all users (`emptyDir`) can write to it.
 #[test]
 fn a_folder_of_another_user_is_used_if_this_one_can_write_to_it() {
     if !rustix::process::geteuid().is_root() {
@@ -284,28 +285,28 @@ fn a_folder_of_another_user_is_used_if_this_one_can_write_to_it() {
     let other = "exec setpriv --reuid=54321 --regid=54321 --groups=2000";
     for bits in [0o2775, 0o2777] {
         let data = volume.owned_by_root(2000, bits);
-        let (code, log) = leads_once(other, &volume.demo_chat, &data);
+        let (code, log) = run_single_node(other, &volume.demo_chat, &data);
         assert_eq!(code, Some(0), "{log}");
         let warning = format!("its mode stays {bits:o}");
         assert_eq!(log.matches(&warning).count(), 1, "{log}");
         assert_eq!(mode(&data), bits);
-        // What is in it is nobody else's.
+        // Other users cannot access the files in the folder.
         for file in fs::read_dir(&data).unwrap() {
             let path = file.unwrap().path();
             assert_eq!(mode(&path) & 0o077, 0, "{}", path.display());
         }
-        let (code, log) = leads_once(other, &volume.demo_chat, &data);
+        let (code, log) = run_single_node(other, &volume.demo_chat, &data);
         assert_eq!(code, Some(0), "{log}");
         assert!(!log.contains(&warning), "said once: {log}");
     }
     let data = volume.owned_by_root(2000, 0o2755);
-    let (code, log) = leads_once(other, &volume.demo_chat, &data);
+    let (code, log) = run_single_node(other, &volume.demo_chat, &data);
     assert_eq!(code, Some(2), "{log}");
     assert!(log.contains("give this user write access"), "{log}");
 }
 
 #[test]
-fn too_few_open_files_are_an_error_that_says_how_to_have_more() {
+fn a_low_file_limit_is_an_error_that_says_how_to_raise_it() {
     let mut cluster = cluster("files", 1);
     let data = spec(&mut cluster, 1).data;
     let demo_chat = demo_chat();
@@ -313,7 +314,7 @@ fn too_few_open_files_are_an_error_that_says_how_to_have_more() {
     let mut refused = 0;
     for limit in [24, 40, 64, 80, 128] {
         let few = format!("ulimit -S -n {limit}; exec");
-        let (code, log) = leads_once(&few, &demo_chat, &data);
+        let (code, log) = run_single_node(&few, &demo_chat, &data);
         assert!(!log.contains("panicked"), "{limit}: {log}");
         if code == Some(0) {
             continue;
@@ -322,7 +323,7 @@ fn too_few_open_files_are_an_error_that_says_how_to_have_more() {
         assert!(log.contains(remedy), "{limit}: {log}");
         refused += 1;
         if refused == 1 {
-            let (code, log) = leads_once(&format!("{remedy}; exec"), &demo_chat, &data);
+            let (code, log) = run_single_node(&format!("{remedy}; exec"), &demo_chat, &data);
             assert_eq!(code, Some(0), "{log}");
         }
     }
@@ -339,7 +340,7 @@ fn too_few_threads_are_an_error_that_says_which_limit_to_raise() {
     let data = volume.owned_by_root(54322, 0o2770);
     let limited = |threads: u32| {
         let user = "setpriv --reuid=54322 --regid=54322 --clear-groups";
-        leads_once(
+        run_single_node(
             &format!("exec prlimit --nproc={threads} {user}"),
             &volume.demo_chat,
             &data,

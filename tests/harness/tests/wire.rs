@@ -1,4 +1,4 @@
-//! What strangers send to a node's port: the connection is closed, it is logged, and the cluster goes on.
+//! Invalid input on a node's port: the node closes the connection and logs it, and the cluster continues.
 
 use std::io::Write as _;
 use std::net::{TcpListener, TcpStream};
@@ -7,9 +7,9 @@ use harness::chat::cluster::Cluster;
 use harness::hostile::forge::kind::{CONFIRM, HELLO, REFUSE, WELCOME};
 use harness::hostile::forge::{Introduction, connect, frame, read_frame, send, wait_end};
 
-use crate::{WAIT, cluster, running, works};
+use crate::{WAIT, check_cluster, cluster, start_cluster};
 
-/// What a node with these protocol versions would say of itself. Its disk is empty.
+/// The introduction of a node with an empty disk that supports this range of protocol versions.
 fn introduction(versions: (u64, u64), from: u64, to: u64) -> Introduction {
     Introduction {
         versions,
@@ -17,11 +17,11 @@ fn introduction(versions: (u64, u64), from: u64, to: u64) -> Introduction {
         cluster: Vec::new(),
         known: Vec::new(),
         members: vec![from.min(to), from.max(to)],
-        ..Introduction::nobodys(to)
+        ..Introduction::made_up(to)
     }
 }
 
-/// The text of a refusal: an array of its number, its text and its details, of which only the text is read.
+/// Extracts the text from the body of a refusal, which is an array of code, text and details.
 fn refusal(body: &[u8]) -> String {
     let (_, text, _): (u8, String, serde::de::IgnoredAny) = rmp_serde::from_slice(body).unwrap();
     text
@@ -40,8 +40,8 @@ fn address(cluster: &Cluster, id: u64) -> String {
 
 #[test]
 fn garbage_closes_the_connection_and_nothing_else() {
-    let (cluster, leader) = running("garbage", 3);
-    works(&cluster, "before");
+    let (cluster, leader) = start_cluster("garbage", 3);
+    check_cluster(&cluster, "before");
     let address = address(&cluster, leader);
     let hello = introduction((1, 1), leader % 3 + 1, leader).frame(HELLO);
     let mut wrong_crc = hello.clone();
@@ -72,19 +72,19 @@ fn garbage_closes_the_connection_and_nothing_else() {
             "{case}: {answer:?}"
         );
     }
-    // One that says nothing at all is closed, too.
+    // A connection that stalls in the middle of a header is closed too.
     let mut stream = connect(address.parse().unwrap()).unwrap();
     send(&mut stream, b"rAF");
     wait_end(&mut stream).unwrap();
     let node = cluster.node(leader).unwrap();
     node.logged(&["handshake"], WAIT).unwrap();
-    works(&cluster, "after");
+    check_cluster(&cluster, "after");
     assert_eq!(cluster.wait_leader(WAIT).unwrap(), leader);
 }
 
 #[test]
-fn a_dialler_of_another_version_is_told_so() {
-    let (cluster, leader) = running("version", 3);
+fn a_caller_with_an_incompatible_version_is_refused() {
+    let (cluster, leader) = start_cluster("version", 3);
     let address = address(&cluster, leader);
     let mut stream = TcpStream::connect(address).unwrap();
     stream.set_read_timeout(Some(WAIT)).unwrap();
@@ -103,11 +103,11 @@ fn a_dialler_of_another_version_is_told_so() {
         .unwrap()
         .logged(&["versions 98 to 99"], WAIT)
         .unwrap();
-    works(&cluster, "after");
+    check_cluster(&cluster, "after");
 }
 
 #[test]
-fn a_listener_of_another_version_is_waited_for_by_name() {
+fn an_incompatible_listener_is_logged_and_retried() {
     let mut cluster = cluster("old-listener", 2);
     let spec = cluster.spec(2).unwrap().clone();
     let (_, address) = spec.peers.split_once(",2=").unwrap();
@@ -121,7 +121,7 @@ fn a_listener_of_another_version_is_waited_for_by_name() {
         stream
             .write_all(&introduction((98, 99), 2, 1).frame(WELCOME))
             .unwrap();
-        // The number of the welcome is said back first, and then what this side can act on.
+        // The node first echoes the nonce of the `Welcome`, and then sends its refusal.
         let (kind, _) = read_frame(&mut stream).unwrap();
         assert_eq!(kind, CONFIRM);
         let (kind, body) = read_frame(&mut stream).unwrap();
@@ -130,15 +130,15 @@ fn a_listener_of_another_version_is_waited_for_by_name() {
     });
     node.logged(&["98 to 99"], WAIT).unwrap();
     answering.join().unwrap();
-    // The right one comes, and the cluster is born.
+    // With a compatible node 2, the cluster forms.
     cluster.start(2).unwrap();
     cluster.wait_leader(WAIT).unwrap();
-    works(&cluster, "after");
+    check_cluster(&cluster, "after");
 }
 
 #[test]
-fn many_silent_strangers_do_not_keep_the_peers_out() {
-    let (mut cluster, leader) = running("silent", 3);
+fn many_idle_connections_do_not_block_the_peers() {
+    let (mut cluster, leader) = start_cluster("silent", 3);
     let address = address(&cluster, leader);
     let silent: Vec<_> = (0..200)
         .filter_map(|_| TcpStream::connect(&address).ok())
@@ -148,6 +148,6 @@ fn many_silent_strangers_do_not_keep_the_peers_out() {
     cluster.kill(&[follower]).unwrap();
     cluster.start(follower).unwrap();
     cluster.wait_leader(WAIT).unwrap();
-    works(&cluster, "through the crowd");
+    check_cluster(&cluster, "through the crowd");
     drop(silent);
 }

@@ -1,9 +1,9 @@
-//! The example programs of the released commits, as they were written against them, compiled with the present version.
+//! The example programs of the released commits, compiled against the current library.
 //!
-//! A program starts other processes of itself, and gives them arguments of its own. So this binary runs the one whose name it
-//! has, such as `kv-fcc1f02`: the tests make a hard link for each.
+//! The programs start copies of themselves with their own arguments, so an argument cannot select one. This binary
+//! selects by its file name instead, such as `kv-fcc1f02`, and the tests create a hard link for each name.
 //!
-//! The only change to the programs is that the comment at the top is no documentation, which `include!` refuses.
+//! The programs are unchanged, except that their `//!` comments are plain comments, because `include!` rejects them.
 
 #[path = "examples/lib.rs"]
 mod shared_6500476;
@@ -14,7 +14,7 @@ macro_rules! programs {
     ($release:ident, $folder:literal, $shared:ident: $($name:ident)*) => {
         mod $release {
             $(mod $name {
-                // They name what they share by the name of its crate.
+                // The programs refer to their shared code as the crate `examples`.
                 #[allow(unused_imports)]
                 use crate::$shared as examples;
 

@@ -1,8 +1,8 @@
-//! Every public item of the library crates, as the released commits have it: a program that uses any of it compiles.
+//! Checks at compile time that every public item of the released commits can still be used.
 //!
-//! The files in `api` have a line for each item. A function there has the signature that was released and calls the function as
-//! it is now, a struct is taken apart and put together again by its public fields, and an enum is matched by its variants, without
-//! `_` where a program can leave that out.
+//! The files in `api` have one line per item. A function is called from a wrapper with the released signature. A struct
+//! is destructured and rebuilt from its public fields. An enum is matched by its variants, without `_` if it was
+//! exhaustive.
 
 #![allow(
     clippy::all,
@@ -12,7 +12,7 @@
     reason = "it is compiled, and never runs"
 )]
 
-/// Whether the types implement the trait.
+/// Asserts at compile time that the types implement the trait.
 macro_rules! implement {
     ([$($interface:tt)*] $($named:ty),*) => {
         const _: () = {
@@ -38,7 +38,7 @@ mod raft_actor_items {
     include!("../api/raft_actor.rs");
 }
 
-/// What commit fcc1f02 added. The members of a type that it only renamed are checked above.
+/// The items that commit fcc1f02 added. The modules above cover the members of types that it only renamed.
 #[allow(unused_imports)]
 mod fcc1f02 {
     mod raft_core_items {
@@ -58,7 +58,7 @@ mod fcc1f02 {
     }
 }
 
-/// The variants of enums that have another name since can be imported by the old one.
+/// The variants of renamed enums can still be imported through the old name.
 #[allow(unused_imports)]
 mod variants_of_renamed_enums {
     use raft_actor::{

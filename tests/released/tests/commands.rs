@@ -1,4 +1,4 @@
-//! The flags, the variables and the exit codes of the programs.
+//! Checks that the released flags, environment variables and exit codes still work.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -10,7 +10,7 @@ use processes::Signal;
 use crate::folders::unpack;
 use crate::{WAIT, program, run};
 
-/// The commands of all releases with all their flags, and the variables.
+/// The recorded lines of all releases: each is a command with all its flags, or the name of a variable.
 fn lines() -> impl Iterator<Item = &'static str> {
     let files = [
         include_str!("../commands.txt"),
@@ -24,7 +24,7 @@ fn every_flag_is_known() {
     for line in lines().filter(|line| line.contains(' ')) {
         let (name, arguments) = line.split_once(' ').unwrap();
         let mut command = Command::new(program(name));
-        // What it is told before it is asked for help must be right.
+        // The flags before `--help` are parsed first, so an unknown one causes an error.
         let (code, _, error) = run(command.args(arguments.split(' ')).arg("--help"));
         assert_eq!(code, Some(0), "{line}: {error}");
     }
@@ -35,7 +35,7 @@ fn every_variable_is_read() {
     let refused = |variable: Option<&str>| {
         let mut command = Command::new(program("demo-chat"));
         command.args(["node", "--plain"]).stdin(Stdio::null());
-        // No folder can be made there, so that no node ever starts.
+        // The data folder cannot be created, so the node never starts.
         let all = [
             ("RAFT_ID", "1"),
             ("RAFT_PEERS", "1=127.0.0.1:1"),
@@ -49,14 +49,14 @@ fn every_variable_is_read() {
     let without = refused(None);
     assert!(without.contains("/dev/null"), "{without}");
     for variable in lines().filter(|line| !line.contains(' ')) {
-        // The folder itself, and what is looked at after it.
+        // These two do not change the error: one is the folder itself, and the other is checked after the folder.
         if !["RAFT_DATA", "RAFT_LISTEN"].contains(&variable) {
             assert_ne!(refused(Some(variable)), without, "{variable}");
         }
     }
 }
 
-/// A settings file has them all, by the names of the variables.
+/// Every variable also exists as a key in the settings file.
 #[test]
 fn every_setting_is_known_in_a_file() {
     let folder = tempfile::tempdir().unwrap();
@@ -72,14 +72,14 @@ fn every_setting_is_known_in_a_file() {
     let unknown = refused("unknown");
     for variable in lines().filter(|line| !line.contains(' ')) {
         let setting = variable.strip_prefix("RAFT_").unwrap().to_lowercase();
-        // A file cannot name another.
+        // A settings file cannot include another one.
         if setting != "config" {
             assert_ne!(refused(&setting), unknown, "{setting}");
         }
     }
 }
 
-/// 0 when it is told to end, 2 when it cannot start, 1 when it fails later; [`folders`](crate::folders) has 3.
+/// The exit code is 0 after a requested shutdown, and 2 after a failed start. [`folders`](crate::folders) tests code 3.
 #[test]
 fn demo_chat_ends_as_documented() {
     let folder = tempfile::tempdir().unwrap();
@@ -110,22 +110,25 @@ fn demo_chat_ends_as_documented() {
     assert_eq!(node.wait_exit(WAIT).unwrap().code(), Some(0));
 }
 
-/// 0 all is well, 1 something is wrong with the folder, 2 the question was wrong or `--yes` is missing.
+/// The exit code is 0 on success, 1 for a damaged folder, and 2 for invalid arguments or a missing `--yes`.
 #[test]
 fn raftctl_ends_as_documented() {
     let folder = unpack("folders/lead");
-    let ends = |arguments: &[&str]| {
+    let exit_code = |arguments: &[&str]| {
         let mut command = Command::new(program("raftctl"));
         run(command.args(arguments).current_dir(&folder)).0
     };
-    assert_eq!(ends(&["log", "status", "node1"]), Some(0));
-    assert_eq!(ends(&["log", "status", "no-folder"]), Some(2));
-    assert_eq!(ends(&["log", "status", "--no-such-flag", "node1"]), Some(2));
-    assert_eq!(ends(&["recover", "node1", "--voters=1"]), Some(2));
-    assert_eq!(ends(&["cert", "ca", "--out=certs"]), Some(0));
-    assert_eq!(ends(&["cert", "ca", "--out=certs"]), Some(2));
+    assert_eq!(exit_code(&["log", "status", "node1"]), Some(0));
+    assert_eq!(exit_code(&["log", "status", "no-folder"]), Some(2));
+    assert_eq!(
+        exit_code(&["log", "status", "--no-such-flag", "node1"]),
+        Some(2)
+    );
+    assert_eq!(exit_code(&["recover", "node1", "--voters=1"]), Some(2));
+    assert_eq!(exit_code(&["cert", "ca", "--out=certs"]), Some(0));
+    assert_eq!(exit_code(&["cert", "ca", "--out=certs"]), Some(2));
     fs::write(folder.path().join("node1/mark"), [0; 8192]).unwrap();
-    assert_eq!(ends(&["log", "status", "node1"]), Some(1));
+    assert_eq!(exit_code(&["log", "status", "node1"]), Some(1));
 }
 
 /// The released programs did not expand `~`, so their data can be in a folder of this name.

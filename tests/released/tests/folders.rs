@@ -1,7 +1,7 @@
-//! Data folders that the released programs wrote, opened by those of this version.
+//! Opens data folders that the released programs wrote with the current programs.
 //!
-//! First `raftctl` must say of each folder what it said then. Then nodes are started on the folders: they have all that was
-//! acknowledged, and go on. The folders of commit fcc1f02 have switched to library version 1.
+//! First, `raftctl` must print what the released one printed. Then nodes start on the folders, and must have all
+//! acknowledged data and accept more. The folders of commit fcc1f02 have switched to library version 1.
 
 use std::fs;
 use std::path::Path;
@@ -19,7 +19,7 @@ use tempfile::TempDir;
 
 use crate::{WAIT, program, run};
 
-/// The data folders `node1` and so on of one cluster, and what was said of them.
+/// Unpacks the data folders of one cluster (`node1` and so on), and the output that was recorded for them.
 pub(crate) fn unpack(archive: &str) -> TempDir {
     let folder = tempfile::tempdir().unwrap();
     let archive = format!("{}/{archive}.tar.gz", env!("CARGO_MANIFEST_DIR"));
@@ -29,12 +29,12 @@ pub(crate) fn unpack(archive: &str) -> TempDir {
     folder
 }
 
-/// What `raftctl` says of a folder, line by line.
-fn told(folder: &Path, arguments: &[&str]) -> Vec<Value> {
+/// Runs `raftctl --json` in `folder`, and parses each line of its output.
+fn raftctl_json(folder: &Path, arguments: &[&str]) -> Vec<Value> {
     let mut command = Command::new(program("raftctl"));
-    let (_, said, error) = run(command.arg("--json").args(arguments).current_dir(folder));
-    assert!(!said.is_empty(), "{arguments:?}: {error}");
-    let lines = said.lines().map(serde_json::from_str);
+    let (_, output, error) = run(command.arg("--json").args(arguments).current_dir(folder));
+    assert!(!output.is_empty(), "{arguments:?}: {error}");
+    let lines = output.lines().map(serde_json::from_str);
     lines.collect::<Result<_, _>>().unwrap()
 }
 
@@ -44,35 +44,35 @@ fn recorded(folder: &Path, name: &str) -> Vec<Value> {
     lines.collect::<Result<_, _>>().unwrap()
 }
 
-/// Whether all that was said is said still. More may be.
-fn holds(now: &Value, then: &Value) -> bool {
+/// Whether the current output `now` contains all of the recorded output `then`. It may have additional fields.
+fn contains(now: &Value, then: &Value) -> bool {
     match (now, then) {
         (Value::Object(now), Value::Object(then)) => {
             then.iter()
                 .all(|(key, then)| match (key.as_str(), now.get(key)) {
-                    // How large its files are is not what the folder holds.
+                    // The size of the files may differ.
                     ("disk", now) => now.is_some(),
-                    // Sentences, for people.
+                    // Human-readable text may be reworded.
                     ("refusal" | "says", Some(now)) => now.is_null() == then.is_null(),
-                    (_, now) => now.is_some_and(|now| holds(now, then)),
+                    (_, now) => now.is_some_and(|now| contains(now, then)),
                 })
         }
         (Value::Array(now), Value::Array(then)) => {
-            now.len() == then.len() && now.iter().zip(then).all(|(now, then)| holds(now, then))
+            now.len() == then.len() && now.iter().zip(then).all(|(now, then)| contains(now, then))
         }
         _ => now == then,
     }
 }
 
-fn assert_holds(now: &[Value], then: &[Value]) {
+fn assert_contains(now: &[Value], then: &[Value]) {
     assert!(now.len() >= then.len(), "{now:#?}\nwere {then:#?}");
     for (now, then) in now.iter().zip(then) {
-        assert!(holds(now, then), "{now:#}\nwas {then:#}");
+        assert!(contains(now, then), "{now:#}\nwas {then:#}");
     }
 }
 
-/// The folders as they are, before any node has been started on them.
-fn look(folder: &Path, nodes: u64) {
+/// Compares raftctl's output with the recording, before any node has run on the folders.
+fn check_before_start(folder: &Path, nodes: u64) {
     for id in 1..=nodes {
         let node = format!("node{id}");
         for (name, arguments) in [
@@ -80,33 +80,33 @@ fn look(folder: &Path, nodes: u64) {
             ("members", &["members"]),
             ("entries", &["log", "entries", "--data"]),
         ] {
-            let now = told(folder, &[arguments, &[&node]].concat());
+            let now = raftctl_json(folder, &[arguments, &[&node]].concat());
             let then = recorded(folder, &format!("{node}.{name}"));
             assert_eq!(now.len(), then.len(), "{name} of {node}");
-            assert_holds(&now, &then);
+            assert_contains(&now, &then);
         }
-        let verified = told(folder, &["log", "verify", &node]);
+        let verified = raftctl_json(folder, &["log", "verify", &node]);
         assert_eq!(verified[0]["whole"], true, "{verified:?}");
     }
 }
 
-/// After nodes ran on the folders: the log has the same entries, and others behind them.
-fn look_again(folder: &Path, nodes: impl IntoIterator<Item = u64>) {
+/// Checks that the logs still start with the recorded entries after nodes have run on the folders.
+fn check_after_run(folder: &Path, nodes: impl IntoIterator<Item = u64>) {
     for id in nodes {
         let node = format!("node{id}");
-        let now = told(folder, &["log", "entries", "--data", &node]);
-        assert_holds(&now, &recorded(folder, &format!("{node}.entries")));
+        let now = raftctl_json(folder, &["log", "entries", "--data", &node]);
+        assert_contains(&now, &recorded(folder, &format!("{node}.entries")));
     }
 }
 
-/// What was delivered: index, sender, text.
+/// The recorded deliveries, each with index, sender and text.
 fn messages(folder: &Path) -> Vec<String> {
     let messages = fs::read_to_string(folder.join("messages")).unwrap();
     messages.lines().map(str::to_owned).collect()
 }
 
 /// Starts `demo-chat` on the folder of node `id`.
-fn start(folder: &Path, id: u64, peers: &str, at: Option<At>) -> Arc<Node> {
+fn start(folder: &Path, id: u64, peers: &str, at: Option<Addresses>) -> Arc<Node> {
     let spec = Spec {
         demo_chat: program("demo-chat"),
         id,
@@ -120,10 +120,10 @@ fn start(folder: &Path, id: u64, peers: &str, at: Option<At>) -> Arc<Node> {
     Arc::new(Node::start(spec).unwrap())
 }
 
-type At = (String, Option<String>);
+type Addresses = (String, Option<String>);
 
-/// The node delivers first what was delivered then.
-fn delivers(node: &Node, then: &[String]) {
+/// Asserts that the node's first deliveries are the recorded ones.
+fn assert_delivers(node: &Node, then: &[String]) {
     let what = format!("{} messages", then.len());
     let now = node.wait(WAIT, &what, |printed| {
         let now = printed.deliveries.get(..then.len())?;
@@ -133,10 +133,10 @@ fn delivers(node: &Node, then: &[String]) {
     assert_eq!(now.unwrap(), then);
 }
 
-/// Every node delivers what was delivered then, and takes a message. Then all are shut down.
-fn go_on(nodes: &[Arc<Node>], then: &[String]) {
+/// Checks that every node delivers the recorded messages and accepts a new one, and then shuts all down.
+fn check_nodes(nodes: &[Arc<Node>], then: &[String]) {
     for node in nodes {
-        delivers(node, then);
+        assert_delivers(node, then);
         node.say(&format!("node {} is back", node.spec.id), WAIT)
             .unwrap();
     }
@@ -148,41 +148,41 @@ fn go_on(nodes: &[Arc<Node>], then: &[String]) {
 
 /// One node, started twice.
 #[test]
-fn of_a_node_alone() {
+fn a_single_node() {
     let folder = unpack("folders/lead");
     let folder = folder.path();
-    look(folder, 1);
+    check_before_start(folder, 1);
     let at = format!("127.0.0.1:{}", free_ports(1).unwrap()[0]);
     let node = start(folder, 1, "", Some((at, None)));
-    go_on(&[node], &messages(folder));
-    look_again(folder, [1]);
+    check_nodes(&[node], &messages(folder));
+    check_after_run(folder, [1]);
 }
 
 /// Three nodes that were started with a list of peers.
 #[test]
-fn of_a_list_of_peers() {
+fn a_cluster_with_a_list_of_peers() {
     let folder = unpack("folders/peers");
     let folder = folder.path();
-    look(folder, 3);
+    check_before_start(folder, 3);
     let ports = free_ports(3).unwrap();
     let peers = (1..).zip(ports);
     let peers: Vec<_> = peers.map(|(id, p)| format!("{id}=127.0.0.1:{p}")).collect();
     let nodes = [1, 2, 3].map(|id| start(folder, id, &peers.join(","), None));
-    go_on(&nodes, &messages(folder));
-    look_again(folder, 1..=3);
+    check_nodes(&nodes, &messages(folder));
+    check_after_run(folder, 1..=3);
 }
 
-/// Node 1 led, 2 to 5 joined, 5 to stay a learner; node 4 was removed.
+/// Node 1 founded the cluster, and nodes 2 to 5 joined, node 5 as a permanent learner. Node 4 was removed.
 #[test]
-fn of_members_that_came_and_went() {
+fn a_cluster_with_membership_changes() {
     open_members(&unpack("folders/members"));
     open_members(&unpack("fcc1f02/folders/members"));
 }
 
 fn open_members(folder: &TempDir) {
     let folder = folder.path();
-    look(folder, 5);
-    // All have moved, and find each other by the first.
+    check_before_start(folder, 5);
+    // All nodes have new addresses, and find each other through node 1.
     let ports = free_ports(5).unwrap();
     let at = |id: usize| format!("127.0.0.1:{}", ports[id - 1]);
     let join = |id: usize| {
@@ -190,33 +190,33 @@ fn open_members(folder: &TempDir) {
         start(folder, id as u64, "", Some((at(id), by)))
     };
     let first = join(1);
-    // From then on others can ask it.
+    // Wait until node 1 is ready for the others.
     first.status(WAIT).unwrap();
     let nodes = [first, join(2), join(3), join(5)];
     let removed = join(4);
     assert_eq!(removed.wait_exit(WAIT).unwrap().code(), Some(3));
     for node in &nodes {
-        delivers(node, &messages(folder));
+        assert_delivers(node, &messages(folder));
     }
     let members = nodes[1].members(WAIT).unwrap().members;
     let roles = members.iter().map(|m| (m.id, m.role.as_deref().unwrap()));
     let voters = [1, 2, 3].map(|id| (id, "voter"));
     let expected: Vec<_> = voters.into_iter().chain([(5, "learner")]).collect();
     assert_eq!(roles.collect::<Vec<_>>(), expected);
-    go_on(&nodes, &messages(folder));
-    look_again(folder, [1, 2, 3, 5]);
+    check_nodes(&nodes, &messages(folder));
+    check_after_run(folder, [1, 2, 3, 5]);
 }
 
 /// The node was killed with SIGKILL while it wrote.
 #[test]
-fn of_a_node_that_was_killed() {
+fn a_killed_node() {
     open_killed(&unpack("folders/killed"));
     open_killed(&unpack("fcc1f02/folders/killed"));
 }
 
 fn open_killed(folder: &TempDir) {
     let folder = folder.path();
-    look(folder, 1);
+    check_before_start(folder, 1);
     let messages = messages(folder);
     let acks = fs::read_to_string(folder.join("acks")).unwrap();
     for ack in acks.lines() {
@@ -226,21 +226,21 @@ fn open_killed(folder: &TempDir) {
     }
     let at = format!("127.0.0.1:{}", free_ports(1).unwrap()[0]);
     let node = start(folder, 1, "", Some((at, None)));
-    go_on(&[node], &messages);
-    look_again(folder, [1]);
+    check_nodes(&[node], &messages);
+    check_after_run(folder, [1]);
 }
 
-/// Two replicas of a state machine. The log begins behind a snapshot, which the second node was sent; clients have sessions, and
-/// ask again for what was answered.
+/// Two replicas of a state machine. The log starts after a snapshot, which the second node received from the first.
+/// The test repeats the recorded requests in their sessions, and expects the recorded responses.
 #[test]
-fn of_a_state_machine_with_a_snapshot_and_sessions() {
+fn a_state_machine_with_a_snapshot_and_sessions() {
     open_snapshot(&unpack("folders/snapshot"));
     open_snapshot(&unpack("fcc1f02/folders/snapshot"));
 }
 
 fn open_snapshot(folder: &TempDir) {
     let folder = folder.path();
-    look(folder, 2);
+    check_before_start(folder, 2);
     program("demo-chat");
     let members = Replicas::new(&folder.join("places"), &["--margin", "5"]).unwrap();
     let first = members.add(&["--lead"]).unwrap();
@@ -262,7 +262,7 @@ fn open_snapshot(folder: &TempDir) {
             assert_eq!(now.ok(), then.ok(), "{}", pair[0]);
         }
     }
-    // The subscriber goes on where it was: only what it had in its hands comes again.
+    // The subscriber resumes directly after its stored cursor.
     let status = recorded(folder, "node1.status");
     let cursor = status[0]["content"]["cursors"]["worker"].as_u64().unwrap();
     let subscribe = Ask::Subscribe {

@@ -1,13 +1,13 @@
-//! What the released commits promise to users: what was written against them compiles and works, and their data folders open
-//! with nothing lost. The files of commit fcc1f02 are in the folder of this name, and all others are of commit 6500476.
+//! Compatibility with the released commits: programs written against them compile and work, and their data folders
+//! open without loss. The files of commit fcc1f02 are in the folder of that name; all others belong to commit 6500476.
 //!
-//! - [`api`] names every public item of the library crates, as they were there
+//! - [`api`] uses every released public item of the library crates
 //! - [`pages`] has the code blocks of the first manual
-//! - [`programs`] runs their examples, and the present `kv` with their command lines
+//! - [`programs`] runs the released examples, and the current `kv` with the released command lines
 //! - [`commands`] has the flags, the variables and the exit codes of `demo-chat` and `raftctl`
-//! - [`folders`] opens data folders that their programs wrote; `tests/released/record` made them
+//! - [`folders`] opens data folders that the released programs wrote; `tests/released/record` made them
 //!
-//! Nothing here is to be changed together with the library: a program of a user would not be.
+//! Do not adapt these tests to a change of the library: they stand for the programs of users, which do not change.
 
 #![allow(
     clippy::unwrap_used,
@@ -27,16 +27,16 @@ use std::process::Command;
 use std::thread;
 use std::time::{Duration, Instant};
 
-/// How long anything may take that must happen.
+/// The timeout for anything that a test waits for.
 const WAIT: Duration = Duration::from_secs(60);
 
-/// A program of this version, built anew unless `DEMO_CHAT` names the chat.
+/// The path of a current program. It is in the folder of `DEMO_CHAT` if that is set, and is otherwise built.
 fn program(name: &str) -> PathBuf {
     let demo_chat = harness::programs::built_demo_chat().unwrap();
     demo_chat.with_file_name(name)
 }
 
-/// Runs a program to its end, which must come within three times [`WAIT`]: its exit code, its output, and what it wrote on standard error.
+/// Runs a program, and kills it after three times [`WAIT`]. Returns its exit code, standard output and standard error.
 fn run(command: &mut Command) -> (Option<i32>, String, String) {
     let (mut output, mut error) = (tempfile::tempfile().unwrap(), tempfile::tempfile().unwrap());
     command.stdout(output.try_clone().unwrap());

@@ -1,5 +1,5 @@
-//! The Rust blocks of the manual: `docs/guide.md`, by the headings there, and the pages for those who come from another library.
-//! They are compiled. What the pages hide is here too: the functions that blocks are in.
+//! Compiles the Rust blocks of the first released manual: `docs/guide.md`, split by heading, and the migration pages.
+//! The files include the lines that the manual hides, such as the enclosing functions.
 
 macro_rules! pages {
     ($($page:ident)*) => {

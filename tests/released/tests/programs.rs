@@ -1,4 +1,4 @@
-//! The examples are run as their README said, and print what it said.
+//! Runs the released examples as their README described, and checks their output.
 
 use std::fs;
 use std::io::{BufRead as _, BufReader, Read as _, Write as _};
@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 
 use crate::{WAIT, program, run};
 
-/// The program under its own name, which says what it does. Cargo builds all of them as one example, with the tests.
+/// Returns a hard link called `name` to the binary that contains all released examples. The name selects the example.
 fn example(name: &str) -> PathBuf {
     let tests = std::env::current_exe().unwrap();
     let all = tests.ancestors().nth(2).unwrap().join("examples/released");
@@ -19,21 +19,21 @@ fn example(name: &str) -> PathBuf {
     let folder = Path::new(env!("CARGO_TARGET_TMPDIR")).join("released");
     fs::create_dir_all(&folder).unwrap();
     let program = folder.join(name);
-    // That of an earlier build, if there is one.
+    // Remove the link to an earlier build, if there is one.
     let _ = fs::remove_file(&program);
     fs::hard_link(all, &program).unwrap();
     program
 }
 
-/// Runs it to its end, which must be a good one: the lines that it printed.
+/// Runs an example, asserts that it succeeds, and returns the lines of its output.
 fn lines(name: &str) -> Vec<String> {
     let (code, printed, error) = run(&mut Command::new(example(name)));
     assert_eq!(code, Some(0), "{name}:\n{printed}{error}");
     printed.lines().map(str::to_owned).collect()
 }
 
-/// What stands behind `mark` in those lines that have it.
-fn behind<'a>(lines: &'a [String], mark: &str) -> Vec<&'a str> {
+/// The text after `mark` in each line that contains it.
+fn text_after<'a>(lines: &'a [String], mark: &str) -> Vec<&'a str> {
     let found = lines.iter().filter_map(|line| line.split_once(mark));
     found.map(|(_, rest)| rest).collect()
 }
@@ -45,19 +45,26 @@ fn number(text: &str) -> u64 {
 #[test]
 fn dinner() {
     let lines = lines("dinner-6500476");
-    let [agreed] = behind(&lines, "agreed: ")[..] else {
+    let [agreed] = text_after(&lines, "agreed: ")[..] else {
         panic!("{lines:#?}");
     };
-    assert_eq!(behind(&lines, "and hears: "), [agreed; 4], "{lines:#?}");
-    assert_eq!(behind(&lines, "reads: "), [agreed; 3], "{lines:#?}");
+    assert_eq!(text_after(&lines, "and hears: "), [agreed; 4], "{lines:#?}");
+    assert_eq!(text_after(&lines, "reads: "), [agreed; 3], "{lines:#?}");
 }
 
 #[test]
 fn counter() {
     let lines = lines("counter-6500476");
-    assert_eq!(behind(&lines, " led, and is killed").len(), 6, "{lines:#?}");
-    let added: u64 = behind(&lines, " has added ").into_iter().map(number).sum();
-    let counter = behind(&lines, " were added, and the counter says ");
+    assert_eq!(
+        text_after(&lines, " led, and is killed").len(),
+        6,
+        "{lines:#?}"
+    );
+    let added: u64 = text_after(&lines, " has added ")
+        .into_iter()
+        .map(number)
+        .sum();
+    let counter = text_after(&lines, " were added, and the counter says ");
     assert_eq!(counter, [added.to_string()], "{lines:#?}");
 }
 
@@ -65,11 +72,11 @@ fn counter() {
 fn tail() {
     let lines = lines("tail-6500476");
     assert_eq!(lines.last().unwrap(), "20 orders, 20 mails");
-    let again = behind(&lines, "handed over again, and done already: ");
+    let again = text_after(&lines, "handed over again, and done already: ");
     assert_eq!(again, ["order 8"], "{lines:#?}");
 }
 
-/// Each of them checks its own result, and fails if it is wrong.
+/// Each of these programs checks its own result, and fails if it is wrong.
 #[test]
 fn dinner_counter_and_tail_of_fcc1f02() {
     for (name, last) in [
@@ -82,7 +89,7 @@ fn dinner_counter_and_tail_of_fcc1f02() {
     }
 }
 
-/// A running program; it ends with this.
+/// A running program. It is killed on drop.
 struct Running {
     process: Child,
     lines: Receiver<String>,
@@ -112,7 +119,7 @@ impl Running {
     }
 }
 
-/// The README's first program, on the ports that it has.
+/// Runs the README's first program on its fixed ports.
 #[test]
 fn first() {
     run_first("first-6500476");
@@ -145,7 +152,7 @@ fn run_first(name: &str) {
     }
 }
 
-/// The arguments of `kv` for an HTTP address, the address of the node, its folder, and the members to join.
+/// Builds the arguments of `kv` from its HTTP address, node address and folder, and the members to join.
 type KvArguments = fn([&str; 3], &[&str]) -> Vec<String>;
 
 const KV_6500476: KvArguments = |own, members| {
@@ -175,7 +182,7 @@ fn the_present_kv_has_the_released_command_lines_and_routes() {
     run_kv(&program("kv"), KV_FCC1F02);
 }
 
-/// Two nodes of the store, one of which joins the other, and leaves again. Every route is used.
+/// Starts two `kv` nodes, of which the second joins and later leaves, and uses every HTTP route.
 fn run_kv(program: &Path, arguments: KvArguments) {
     let folder = tempfile::tempdir().unwrap();
     let ports = processes::free_ports(3).unwrap();
@@ -190,26 +197,32 @@ fn run_kv(program: &Path, arguments: KvArguments) {
     };
     let (_first, first_http) = start(&one, &[]);
     let (mut second, second_http) = start(&two, &[&unused, &one]);
-    assert_eq!(ask(&first_http, "PUT", "/kv/a", "1").0, 200);
-    assert_eq!(ask(&second_http, "GET", "/kv/a", ""), (200, "1".into()));
+    assert_eq!(http_request(&first_http, "PUT", "/kv/a", "1").0, 200);
     assert_eq!(
-        ask(&second_http, "GET", "/kv/a?stale", ""),
+        http_request(&second_http, "GET", "/kv/a", ""),
         (200, "1".into())
     );
-    assert_eq!(ask(&second_http, "GET", "/kv/b", "").0, 404);
-    let (_, members) = ask(&second_http, "GET", "/members", "");
+    assert_eq!(
+        http_request(&second_http, "GET", "/kv/a?stale", ""),
+        (200, "1".into())
+    );
+    assert_eq!(http_request(&second_http, "GET", "/kv/b", "").0, 404);
+    let (_, members) = http_request(&second_http, "GET", "/members", "");
     assert!(members.contains(&format!("node 2 at {two}: ")), "{members}");
     if !program.ends_with("kv-6500476") {
-        let (_, metrics) = ask(&first_http, "GET", "/metrics", "");
+        let (_, metrics) = http_request(&first_http, "GET", "/metrics", "");
         assert!(metrics.contains("\nraft_is_leader{"), "{metrics}");
     }
-    assert_eq!(ask(&second_http, "POST", "/leave", "").0, 200);
+    assert_eq!(http_request(&second_http, "POST", "/leave", "").0, 200);
     assert!(second.process.wait().unwrap().success());
-    assert_eq!(ask(&first_http, "DELETE", "/kv/a", ""), (200, "1".into()));
+    assert_eq!(
+        http_request(&first_http, "DELETE", "/kv/a", ""),
+        (200, "1".into())
+    );
 }
 
-/// An HTTP request: the status and the body of its answer.
-fn ask(http: &str, method: &str, path: &str, body: &str) -> (u16, String) {
+/// Sends an HTTP request, and returns the status and body of the response.
+fn http_request(http: &str, method: &str, path: &str, body: &str) -> (u16, String) {
     let mut stream = TcpStream::connect(http).unwrap();
     stream.set_read_timeout(Some(WAIT)).unwrap();
     let length = body.len();

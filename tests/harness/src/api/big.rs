@@ -11,25 +11,25 @@ use crate::replicas::cluster::Replicas;
 use crate::replicas::load::{Pace, proposing};
 use crate::replicas::machine::Command;
 use crate::replicas::memory;
-use crate::replicas::protocol::{Ask, Name, Status};
+use crate::replicas::protocol::{Ask, Name};
 use crate::replicas::sink::{self, Event};
 use crate::report::Report;
 
-const SOON: Duration = Duration::from_secs(10);
-/// For what takes as long as the disk does.
-const PATIENCE: Duration = Duration::from_secs(300);
-/// Beyond the state itself.
-const MIB_MAX: u64 = 64;
-/// Twice the longest election timeout: a leader that lost its office meanwhile would show.
-const GAP_MAX: Duration = Duration::from_secs(2);
-/// More entries than the log keeps before a snapshot.
-const PASSED: u64 = 400;
+const TIMEOUT: Duration = Duration::from_secs(10);
+/// The timeout for steps whose duration depends on the disk.
+const DISK_TIMEOUT: Duration = Duration::from_secs(300);
+/// The memory limit of a node, in addition to the state itself.
+const MAX_EXTRA_MIB: u64 = 64;
+/// The limit for the time between two responses: twice the longest election timeout.
+const MAX_RESPONSE_GAP: Duration = Duration::from_secs(2);
+/// More entries than the log retains behind a snapshot, so that a node this far behind needs the snapshot.
+const LAG_ENTRIES: u64 = 400;
 
 pub(crate) fn run(report: &mut Report) -> Result<()> {
     let chunks = report.form(256, 64);
     let replicas = replicas(report, "nodes", &["--margin", "100"])?;
     let leader = replicas.start_all()?;
-    let (away, witness) = (leader % 3 + 1, (leader + 1) % 3 + 1);
+    let (offline, witness) = (leader % 3 + 1, (leader + 1) % 3 + 1);
     let fill = Command::Fill { chunks, seed: 9 };
     propose(
         &replicas.link(leader),
@@ -38,19 +38,23 @@ pub(crate) fn run(report: &mut Report) -> Result<()> {
         Duration::from_secs(60),
     )
     .context("fill")?;
-    replicas.converge(PATIENCE)?;
+    replicas.converge(DISK_TIMEOUT)?;
     let hash = bulk_hash(&replicas, leader)?;
-    let rest = rest(&replicas)?;
+    let baseline = baseline(&replicas)?;
     report.say(&format!(
         "a state of {chunks} MiB in processes of {} MiB",
-        rest >> 10
+        baseline >> 10
     ));
-    let state = State { chunks, hash, rest };
+    let state = State {
+        chunks,
+        hash,
+        baseline,
+    };
     let pace = Pace::new(2, Duration::from_millis(2));
     let (done, seen) = proposing(&replicas, &[leader, witness], &pace, || {
-        steps(report, &replicas, leader, away, &state)
+        measure_steps(report, &replicas, leader, offline, &state)
     });
-    let taken = done?;
+    let peaks = done?;
     let gap = seen.longest_gap();
     report.say(&format!(
         "{} concurrent proposals, at most {} ms between two responses",
@@ -59,47 +63,51 @@ pub(crate) fn run(report: &mut Report) -> Result<()> {
     ));
     let figures = &mut report.figures;
     figures.exactly("big_state", u64::from(chunks), "MiB", u64::from(chunks));
-    for (name, mib) in taken {
-        figures.at_most(name, mib, "MiB", MIB_MAX);
+    for (name, mib) in peaks {
+        figures.at_most(name, mib, "MiB", MAX_EXTRA_MIB);
     }
     figures.at_most(
         "big_longest_gap",
         gap.as_millis() as u64,
         "ms",
-        GAP_MAX.as_millis() as u64,
+        MAX_RESPONSE_GAP.as_millis() as u64,
     );
     Ok(())
 }
 
-/// What each step took of memory, in MiB beyond the state.
-type Taken = Vec<(&'static str, u64)>;
+/// The figure name and the peak memory of each step, in MiB beyond the state.
+type MemoryPeaks = Vec<(&'static str, u64)>;
 
-fn steps(
+fn measure_steps(
     report: &Report,
     replicas: &Replicas,
     leader: u64,
-    away: u64,
+    offline: u64,
     state: &State,
-) -> Result<Taken> {
-    let State { chunks, hash, rest } = *state;
-    let mut taken = Taken::new();
+) -> Result<MemoryPeaks> {
+    let State {
+        chunks,
+        hash,
+        baseline,
+    } = *state;
+    let mut peaks = MemoryPeaks::new();
     let mut note = |name, mib, started: Instant| {
         let seconds = started.elapsed().as_secs_f64();
         report.say(&format!("{name}: {mib} MiB extra, {seconds:.1} s"));
-        taken.push((name, mib));
+        peaks.push((name, mib));
     };
 
     let applied = |id| Ok::<_, anyhow::Error>(replicas.place(id).status()?.applied);
     let pass = |from: u64| {
-        replicas.wait_within(PATIENCE, "the log to advance", || {
-            (applied(leader).ok()? > from + PASSED).then_some(())
+        replicas.wait_within(DISK_TIMEOUT, "the log to advance", || {
+            (applied(leader).ok()? > from + LAG_ENTRIES).then_some(())
         })
     };
     pass(0)?;
     let (started, pid) = (Instant::now(), replicas.place(leader).pid()?);
     memory::reset_peak(pid)?;
     snapshot(replicas, leader)?;
-    note("big_snapshot_extra", extra(pid, rest)?, started);
+    note("big_snapshot_extra", extra_memory(pid, baseline)?, started);
 
     let (started, pid) = (Instant::now(), replicas.place(leader).pid()?);
     memory::reset_peak(pid)?;
@@ -109,8 +117,11 @@ fn steps(
         file: file.clone(),
         stalled: false,
     };
-    replicas.link(leader).ask(ask, SOON).context("subscribe")?;
-    let handed = replicas.wait_within(PATIENCE, "a snapshot to be delivered", || {
+    replicas
+        .link(leader)
+        .ask(ask, TIMEOUT)
+        .context("subscribe")?;
+    let delivered = replicas.wait_within(DISK_TIMEOUT, "a snapshot to be delivered", || {
         let events = sink::read(&file).ok()?;
         events.into_iter().find(|event| *event != Event::Life)
     })?;
@@ -118,50 +129,54 @@ fn steps(
         chunks: had,
         hash: of,
         ..
-    } = &handed
+    } = &delivered
     else {
-        anyhow::bail!("a new subscriber received {handed:?} instead of a snapshot");
+        anyhow::bail!("a new subscriber received {delivered:?} instead of a snapshot");
     };
     let is_whole = *had == chunks as usize && *of == format!("{hash:016x}");
     ensure!(
         is_whole,
-        "a new subscriber received the wrong state: {handed:?}"
+        "a new subscriber received the wrong state: {delivered:?}"
     );
-    note("big_subscriber_extra", extra(pid, rest)?, started);
+    note(
+        "big_subscriber_extra",
+        extra_memory(pid, baseline)?,
+        started,
+    );
 
-    replicas.place(away).kill()?;
+    replicas.place(offline).kill()?;
     let from = applied(leader)?;
     pass(from)?;
     snapshot(replicas, leader)?;
     let (started, pid) = (Instant::now(), replicas.place(leader).pid()?);
     memory::reset_peak(pid)?;
-    replicas.start_node(away)?;
-    caught_up(replicas, away, from + PASSED)?;
+    replicas.start_node(offline)?;
+    wait_caught_up(replicas, offline, from + LAG_ENTRIES)?;
     ensure!(
-        bulk_hash(replicas, away)? == hash,
+        bulk_hash(replicas, offline)? == hash,
         "the node that was offline has the wrong state"
     );
-    note("big_sender_extra", extra(pid, rest)?, started);
+    note("big_sender_extra", extra_memory(pid, baseline)?, started);
     note(
         "big_receiver_extra",
-        extra(replicas.place(away).pid()?, rest)?,
+        extra_memory(replicas.place(offline).pid()?, baseline)?,
         started,
     );
 
-    replicas.place(away).kill()?;
+    replicas.place(offline).kill()?;
     let started = Instant::now();
-    replicas.start_node(away)?;
-    caught_up(replicas, away, applied(leader)?)?;
+    replicas.start_node(offline)?;
+    wait_caught_up(replicas, offline, applied(leader)?)?;
     ensure!(
-        bulk_hash(replicas, away)? == hash,
+        bulk_hash(replicas, offline)? == hash,
         "the restarted node has the wrong state"
     );
     note(
         "big_restart_extra",
-        extra(replicas.place(away).pid()?, rest)?,
+        extra_memory(replicas.place(offline).pid()?, baseline)?,
         started,
     );
-    Ok(taken)
+    Ok(peaks)
 }
 
 fn bulk_hash(replicas: &Replicas, id: u64) -> Result<u64> {
@@ -172,19 +187,14 @@ fn bulk_hash(replicas: &Replicas, id: u64) -> Result<u64> {
 }
 
 fn snapshot(replicas: &Replicas, id: u64) -> Result<u64> {
-    let taken = replicas.link(id).value(Ask::Snapshot, PATIENCE);
-    taken.with_context(|| format!("a snapshot of node {id}"))
+    let peaks = replicas.link(id).value(Ask::Snapshot, DISK_TIMEOUT);
+    peaks.with_context(|| format!("a snapshot of node {id}"))
 }
 
-fn caught_up(replicas: &Replicas, id: u64, index: u64) -> Result<()> {
-    let is_there = |status: Status| status.is_running && status.applied >= index;
-    replicas.wait_within(PATIENCE, &format!("node {id} to catch up"), || {
-        replicas
-            .link(id)
-            .status()
-            .ok()
-            .filter(|s| is_there(s.clone()))
-            .map(drop)
+fn wait_caught_up(replicas: &Replicas, id: u64, index: u64) -> Result<()> {
+    replicas.wait_within(DISK_TIMEOUT, &format!("node {id} to catch up"), || {
+        let status = replicas.link(id).status().ok()?;
+        (status.is_running && status.applied >= index).then_some(())
     })
 }
 
@@ -192,12 +202,12 @@ fn caught_up(replicas: &Replicas, id: u64, index: u64) -> Result<()> {
 struct State {
     chunks: u32,
     hash: u64,
-    /// What a process with this state has when it does nothing, in KiB.
-    rest: u64,
+    /// The resident memory of an idle process with this state, in KiB.
+    baseline: u64,
 }
 
-/// The least that any node has: what others have beyond that is extra already.
-fn rest(replicas: &Replicas) -> Result<u64> {
+/// The baseline: the smallest resident memory of any node, in KiB.
+fn baseline(replicas: &Replicas) -> Result<u64> {
     let all: Vec<_> = replicas
         .ids()
         .map(|id| Ok(memory::look(replicas.place(id).pid()?)?.resident))
@@ -205,7 +215,7 @@ fn rest(replicas: &Replicas) -> Result<u64> {
     all.into_iter().min().context("there is no node")
 }
 
-/// The most that a process had since its start or since the mark was reset, beyond `rest`, in MiB.
-fn extra(pid: u32, rest: u64) -> Result<u64> {
-    Ok(memory::look(pid)?.peak.saturating_sub(rest) >> 10)
+/// The peak memory of a process since its start or the last reset, in MiB above `baseline`.
+fn extra_memory(pid: u32, baseline: u64) -> Result<u64> {
+    Ok(memory::look(pid)?.peak.saturating_sub(baseline) >> 10)
 }

@@ -21,39 +21,43 @@ use crate::replicas::protocol::Ask;
 use crate::replicas::sink::{self, Event};
 use crate::report::Report;
 
-/// Whose subscriber is killed, and whose is not.
-const KILLED: u64 = 3;
-const UNTOUCHED: u64 = 1;
-const SOON: Duration = Duration::from_secs(20);
+/// The node whose subscriber is killed.
+const KILLED_NODE: u64 = 3;
+/// The node with the reference subscriber.
+const REFERENCE_NODE: u64 = 1;
+const TIMEOUT: Duration = Duration::from_secs(20);
 
 pub(crate) fn run(report: &mut Report, mut random: Random) -> Result<()> {
     let kills = report.form(50, 8);
     let args = ["--every-entries", "300", "--margin", "50"];
     let replicas = replicas(report, "nodes", &args)?;
     replicas.start_all()?;
-    let (reference, killed) = (sink_of(&replicas, UNTOUCHED), sink_of(&replicas, KILLED));
-    subscribe(&replicas, UNTOUCHED, reference.clone())?;
-    subscribe(&replicas, KILLED, killed.clone())?;
+    let (reference, killed) = (
+        sink_of(&replicas, REFERENCE_NODE),
+        sink_of(&replicas, KILLED_NODE),
+    );
+    subscribe(&replicas, REFERENCE_NODE, reference.clone())?;
+    subscribe(&replicas, KILLED_NODE, killed.clone())?;
     let mut pace = Pace::new(6, Duration::from_millis(1));
     pace.twice = Some(Arc::new(Session::open(&replicas.links(), RECOVERY)?));
     let (done, seen) = proposing(&replicas, &[1, 2], &pace, || -> Result<()> {
         for kill in 0..kills {
             thread::sleep(Duration::from_millis(100 + random.below(400)));
-            // Alone, or with all that is around it; for a moment, or until the log goes on without it.
+            // Kill the node or only its subscriber, either briefly or until the log is compacted past the cursor.
             let away = Duration::from_millis(random.below(2) * random.below(1500));
             if kill % 2 == 0 {
-                replicas.place(KILLED).kill()?;
+                replicas.place(KILLED_NODE).kill()?;
                 thread::sleep(away);
-                replicas.start_node(KILLED)?;
+                replicas.start_node(KILLED_NODE)?;
             } else {
                 let ask = Ask::Unsubscribe { cursor: cursor() };
                 replicas
-                    .link(KILLED)
-                    .ask(ask, SOON)
+                    .link(KILLED_NODE)
+                    .ask(ask, TIMEOUT)
                     .context("unsubscribe")?;
                 thread::sleep(away);
             }
-            subscribe(&replicas, KILLED, killed.clone())?;
+            subscribe(&replicas, KILLED_NODE, killed.clone())?;
             if (kill + 1) % 10 == 0 || kill + 1 == kills {
                 report.say(&format!("{} of {kills} killed", kill + 1));
             }
@@ -63,29 +67,29 @@ pub(crate) fn run(report: &mut Report, mut random: Random) -> Result<()> {
     done?;
     replicas.converge(RECOVERY)?;
     let last = |events: &[Event]| events.iter().rev().find_map(index);
-    replicas.wait_within(SOON, "the subscribers to receive everything", || {
+    replicas.wait_within(TIMEOUT, "the subscribers to receive everything", || {
         let [untouched, killed] = [&reference, &killed].map(|file| sink::read(file).ok());
         let (untouched, killed) = (last(&untouched?), last(&killed?));
         (untouched.is_some() && untouched <= killed).then_some(())
     })?;
     let reference = sink::read(&reference)?;
-    let handed = sink::read(&killed)?;
-    let truth = truth(&reference, &seen)?;
-    let found = judge(&truth, &handed);
+    let delivered = sink::read(&killed)?;
+    let expected = expected(&reference, &seen)?;
+    let found = compare(&expected, &delivered);
     for fault in found.faults.iter().take(10) {
         report.fault(fault);
     }
     report.say(&format!(
         "{} commands, {} delivered in {} subscriptions, including {} snapshots",
-        truth.len(),
+        expected.len(),
         found.commands,
-        found.lives,
+        found.subscriptions,
         found.snapshots
     ));
     let figures = &mut report.figures;
     figures.exactly(
         "cursor_kills",
-        found.lives.saturating_sub(1),
+        found.subscriptions.saturating_sub(1),
         "count",
         kills,
     );
@@ -104,15 +108,15 @@ fn sink_of(replicas: &Replicas, id: u64) -> PathBuf {
     replicas.folder.join(format!("sink{id}"))
 }
 
-/// As soon as the node takes it: it may just have been started.
+/// Subscribes, and retries until the node accepts, because it may still be starting.
 fn subscribe(replicas: &Replicas, id: u64, file: PathBuf) -> Result<()> {
-    replicas.wait_within(SOON, "a subscription to begin", || {
+    replicas.wait_within(TIMEOUT, "a subscription to begin", || {
         let ask = Ask::Subscribe {
             cursor: cursor(),
             file: file.clone(),
             stalled: false,
         };
-        replicas.link(id).ask(ask, SOON).ok()
+        replicas.link(id).ask(ask, TIMEOUT).ok()
     })?;
     Ok(())
 }
@@ -124,12 +128,12 @@ fn index(event: &Event) -> Option<u64> {
     }
 }
 
-/// A command as it must be delivered: index, term, hash.
-type Truth = Vec<(u64, u64, String)>;
+/// The index, term and hash of each command that must be delivered.
+type Commands = Vec<(u64, u64, String)>;
 
-/// What the untouched subscriber was handed, which must be all that was acknowledged.
-fn truth(reference: &[Event], acknowledged: &Seen) -> Result<Truth> {
-    let mut truth = Truth::new();
+/// Extracts the commands of the reference subscriber, and checks that they include all acknowledged ones.
+fn expected(reference: &[Event], acknowledged: &Seen) -> Result<Commands> {
+    let mut expected = Commands::new();
     for event in reference.iter().skip(1) {
         let Event::Command {
             index, term, hash, ..
@@ -137,25 +141,25 @@ fn truth(reference: &[Event], acknowledged: &Seen) -> Result<Truth> {
         else {
             anyhow::bail!("the reference subscriber received {event:?}");
         };
-        let before = truth.last().map_or(0, |last| last.0);
+        let before = expected.last().map_or(0, |last| last.0);
         ensure!(
             *index > before,
             "the reference subscriber received {index} after {before}"
         );
-        truth.push((*index, *term, hash.clone()));
+        expected.push((*index, *term, hash.clone()));
     }
     for index in acknowledged.committed.iter().map(|one| &one.index) {
-        let is_there = truth
+        let is_there = expected
             .binary_search_by_key(index, |command| command.0)
             .is_ok();
         ensure!(is_there, "entry {index} was acknowledged but not delivered");
     }
-    Ok(truth)
+    Ok(expected)
 }
 
 #[derive(Debug, Default)]
-struct Found {
-    lives: u64,
+struct Findings {
+    subscriptions: u64,
     commands: u64,
     snapshots: u64,
     gaps: u64,
@@ -164,16 +168,16 @@ struct Found {
     faults: Vec<String>,
 }
 
-fn judge(truth: &[(u64, u64, String)], handed: &[Event]) -> Found {
-    let mut found = Found::default();
-    // How many of the commands were handed over in any life so far, and in this one.
+fn compare(expected: &[(u64, u64, String)], delivered: &[Event]) -> Findings {
+    let mut found = Findings::default();
+    // The number of commands delivered so far in any subscription, and the position in the current one.
     let mut covered = 0;
     let mut at: Option<usize> = None;
-    let upto = |index: u64| truth.partition_point(|command| command.0 <= index);
-    for event in handed {
+    let upto = |index: u64| expected.partition_point(|command| command.0 <= index);
+    for event in delivered {
         match event {
             Event::Life => {
-                found.lives += 1;
+                found.subscriptions += 1;
                 at = None;
             }
             Event::Snapshot { index, counter, .. } => {
@@ -199,14 +203,14 @@ fn judge(truth: &[(u64, u64, String)], handed: &[Event]) -> Found {
             } => {
                 found.commands += 1;
                 let place = upto(*index).saturating_sub(1);
-                if truth.get(place).map(|t| (t.0, t.1, &t.2)) != Some((*index, *term, hash)) {
+                if expected.get(place).map(|t| (t.0, t.1, &t.2)) != Some((*index, *term, hash)) {
                     found.wrong += 1;
                     found
                         .faults
                         .push(format!("{event:?} is a duplicate or was never committed"));
                     continue;
                 }
-                // Where a life goes on; a new one anywhere at or before what was covered.
+                // The expected position. A new subscription may start at any position up to `covered`.
                 let next = at.unwrap_or(place.min(covered));
                 if place > next {
                     found.gaps += 1;
@@ -219,7 +223,7 @@ fn judge(truth: &[(u64, u64, String)], handed: &[Event]) -> Found {
                     found.disorder += 1;
                     found.faults.push(format!(
                         "{index} was repeated or late in subscription {}",
-                        found.lives
+                        found.subscriptions
                     ));
                 }
                 at = Some(place + 1);
@@ -227,11 +231,11 @@ fn judge(truth: &[(u64, u64, String)], handed: &[Event]) -> Found {
             }
         }
     }
-    if covered < truth.len() {
+    if covered < expected.len() {
         found.gaps += 1;
         found.faults.push(format!(
             "the last {} commands never arrived",
-            truth.len() - covered
+            expected.len() - covered
         ));
     }
     found
@@ -259,45 +263,35 @@ mod test {
         }
     }
 
-    /// Gaps, disorder, wrong ones.
-    fn counts(handed: &[Event]) -> (u64, u64, u64) {
-        let truth: Truth = [2, 3, 5, 6, 8]
+    /// Returns the numbers of gaps, of misordered events and of wrong events.
+    fn counts(delivered: &[&Event]) -> (u64, u64, u64) {
+        let delivered: Vec<_> = delivered.iter().copied().cloned().collect();
+        let expected: Commands = [2, 3, 5, 6, 8]
             .map(|index| (index, 1, "0".repeat(16)))
             .into();
-        let found = judge(&truth, handed);
+        let found = compare(&expected, &delivered);
         (found.gaps, found.disorder, found.wrong)
     }
 
     #[test]
-    fn what_a_subscriber_was_handed_is_judged() {
+    fn gaps_duplicates_and_wrong_events_are_detected() {
         let [a, b, c, d, e] = [2, 3, 5, 6, 8].map(command);
         let life = Event::Life;
-        let list = |events: &[&Event]| events.iter().map(|&e| e.clone()).collect::<Vec<_>>();
-        assert_eq!(counts(&list(&[&life, &a, &b, &c, &d, &e])), (0, 0, 0));
-        // Again in a new life, but not in one.
+        let (right, wrong) = (snapshot(5, 3), snapshot(5, 2));
+        let uncommitted = command(4);
+        assert_eq!(counts(&[&life, &a, &b, &c, &d, &e]), (0, 0, 0));
+        // A command may be repeated in a new subscription, but not within one.
+        assert_eq!(counts(&[&life, &a, &b, &life, &b, &c, &d, &e]), (0, 0, 0));
+        assert_eq!(counts(&[&life, &a, &b, &b, &c, &d, &e]), (0, 1, 0));
+        assert_eq!(counts(&[&life, &a, &b, &life, &d, &e]), (1, 0, 0));
+        assert_eq!(counts(&[&life, &a, &b, &d, &e]), (1, 0, 0));
+        assert_eq!(counts(&[&life, &a, &b, &c, &d]), (1, 0, 0));
+        assert_eq!(counts(&[&life, &a, &right, &d, &e]), (0, 0, 0));
+        assert_eq!(counts(&[&life, &a, &wrong, &d, &e]), (0, 0, 1));
+        assert_eq!(counts(&[&life, &a, &right, &e]), (1, 0, 0));
+        assert_eq!(counts(&[&life, &a, &right, &c, &d, &e]), (0, 1, 0));
         assert_eq!(
-            counts(&list(&[&life, &a, &b, &life, &b, &c, &d, &e])),
-            (0, 0, 0)
-        );
-        assert_eq!(counts(&list(&[&life, &a, &b, &b, &c, &d, &e])), (0, 1, 0));
-        assert_eq!(counts(&list(&[&life, &a, &b, &life, &d, &e])), (1, 0, 0));
-        assert_eq!(counts(&list(&[&life, &a, &b, &d, &e])), (1, 0, 0));
-        assert_eq!(counts(&list(&[&life, &a, &b, &c, &d])), (1, 0, 0));
-        assert_eq!(
-            counts(&list(&[&life, &a, &snapshot(5, 3), &d, &e])),
-            (0, 0, 0)
-        );
-        assert_eq!(
-            counts(&list(&[&life, &a, &snapshot(5, 2), &d, &e])),
-            (0, 0, 1)
-        );
-        assert_eq!(counts(&list(&[&life, &a, &snapshot(5, 3), &e])), (1, 0, 0));
-        assert_eq!(
-            counts(&list(&[&life, &a, &snapshot(5, 3), &c, &d, &e])),
-            (0, 1, 0)
-        );
-        assert_eq!(
-            counts(&list(&[&life, &a, &command(4), &b, &c, &d, &e])),
+            counts(&[&life, &a, &uncommitted, &b, &c, &d, &e]),
             (0, 0, 1)
         );
     }

@@ -14,30 +14,28 @@ use crate::replicas::machine::Command;
 use crate::replicas::protocol::{Ask, Name};
 use crate::report::Report;
 
-const SOON: Duration = Duration::from_secs(10);
-/// How long a node may take to find that it differs.
-const NAMED_MAX: Duration = Duration::from_secs(1);
+const TIMEOUT: Duration = Duration::from_secs(10);
+/// The maximum time that a node may take to detect its divergence.
+const MAX_DETECTION_TIME: Duration = Duration::from_secs(1);
 
 pub(crate) fn run(report: &mut Report) -> Result<()> {
     let rounds = report.form(10, 2);
-    let (mut slowest, mut named, mut served, mut went_on) = (Duration::ZERO, 0, 0, 0);
+    let (mut slowest, mut detected, mut served, mut continued) = (Duration::ZERO, 0, 0, 0);
     for round in 0..rounds {
         let replicas = replicas(report, &format!("{round}"), &[])?;
         let leader = replicas.start_all()?;
-        let of = if round % 2 == 0 {
-            "a follower"
-        } else {
-            "the leader"
-        };
-        let victim = match round % 2 {
-            0 => leader % 3 + 1,
-            _ => leader,
+        let (of, victim) = match round % 2 {
+            0 => ("a follower", leader % 3 + 1),
+            _ => ("the leader", leader),
         };
         let others: Vec<_> = replicas.ids().filter(|id| *id != victim).collect();
         let pace = Pace::new(2, Duration::from_millis(2));
         let (after, _) = proposing(&replicas, &others, &pace, || -> Result<_> {
             thread::sleep(Duration::from_millis(500));
-            replicas.link(victim).ask(Ask::Flip, SOON).context("flip")?;
+            replicas
+                .link(victim)
+                .ask(Ask::Flip, TIMEOUT)
+                .context("flip")?;
             let flipped = Instant::now();
             let what = format!("{of}, node {victim}, to detect its divergence");
             let diverged = || {
@@ -47,7 +45,7 @@ pub(crate) fn run(report: &mut Report) -> Result<()> {
                     .ok()
                     .filter(|s| s.is_diverged)
             };
-            let status = replicas.wait_within(SOON, &what, diverged);
+            let status = replicas.wait_within(TIMEOUT, &what, diverged);
             Ok(status.map(|status| (flipped.elapsed(), status)))
         });
         let (after, status) = match after? {
@@ -63,15 +61,16 @@ pub(crate) fn run(report: &mut Report) -> Result<()> {
             after.as_millis(),
             status.failure.unwrap_or_default()
         ));
-        named += 1;
+        detected += 1;
         slowest = slowest.max(after);
         if serves(&replicas, victim) {
             served += 1;
             report.fault(&format!("{of}, node {victim}, diverged but serves"));
         }
         let goes_on = replicas.wait_within(RECOVERY, "the others to continue", || {
-            let proposed =
-                |id: &u64| propose(&replicas.link(*id), &Command::Add(1), Name::Node, SOON).is_ok();
+            let proposed = |id: &u64| {
+                propose(&replicas.link(*id), &Command::Add(1), Name::Node, TIMEOUT).is_ok()
+            };
             others.iter().all(proposed).then_some(())
         });
         let is_alone = others.iter().all(|id| {
@@ -79,29 +78,29 @@ pub(crate) fn run(report: &mut Report) -> Result<()> {
             status.is_ok_and(|status| status.is_running && status.failure.is_none())
         });
         match goes_on {
-            Ok(()) if is_alone => went_on += 1,
+            Ok(()) if is_alone => continued += 1,
             Ok(()) => report.fault("another node failed too"),
             Err(error) => report.fault(&format!("{error:#}")),
         }
     }
     let figures = &mut report.figures;
-    figures.exactly("diverged_named", named, "count", rounds);
+    figures.exactly("diverged_named", detected, "count", rounds);
     let slowest = slowest.as_millis() as u64;
     figures.at_most(
         "diverged_after",
         slowest,
         "ms",
-        NAMED_MAX.as_millis() as u64,
+        MAX_DETECTION_TIME.as_millis() as u64,
     );
     figures.exactly("diverged_served", served, "count", 0);
-    figures.exactly("diverged_others_went_on", went_on, "count", rounds);
+    figures.exactly("diverged_others_went_on", continued, "count", rounds);
     Ok(())
 }
 
-/// Whether a node answers a read, even a stale one, or takes a proposal.
+/// Whether a node answers a read, even a stale one, or accepts a proposal.
 fn serves(replicas: &Replicas, id: u64) -> bool {
     let link = replicas.link(id);
-    let counter = |stale| link.ask(Ask::Counter { stale }, SOON);
+    let counter = |stale| link.ask(Ask::Counter { stale }, TIMEOUT);
     let proposed = propose(&link, &Command::Add(1), Name::Node, Duration::from_secs(2));
     let is_refused = |trouble: Option<Trouble>| matches!(trouble, Some(Trouble::Refused(_)));
     !(is_refused(counter(true).err())

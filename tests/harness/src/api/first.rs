@@ -14,15 +14,15 @@ use processes::{Capture, Process, command, free_ports, wait_for};
 
 use crate::report::{Report, empty};
 
-const BUILD_CPU_SECONDS_MAX: u64 = 150;
+const MAX_BUILD_CPU_SECONDS: u64 = 150;
 const NODES: usize = 3;
-/// The ports in the program, and what they become here: the second argument is the port before the first one.
+/// The port expression in the README's program, and its replacement, which takes the base port as a second argument.
 const PORTS: [&str; 2] = [
     "7000 + n",
     "std::env::args().nth(2).unwrap().parse::<u64>().unwrap() + n",
 ];
-const PATIENCE: Duration = Duration::from_secs(120);
-const BUILD_PATIENCE: Duration = Duration::from_secs(1800);
+const TIMEOUT: Duration = Duration::from_secs(120);
+const BUILD_TIMEOUT: Duration = Duration::from_secs(1800);
 
 pub(crate) fn run(report: &mut Report) -> Result<()> {
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("../..");
@@ -43,7 +43,7 @@ pub(crate) fn run(report: &mut Report) -> Result<()> {
     let typed = |script: &str, folder: &Path| {
         let mut shell = terminal("bash", &tools);
         shell.args(["-ec", script]).current_dir(folder);
-        let ended = processes::run(script, shell, BUILD_PATIENCE)?;
+        let ended = processes::run(script, shell, BUILD_TIMEOUT)?;
         ensure!(ended.status.success(), "{script}:\n{}", ended.errors);
         Ok(ended.errors)
     };
@@ -66,13 +66,13 @@ pub(crate) fn run(report: &mut Report) -> Result<()> {
     let times = printed.lines().last().unwrap_or_default().split(' ');
     let seconds = times.map(str::parse::<u64>).sum::<Result<u64, _>>()?;
     // The time depends on the machine and its load, and the short form must pass on any machine.
-    let limit = report.form(Some(BUILD_CPU_SECONDS_MAX), None);
-    match limit {
-        Some(limit) => report
+    if report.quick {
+        report.figures.seen("first_build_cpu", seconds as f64, "s");
+    } else {
+        report
             .figures
-            .at_most("first_build_cpu", seconds, "s", limit),
-        None => report.figures.seen("first_build_cpu", seconds as f64, "s"),
-    };
+            .at_most("first_build_cpu", seconds, "s", MAX_BUILD_CPU_SECONDS);
+    }
 
     kill_and_restart(&project, || {
         let mut cargo = terminal("cargo", &tools);
@@ -160,11 +160,11 @@ fn kill_and_restart(folder: &Path, program: impl Fn() -> Command) -> Result<()> 
             let name = format!("node {id} of the README's program");
             let process = Process::start(&name, command, Some(Capture::in_memory()?))?;
             let waits = || process.log().contains("waiting for the").then_some(());
-            wait_for(PATIENCE, waits).with_context(|| process.complain("did not start"))?;
+            wait_for(TIMEOUT, waits).with_context(|| process.complain("did not start"))?;
             nodes.push((process, output));
         }
         for (process, output) in &nodes {
-            let order = wait_for(PATIENCE, || {
+            let order = wait_for(TIMEOUT, || {
                 let text = output.text();
                 let greetings = text.lines().filter(|line| line.contains("hello from"));
                 let greetings: Vec<_> = greetings.map(str::to_owned).collect();

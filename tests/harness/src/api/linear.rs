@@ -22,10 +22,10 @@ use crate::replicas::protocol::{Ask, Name, Told};
 use crate::report::Report;
 
 const CLIENTS: u64 = 9;
-/// Registers that are in use at a time; after a fault others are, so that no history grows for ever.
+/// The number of registers in use. Clients switch to new ones after each fault, which keeps each history short.
 const REGISTERS: u64 = 4;
-/// How long a client repeats a proposal.
-const PATIENCE: Duration = Duration::from_secs(8);
+/// How long a client retries a proposal.
+const RETRY_TIMEOUT: Duration = Duration::from_secs(8);
 
 pub(crate) fn run(report: &mut Report, mut random: Random) -> Result<()> {
     let faults = report.form(24, 3);
@@ -34,24 +34,24 @@ pub(crate) fn run(report: &mut Report, mut random: Random) -> Result<()> {
         ("readindex", &[][..]),
         ("lease", &["--lease-drift-ms", "50"]),
     ] {
-        let way = Way {
+        let scenario = Scenario {
             name,
             args,
             stale: false,
             faults,
         };
-        let history = live(report, &way, &mut random)?;
+        let history = record_history(report, &scenario, &mut random)?;
         operations += history.len() as u64;
-        match judge(report, name, &history) {
+        match check_history(report, name, &history) {
             Verdict::Linearizable => {}
             Verdict::Violated(violation) => {
                 violations += 1;
-                keep(report, name, &history)?;
+                save_history(report, name, &history)?;
                 report.fault(&format!("{name}: {violation}"));
             }
             Verdict::Undecided(key, why) => {
                 undecided += 1;
-                keep(report, name, &history)?;
+                save_history(report, name, &history)?;
                 report.fault(&format!("{name}: register {key} is undecided: {why}"));
             }
         }
@@ -70,14 +70,14 @@ pub(crate) fn run(report: &mut Report, mut random: Random) -> Result<()> {
         .figures
         .exactly("linear_undecided", undecided, "count", 0);
 
-    let way = Way {
+    let scenario = Scenario {
         name: "stale",
         args: &[],
         stale: true,
         faults: 2,
     };
-    let history = live(report, &way, &mut random)?;
-    let verdict = judge(report, "stale", &history);
+    let history = record_history(report, &scenario, &mut random)?;
+    let verdict = check_history(report, "stale", &history);
     if let Verdict::Violated(violation) = &verdict {
         report.say(&format!("stale read detected: {violation}"));
     }
@@ -88,7 +88,7 @@ pub(crate) fn run(report: &mut Report, mut random: Random) -> Result<()> {
     Ok(())
 }
 
-fn judge(report: &Report, name: &str, history: &[Operation]) -> Verdict {
+fn check_history(report: &Report, name: &str, history: &[Operation]) -> Verdict {
     let started = Instant::now();
     let verdict = check(history, Limits::default());
     let unknown = history.iter().filter(|o| o.answer.is_none()).count();
@@ -100,8 +100,8 @@ fn judge(report: &Report, name: &str, history: &[Operation]) -> Verdict {
     verdict
 }
 
-/// Writes a history down for somebody to look at.
-fn keep(report: &Report, name: &str, history: &[Operation]) -> Result<()> {
+/// Saves a history to a file for debugging.
+fn save_history(report: &Report, name: &str, history: &[Operation]) -> Result<()> {
     let file = report.dir().join(format!("{name}.history"));
     let mut out = fs::File::create(&file).with_context(|| format!("create {}", file.display()))?;
     for o in history {
@@ -111,20 +111,24 @@ fn keep(report: &Report, name: &str, history: &[Operation]) -> Result<()> {
     Ok(())
 }
 
-struct Way {
+struct Scenario {
     name: &'static str,
     args: &'static [&'static str],
     stale: bool,
     faults: u64,
 }
 
-fn live(report: &Report, way: &Way, random: &mut Random) -> Result<Vec<Operation>> {
-    let replicas = replicas(report, way.name, way.args)?;
+fn record_history(
+    report: &Report,
+    scenario: &Scenario,
+    random: &mut Random,
+) -> Result<Vec<Operation>> {
+    let replicas = replicas(report, scenario.name, scenario.args)?;
     replicas.start_all()?;
-    let world = World {
+    let shared = SharedState {
         replicas: &replicas,
         began: Instant::now(),
-        stale: way.stale,
+        stale: scenario.stale,
         epoch: AtomicU64::new(0),
         values: AtomicU64::new(INITIAL + 1),
         stop: AtomicBool::new(false),
@@ -134,52 +138,52 @@ fn live(report: &Report, way: &Way, random: &mut Random) -> Result<Vec<Operation
         .map(|_| Session::open(&replicas.links(), RECOVERY))
         .collect::<Result<_>>()?;
     thread::scope(|scope| -> Result<()> {
-        let world = &world;
+        let shared = &shared;
         for (number, session) in (0..).zip(&sessions) {
             let random = Random::new(random.number());
             let client = Client {
                 number,
                 session,
                 random,
-                world,
+                shared,
             };
-            scope.spawn(move || client.live());
+            scope.spawn(move || client.run());
         }
-        let failed = (0..way.faults).try_for_each(|number| {
+        let failed = (0..scenario.faults).try_for_each(|number| {
             thread::sleep(Duration::from_millis(300));
-            // A stale read is most likely beside a leader that is cut off and does not know it.
-            let fault = if way.stale {
+            // A stale read is most likely on a leader that is partitioned and has not noticed yet.
+            let fault = if scenario.stale {
                 Fault::CutOff
             } else {
                 Fault::number(number)
             };
             fail_leader(&replicas, fault, random)?;
-            world.epoch.fetch_add(1, Ordering::Relaxed);
+            shared.epoch.fetch_add(1, Ordering::Relaxed);
             if (number + 1) % 8 == 0 {
                 report.say(&format!(
                     "{}: {} of {} leaders failed",
-                    way.name,
+                    scenario.name,
                     number + 1,
-                    way.faults
+                    scenario.faults
                 ));
             }
             Ok(())
         });
         thread::sleep(Duration::from_millis(300));
-        world.stop.store(true, Ordering::Relaxed);
+        shared.stop.store(true, Ordering::Relaxed);
         failed
     })?;
-    let history = world.history.into_inner();
+    let history = shared.history.into_inner();
     Ok(history.unwrap_or_else(PoisonError::into_inner))
 }
 
-/// What all clients share.
-struct World<'r> {
+/// The state that all clients share.
+struct SharedState<'r> {
     replicas: &'r Replicas,
     began: Instant,
     stale: bool,
     epoch: AtomicU64,
-    /// No value is written twice.
+    /// The next value to write. No value is written twice.
     values: AtomicU64,
     stop: AtomicBool,
     history: Mutex<Vec<Operation>>,
@@ -189,44 +193,44 @@ struct Client<'w> {
     number: u64,
     session: &'w Session,
     random: Random,
-    world: &'w World<'w>,
+    shared: &'w SharedState<'w>,
 }
 
-impl World<'_> {
+impl SharedState<'_> {
     fn now(&self) -> u64 {
         self.began.elapsed().as_nanos() as u64
     }
 }
 
 impl Client<'_> {
-    fn live(mut self) {
-        // What this client last saw, to compare with.
+    fn run(mut self) {
+        // The last register and value that this client saw. It is the expected value of a compare-and-swap.
         let (mut seen_key, mut seen) = (0, INITIAL);
-        while !self.world.stop.load(Ordering::Relaxed) {
-            let epoch = self.world.epoch.load(Ordering::Relaxed);
+        while !self.shared.stop.load(Ordering::Relaxed) {
+            let epoch = self.shared.epoch.load(Ordering::Relaxed);
             let key = epoch * REGISTERS + self.random.below(REGISTERS);
             if key != seen_key {
                 (seen_key, seen) = (key, INITIAL);
             }
-            let new = self.world.values.fetch_add(1, Ordering::Relaxed);
+            let new = self.shared.values.fetch_add(1, Ordering::Relaxed);
             let call = match self.random.below(4) {
                 0 | 1 => Call::Read,
                 2 => Call::Write(new),
                 _ => Call::Cas(seen, new),
             };
-            let called = self.world.now();
+            let called = self.shared.now();
             let answered = match call {
                 Call::Read => self.read(key),
                 Call::Write(value) => self.write(&Command::Write { key, value }),
                 Call::Cas(from, to) => self.write(&Command::Cas { key, from, to }),
             };
             let answer = match answered {
-                Outcome::Never => {
+                Outcome::NoEffect => {
                     thread::sleep(Duration::from_millis(5));
                     continue;
                 }
                 Outcome::Unknown => None,
-                Outcome::Answer(answer) => Some((self.world.now(), answer)),
+                Outcome::Answer(answer) => Some((self.shared.now(), answer)),
             };
             match (call, answer) {
                 (_, Some((_, Answer::Value(value)))) => seen = value,
@@ -243,43 +247,43 @@ impl Client<'_> {
                 called,
                 answer,
             };
-            lock(&self.world.history).push(operation);
+            lock(&self.shared.history).push(operation);
             thread::sleep(Duration::from_micros(self.random.below(3000)));
         }
     }
 
     fn read(&mut self, key: u64) -> Outcome {
-        let link = self.world.replicas.link(1 + self.random.below(3));
+        let link = self.shared.replicas.link(1 + self.random.below(3));
         let ask = Ask::Read {
             key,
-            stale: self.world.stale,
+            stale: self.shared.stale,
             timeout_ms: 1000,
         };
         match link.ask(ask, Duration::from_millis(1500)) {
             Ok(Told::Value(value)) => Outcome::Answer(Answer::Value(value)),
-            // A read that is not answered says nothing.
-            _ => Outcome::Never,
+            // A failed read has no effect, so it is left out of the history.
+            _ => Outcome::NoEffect,
         }
     }
 
-    /// Half of the clients' troubles are met by asking again under the same name, the others by going on.
+    /// Proposes a command. Half of the commands are retried after errors with the same sequence number.
     fn write(&mut self, command: &Command) -> Outcome {
         let name = self.session.name();
-        let insists = self.random.below(2) == 0;
-        let deadline = Instant::now() + PATIENCE;
+        let retries = self.random.below(2) == 0;
+        let deadline = Instant::now() + RETRY_TIMEOUT;
         let mut is_certain = true;
         loop {
             match self.attempt(command, name.now()) {
                 Ok(Response::Done) => return Outcome::Answer(Answer::Written),
                 Ok(Response::Swapped(swapped)) => return Outcome::Answer(Answer::Swapped(swapped)),
                 Ok(Response::Sum(_)) => {}
-                // Certain of this attempt, and of the name only if it is of all of them.
+                // The command certainly has no effect only if that is true of every attempt.
                 Err(Trouble::Refused(refused)) if refused.for_certain => {}
                 Err(_) => is_certain = false,
             }
-            if !insists || Instant::now() > deadline {
+            if !retries || Instant::now() > deadline {
                 return if is_certain {
-                    Outcome::Never
+                    Outcome::NoEffect
                 } else {
                     Outcome::Unknown
                 };
@@ -289,16 +293,16 @@ impl Client<'_> {
     }
 
     fn attempt(&mut self, command: &Command, name: Name) -> Result<Response, Trouble> {
-        let link = self.world.replicas.link(1 + self.random.below(3));
+        let link = self.shared.replicas.link(1 + self.random.below(3));
         let timeout = Duration::from_millis(100 + self.random.below(900));
         propose(&link, command, name, timeout).map(|(_, response)| response)
     }
 }
 
 enum Outcome {
-    /// It has no effect, and will have none.
-    Never,
-    /// It may have one.
+    /// The operation has not taken effect and never will.
+    NoEffect,
+    /// The operation may take effect.
     Unknown,
     Answer(Answer),
 }

@@ -49,7 +49,7 @@ pub(crate) fn run(part: Option<Part>, form: Form) -> Result<bool> {
     })
 }
 
-/// Three replicas that can be cut off from each other, in a folder of the part that runs.
+/// Creates three replicas that can be partitioned, in the subfolder `name` of the current part.
 fn replicas(report: &Report, name: &str, args: &[&str]) -> Result<Replicas> {
     Replicas::three(&report.dir().join(name), args, Network::Proxies)
 }

@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use anyhow::{Result, bail, ensure};
+use anyhow::{Context as _, Result, ensure};
 
 use super::replicas;
 use crate::random::Random;
@@ -19,39 +19,39 @@ use crate::replicas::machine::Command;
 use crate::replicas::protocol::{Ask, Name};
 use crate::report::Report;
 
-/// How often clients without sessions are tried.
-const TRIES: u64 = 6;
+/// The maximum number of runs without sessions.
+const MAX_RUNS: u64 = 6;
 const CLIENTS: u64 = 3;
-const UNDER_WAY: u64 = 8;
-/// So many increments are made without sessions, to see some of them count twice.
-const LOOSE: u64 = 2_000;
-/// No increment takes so long, whatever happens to the cluster.
-const PATIENCE: Duration = Duration::from_secs(90);
+const IN_FLIGHT_PER_CLIENT: u64 = 8;
+/// The number of increments in a run without sessions, enough for some to count twice.
+const SESSIONLESS_INCREMENTS: u64 = 2_000;
+/// The timeout for one increment, including all retries.
+const RETRY_TIMEOUT: Duration = Duration::from_secs(90);
 
 pub(crate) fn run(report: &mut Report, mut random: Random) -> Result<()> {
     let (increments, faults) = report.form((10_000, 50), (1_000, 6));
-    let lived = live(report, increments, faults, true, &mut random)?;
-    if lived.counted != increments {
+    let totals = run_clients(report, increments, faults, true, &mut random)?;
+    if totals.counted != increments {
         report.fault(&format!(
             "{increments} increments counted as {}",
-            lived.counted
+            totals.counted
         ));
     }
     let figures = &mut report.figures;
     figures.exactly("once_increments", increments, "count", increments);
     figures.exactly("once_strikes", faults, "count", faults);
-    let wrong = lived.counted.abs_diff(increments);
+    let wrong = totals.counted.abs_diff(increments);
     figures.exactly("once_lost_or_twice", wrong, "count", 0);
-    figures.at_least("once_attempts_repeated", lived.repeated, "count", faults);
+    figures.at_least("once_attempts_repeated", totals.repeated, "count", faults);
 
-    // Which attempts reach the log twice is chance; there must be enough of them that some are under way at each fault.
-    let (increments, faults) = (LOOSE, faults.div_ceil(3));
-    let mut loose = live(report, increments, faults, false, &mut random)?;
-    for _ in 1..TRIES {
+    // Duplicates occur by chance, so there must be enough increments that some are in flight at each fault.
+    let (increments, faults) = (SESSIONLESS_INCREMENTS, faults.div_ceil(3));
+    let mut loose = run_clients(report, increments, faults, false, &mut random)?;
+    for _ in 1..MAX_RUNS {
         if loose.counted > increments {
             break;
         }
-        loose = live(report, increments, faults, false, &mut random)?;
+        loose = run_clients(report, increments, faults, false, &mut random)?;
     }
     report.say(&format!(
         "without sessions, {increments} increments counted as {}",
@@ -64,19 +64,19 @@ pub(crate) fn run(report: &mut Report, mut random: Random) -> Result<()> {
     Ok(())
 }
 
-struct Lived {
+struct Totals {
     counted: u64,
     /// Attempts beyond the first of each increment.
     repeated: u64,
 }
 
-fn live(
+fn run_clients(
     report: &Report,
     increments: u64,
     faults: u64,
     sessions: bool,
     random: &mut Random,
-) -> Result<Lived> {
+) -> Result<Totals> {
     let replicas = replicas(report, if sessions { "sessions" } else { "none" }, &[])?;
     replicas.start_all()?;
     let opened: Vec<_> = (0..CLIENTS)
@@ -87,7 +87,7 @@ fn live(
     thread::scope(|scope| -> Result<()> {
         let mut workers = Vec::new();
         for session in &opened {
-            for _ in 0..UNDER_WAY {
+            for _ in 0..IN_FLIGHT_PER_CLIENT {
                 let mut random = Random::new(random.number());
                 workers.push(scope.spawn(move || -> Result<()> {
                     loop {
@@ -95,7 +95,7 @@ fn live(
                         if number >= increments {
                             return Ok(());
                         }
-                        // So that increments are under way at each fault.
+                        // Release the increments in portions, so that some are in flight at each fault.
                         while number >= allowed.load(Ordering::Relaxed) {
                             thread::sleep(Duration::from_millis(1));
                         }
@@ -131,26 +131,23 @@ fn live(
         let worked: Vec<_> = workers.into_iter().map(|worker| worker.join()).collect();
         failed?;
         for worker in worked {
-            match worker {
-                Ok(done) => done?,
-                Err(_) => bail!("a client panicked"),
-            }
+            worker.ok().context("a client panicked")??;
         }
         Ok(())
     })?;
     let counted = count(replicas)?;
     let repeated = attempts.load(Ordering::Relaxed) - increments;
-    Ok(Lived { counted, repeated })
+    Ok(Totals { counted, repeated })
 }
 
-/// One increment, until a node says that it is applied.
+/// Retries one increment on random nodes until one confirms that it is applied.
 fn increment(
     replicas: &Replicas,
     named: Option<&Named<'_>>,
     random: &mut Random,
     attempts: &AtomicU64,
 ) -> Result<()> {
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + RETRY_TIMEOUT;
     loop {
         attempts.fetch_add(1, Ordering::Relaxed);
         let link = replicas.link(1 + random.below(3));
@@ -169,13 +166,13 @@ fn increment(
         }
         ensure!(
             Instant::now() < deadline,
-            "no outcome in {PATIENCE:?}: {trouble}"
+            "no outcome in {RETRY_TIMEOUT:?}: {trouble}"
         );
         thread::sleep(Duration::from_millis(random.below(10)));
     }
 }
 
-/// What all nodes say, which must be the same.
+/// Reads the counter on all nodes, and checks that they agree.
 fn count(replicas: &Replicas) -> Result<u64> {
     replicas.wait_leader()?;
     replicas.converge(RECOVERY)?;

@@ -17,19 +17,19 @@ use crate::replicas::protocol::Ask;
 use crate::replicas::sink::{self, Event};
 use crate::report::Report;
 
-const SOON: Duration = Duration::from_secs(60);
-/// The bytes of a command: enough that what is held back would show.
-const COMMAND: usize = 16 << 10;
-/// Beyond what the node takes without such a subscriber.
-const MIB_MAX: u64 = 64;
+const TIMEOUT: Duration = Duration::from_secs(60);
+/// The size of a command in bytes, large enough that buffering for the subscriber would be visible in the memory use.
+const COMMAND_BYTES: usize = 16 << 10;
+/// The limit for the additional memory of a node with a stalled subscriber.
+const MAX_EXTRA_MIB: u64 = 64;
 
-/// How much longer a proposal may wait beside such a subscriber.
-const PERCENT_MAX: u64 = 120;
-/// How often the two are compared, at most.
-const REPEATS_MAX: usize = 3;
+/// The limit for the median latency with a stalled subscriber, in percent of the latency without one.
+const MAX_LATENCY_PERCENT: u64 = 120;
+/// The maximum number of comparisons.
+const MAX_COMPARISONS: usize = 3;
 
-/// How long one of the two is driven at a time.
-const SLICE: Duration = Duration::from_millis(500);
+/// How long one cluster is under load before the other has its turn.
+const TIME_SLICE: Duration = Duration::from_millis(500);
 
 pub(crate) fn run(report: &mut Report) -> Result<()> {
     let phase = Duration::from_secs(report.form(60, 10));
@@ -39,13 +39,16 @@ pub(crate) fn run(report: &mut Report) -> Result<()> {
     ];
     let leaders = [clusters[0].start_all()?, clusters[1].start_all()?];
     let drive = |which: usize| drive(&clusters[which], leaders[which]);
-    // Memory that is taken once and for all is taken now.
-    by_turns(phase / 4, |which| drop(drive(which)));
+    // Warm up, so that one-time allocations do not count.
+    alternate(phase / 4, |which| drop(drive(which)));
     let (mut with, mut without) = (Seen::default(), Seen::default());
     let (mut most_kib, mut lost, mut withheld) = (0, 0, 0);
-    // Half a second of another's work can fall on one side only: what surprises is measured again, with what there is.
-    for slow in [0, 1].into_iter().cycle().take(2 * REPEATS_MAX) {
-        if slow == 0 && percent(&with, &without).is_some_and(|percent| percent <= PERCENT_MAX) {
+    // Other load on the machine can affect one side only. If the limit is missed, add more samples.
+    for slow in [0, 1].into_iter().cycle().take(2 * MAX_COMPARISONS) {
+        if slow == 0
+            && latency_percent(&with, &without)
+                .is_some_and(|latency_percent| latency_percent <= MAX_LATENCY_PERCENT)
+        {
             break;
         }
         let (replicas, leader) = (&clusters[slow], leaders[slow]);
@@ -59,9 +62,9 @@ pub(crate) fn run(report: &mut Report) -> Result<()> {
             stalled: true,
         };
         let before = memory::look(pid)?.anonymous;
-        link.ask(ask, SOON).context("subscribe")?;
+        link.ask(ask, TIMEOUT).context("subscribe")?;
         let mut held_back = Vec::new();
-        by_turns(phase, |which| {
+        alternate(phase, |which| {
             let seen = drive(which);
             if which == slow {
                 held_back.extend(seen.committed.iter().map(|one| one.index));
@@ -72,7 +75,7 @@ pub(crate) fn run(report: &mut Report) -> Result<()> {
         });
         let after = memory::look(pid)?.anonymous;
         most_kib = most_kib.max(after.saturating_sub(before));
-        withheld = withheld.max((held_back.len() * COMMAND) as u64 >> 20);
+        withheld = withheld.max((held_back.len() * COMMAND_BYTES) as u64 >> 20);
         report.say(&format!(
             "{} commands held back for {} s, memory {} -> {} MiB",
             held_back.len(),
@@ -80,16 +83,19 @@ pub(crate) fn run(report: &mut Report) -> Result<()> {
             before >> 10,
             after >> 10
         ));
-        link.ask(Ask::GoOn { cursor: cursor() }, SOON)
+        link.ask(Ask::GoOn { cursor: cursor() }, TIMEOUT)
             .context("go on")?;
-        let handed = replicas.wait_within(SOON, "the subscriber to catch up", || {
-            let handed = indexes(&sink::read(&file).ok()?);
-            (handed.last() >= held_back.iter().max()).then_some(handed)
+        let delivered = replicas.wait_within(TIMEOUT, "the subscriber to catch up", || {
+            let delivered = indexes(&sink::read(&file).ok()?);
+            (delivered.last() >= held_back.iter().max()).then_some(delivered)
         })?;
-        let is_missing = |index: &&u64| handed.binary_search(index).is_err();
+        let is_missing = |index: &&u64| delivered.binary_search(index).is_err();
         lost += held_back.iter().filter(is_missing).count() as u64;
-        lost += handed.windows(2).filter(|pair| pair[0] >= pair[1]).count() as u64;
-        link.ask(Ask::Unsubscribe { cursor: cursor() }, SOON)
+        lost += delivered
+            .windows(2)
+            .filter(|pair| pair[0] >= pair[1])
+            .count() as u64;
+        link.ask(Ask::Unsubscribe { cursor: cursor() }, TIMEOUT)
             .context("unsubscribe")?;
     }
     if lost > 0 {
@@ -102,38 +108,43 @@ pub(crate) fn run(report: &mut Report) -> Result<()> {
         without.committed.len()
     ));
     let figures = &mut report.figures;
-    figures.at_least("slow_withheld", withheld, "MiB", withheld_min(phase));
-    figures.at_most("slow_memory", most_kib >> 10, "MiB", MIB_MAX);
-    let percent = percent(&with, &without).unwrap_or(u64::MAX);
-    figures.at_most("slow_median_of_without", percent, "percent", PERCENT_MAX);
+    figures.at_least("slow_withheld", withheld, "MiB", min_backlog(phase));
+    figures.at_most("slow_memory", most_kib >> 10, "MiB", MAX_EXTRA_MIB);
+    let latency_percent = latency_percent(&with, &without).unwrap_or(u64::MAX);
+    figures.at_most(
+        "slow_median_of_without",
+        latency_percent,
+        "percent",
+        MAX_LATENCY_PERCENT,
+    );
     figures.exactly("slow_lost", lost, "count", 0);
     Ok(())
 }
 
-/// The median with such a subscriber, in percent of that without.
-fn percent(with: &Seen, without: &Seen) -> Option<u64> {
+/// The median latency with a stalled subscriber, in percent of the latency without one.
+fn latency_percent(with: &Seen, without: &Seen) -> Option<u64> {
     let seen = !(with.committed.is_empty() || without.committed.is_empty());
     seen.then(|| with.median_micros() * 100 / without.median_micros().max(1))
 }
 
-/// Drives a cluster for a slice.
+/// Proposes to a cluster for one time slice.
 fn drive(replicas: &Replicas, leader: u64) -> Seen {
-    let pace = Pace::new(4, Duration::from_millis(4)).bytes(COMMAND);
-    proposing(replicas, &[leader], &pace, || thread::sleep(SLICE)).1
+    let pace = Pace::new(4, Duration::from_millis(4)).bytes(COMMAND_BYTES);
+    proposing(replicas, &[leader], &pace, || thread::sleep(TIME_SLICE)).1
 }
 
-/// One and the other, and then the other first, until the time is up.
-fn by_turns(length: Duration, mut drive: impl FnMut(usize)) {
+/// Alternates between the two clusters in the order 0, 1, 1, 0 until `length` has passed.
+fn alternate(length: Duration, mut drive: impl FnMut(usize)) {
     let started = Instant::now();
     while started.elapsed() < length {
         [0, 1, 1, 0].into_iter().for_each(&mut drive);
     }
 }
 
-/// Clearly more than the bound of the memory, in a minute: else that would say nothing.
-fn withheld_min(phase: Duration) -> u64 {
+/// The minimum backlog in MiB. In the long form it must clearly exceed the memory limit, or the test proves nothing.
+fn min_backlog(phase: Duration) -> u64 {
     if phase >= Duration::from_secs(60) {
-        MIB_MAX * 3 / 2
+        MAX_EXTRA_MIB * 3 / 2
     } else {
         1
     }

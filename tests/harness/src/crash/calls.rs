@@ -12,13 +12,13 @@ use std::sync::{Arc, Mutex};
 use anyhow::{Context as _, Result};
 use processes::lock;
 
-use super::check::look;
+use super::check::inspect;
 use super::disk::{Disk, Loss};
-use super::forgetful::Mounted;
+use super::fuse::Mounted;
 use super::store::Store;
-use super::verdict::judge;
-use super::watch::{Known, Writer};
-use super::{PATIENCE, accept, consistent, mounts, reopens};
+use super::verdict::evaluate;
+use super::watch::{Expected, Writer};
+use super::{TIMEOUT, check_consistent, mounts, record_verdict, reopens};
 use crate::random::Random;
 use crate::report::Report;
 
@@ -41,7 +41,7 @@ pub(crate) fn run(report: &mut Report, mut random: Random, store: Store) -> Resu
     let new = Folder {
         store: store.small(4096),
         disk: Disk::with_unordered_names(),
-        known: Known::default(),
+        expected: Expected::default(),
         point,
     };
     let seed = random.number();
@@ -85,11 +85,11 @@ pub(crate) fn run(report: &mut Report, mut random: Random, store: Store) -> Resu
         folder.disk.fail_sync(Some(sync));
         folder.write(seed, &LARGE_RUN)?;
         folder.disk.fail_sync(None);
-        let acks = folder.known.acks;
-        let words = folder.write(seed, &["--steps=1", "--batch=1", "--killed"])?;
+        let acks = folder.expected.acks;
+        let stderr = folder.write(seed, &["--steps=1", "--batch=1", "--killed"])?;
         let what = format!("sync {sync} failed");
-        if folder.known.acks == acks {
-            report.fault_of("wrong_refusals", &format!("{what}: {words}"), None);
+        if folder.expected.acks == acks {
+            report.fault_of("wrong_refusals", &format!("{what}: {stderr}"), None);
         }
         folder.disk.lose(Loss::All, &mut random);
         failed += 1;
@@ -100,21 +100,21 @@ pub(crate) fn run(report: &mut Report, mut random: Random, store: Store) -> Resu
     Ok(())
 }
 
-/// A disk with one data folder, and what that must contain.
+/// A simulated disk with one data folder, and the folder's expected contents.
 #[derive(Clone)]
 struct Folder {
     store: Store,
     disk: Disk,
-    known: Known,
+    expected: Expected,
     point: PathBuf,
 }
 
 impl Folder {
     /// Mounts the disk while `work` uses the data folder.
-    fn mounted<T>(&mut self, work: impl FnOnce(&Path, &mut Known) -> Result<T>) -> Result<T> {
+    fn mounted<T>(&mut self, work: impl FnOnce(&Path, &mut Expected) -> Result<T>) -> Result<T> {
         let disk = Arc::new(Mutex::new(std::mem::take(&mut self.disk)));
         let mounted = Mounted::mount(Arc::clone(&disk), &self.point)?;
-        let result = work(&self.point.join("node"), &mut self.known)?;
+        let result = work(&self.point.join("node"), &mut self.expected)?;
         mounted.unmount()?;
         self.disk = std::mem::take(&mut lock(&disk));
         Ok(result)
@@ -123,10 +123,11 @@ impl Folder {
     /// Runs a writer until it ends or fails. Returns its standard error.
     fn write(&mut self, seed: u64, arguments: &[&str]) -> Result<String> {
         let store = self.store;
-        self.mounted(|dir, known| {
-            let ended = Writer::start(store, dir, known.clone(), seed, arguments)?.end(PATIENCE)?;
-            *known = ended.known;
-            Ok(ended.words)
+        self.mounted(|dir, expected| {
+            let ended =
+                Writer::start(store, dir, expected.clone(), seed, arguments)?.end(TIMEOUT)?;
+            *expected = ended.expected;
+            Ok(ended.stderr)
         })
     }
 
@@ -137,24 +138,24 @@ impl Folder {
 
     fn reopens(&mut self, report: &mut Report, what: &str) -> Result<bool> {
         let store = self.store;
-        self.mounted(|dir, known| {
-            let is_consistent = consistent(report, known, what);
-            Ok(reopens(report, look(store, dir, 1)?, known, dir, what) && is_consistent)
+        self.mounted(|dir, expected| {
+            let is_consistent = check_consistent(report, expected, what);
+            Ok(reopens(report, inspect(store, dir, 1)?, expected, dir, what) && is_consistent)
         })
     }
 
-    /// Deletes the newest segment. The folder may only open if that had nothing that was acknowledged.
+    /// Deletes the newest segment. The folder may then open only if the segment had no acknowledged data.
     fn notices_missing_log(&mut self, report: &mut Report, what: &str) -> Result<bool> {
         let store = self.store;
-        // RocksDB's mark is not synced when a log file is begun.
-        if !store.has_segments() || self.known.acks == 0 {
+        // With RocksDB, the mark is not synced when a new log file starts.
+        if !store.has_segments() || self.expected.acks == 0 {
             return Ok(true);
         }
-        self.mounted(|dir, known| {
+        self.mounted(|dir, expected| {
             fs::remove_file(store.logs(dir)?.pop().context("no segment")?)?;
-            let verdict = judge(look(store, dir, 1)?, known, dir);
+            let verdict = evaluate(inspect(store, dir, 1)?, expected, dir);
             let what = format!("{what}, newest segment deleted");
-            Ok(accept(report, &verdict, &what, dir))
+            Ok(record_verdict(report, &verdict, &what, dir))
         })
     }
 }

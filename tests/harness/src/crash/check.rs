@@ -11,69 +11,73 @@ use raft_storage::{OpenedStore, Snapshots, StorageError};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-use crate::crash::held::{Held, Id, entry, snapshot};
+use crate::crash::model::{Contents, Id, entry, snapshot};
 use crate::crash::store::Store;
 
-/// A folder that is not judged by then never is.
-const TIMEOUT: Duration = Duration::from_secs(60);
-/// What is read at once, as for a follower far behind.
-const PIECE_BYTES: usize = 1 << 20;
+/// The time after which a check counts as hung.
+const CHECK_TIMEOUT: Duration = Duration::from_secs(60);
+/// The size of one read, as when the leader reads entries for a lagging follower.
+const READ_BYTES: usize = 1 << 20;
 
-/// What came of opening a folder and reading all of it.
+/// The result of opening a folder and reading all of it.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub enum Found {
-    /// It was opened, read to the last byte, and closed.
+pub enum OpenResult {
+    /// The folder was opened, read completely and closed.
     Opened {
-        /// How often it was opened, this time included.
+        /// How often the folder has been opened, including this time.
         starts: u64,
-        /// All that it holds.
-        held: Held,
+        /// The contents that were read.
+        state: Contents,
     },
-    /// It was opened, and handed out what was never written, or not what it says it has.
+    /// The store returned data that was never written, or that differs from its own description of the log.
     Wrong(String),
-    /// It was refused: by the opening, or by a read or the close of what was opened.
+    /// Opening, reading or closing the store returned this error.
     Refused(String),
-    /// The process did not live to say.
+    /// The checking process panicked, was killed or timed out.
     Died(String),
 }
 
-/// Opens the folder, reads all, closes. For a process of its own, which prints it.
+/// Opens the folder in this process, reads everything and closes it.
 #[must_use]
-pub fn check(store: Store, dir: &Path, node: u64) -> Found {
+pub fn check(store: Store, dir: &Path, node: u64) -> OpenResult {
     match store.open(dir, Some(NodeId(node))) {
-        Err(error) => Found::Refused(error.to_string()),
-        Ok(opened) => read_all(opened).unwrap_or_else(|error| Found::Refused(error.to_string())),
+        Err(error) => OpenResult::Refused(error.to_string()),
+        Ok(opened) => {
+            read_all(opened).unwrap_or_else(|error| OpenResult::Refused(error.to_string()))
+        }
     }
 }
 
-fn read_all(opened: OpenedStore) -> Result<Found, StorageError> {
-    let held = Held::claimed(&opened);
+fn read_all(opened: OpenedStore) -> Result<OpenResult, StorageError> {
+    let state = Contents::reported(&opened);
     let OpenedStore {
         mut store,
         recovered,
         identity,
         ..
     } = opened;
-    if let Some(last) = held.snapshot
+    if let Some(last) = state.snapshot
         && let Some(wrong) = read_snapshot(&*store.snapshots(), last, &recovered)?
     {
-        return Ok(Found::Wrong(wrong));
+        return Ok(OpenResult::Wrong(wrong));
     }
     let reader = store.reader();
     let mut next = recovered.log_start.index.next();
-    let mut read = Held {
+    let mut read = Contents {
         runs: Vec::new(),
-        ..held.clone()
+        ..state.clone()
     };
     let mut configurations = Vec::new();
     while next <= recovered.last.index {
-        for found in reader.read(next, recovered.last.index, PIECE_BYTES)? {
+        for found in reader.read(next, recovered.last.index, READ_BYTES)? {
             let (term, index) = (found.id.term.0, found.id.index.0);
             if found.id.index != next {
-                return Ok(Found::Wrong(format!("entry {index} instead of {next}")));
+                return Ok(OpenResult::Wrong(format!(
+                    "entry {index} instead of {next}"
+                )));
             }
             if found != entry(term, index) {
-                return Ok(Found::Wrong(format!(
+                return Ok(OpenResult::Wrong(format!(
                     "entry {index} of term {term} is not what was written"
                 )));
             }
@@ -84,40 +88,42 @@ fn read_all(opened: OpenedStore) -> Result<Found, StorageError> {
             next = next.next();
         }
     }
-    if read != held {
-        return Ok(Found::Wrong(format!(
-            "the store reports {held:?}, but {read:?} was read"
+    if read != state {
+        return Ok(OpenResult::Wrong(format!(
+            "the store reports {state:?}, but {read:?} was read"
         )));
     }
-    // What the snapshot covers may be told or not.
-    let covered = LogIndex(held.snapshot.map_or(0, |(_, index)| index));
-    let told = recovered
+    // The store may omit configurations that the snapshot covers.
+    let covered = LogIndex(state.snapshot.map_or(0, |(_, index)| index));
+    let reported = recovered
         .configurations
         .iter()
         .filter(|(at, _)| *at > covered);
-    let told: Vec<_> = told.map(|(at, of)| (*at, of.encode())).collect();
+    let reported: Vec<_> = reported.map(|(at, of)| (*at, of.encode())).collect();
     configurations.retain(|(at, _)| *at > covered);
-    if told != configurations {
-        return Ok(Found::Wrong(
+    if reported != configurations {
+        return Ok(OpenResult::Wrong(
             "the reported configurations differ from those in the log".to_owned(),
         ));
     }
-    let behind = recovered.tail.last().map(|entry| entry.id);
+    let tail_end = recovered.tail.last().map(|entry| entry.id);
     let is_tail = recovered
         .tail
         .windows(2)
         .all(|pair| pair[1].id.index == pair[0].id.index.next());
-    if behind.is_some_and(|id| id != recovered.last) || !is_tail {
-        return Ok(Found::Wrong("the tail is not the log's end".to_owned()));
+    if tail_end.is_some_and(|id| id != recovered.last) || !is_tail {
+        return Ok(OpenResult::Wrong(
+            "the tail is not the log's end".to_owned(),
+        ));
     }
     store.close()?;
-    Ok(Found::Opened {
+    Ok(OpenResult::Opened {
         starts: identity.starts,
-        held,
+        state,
     })
 }
 
-/// What is wrong with the snapshot; nothing if it is what was written.
+/// Reads the snapshot. Returns a description of the fault if it differs from what was written.
 fn read_snapshot(
     snapshots: &dyn Snapshots,
     last: Id,
@@ -134,16 +140,16 @@ fn read_snapshot(
     Ok((!is_right).then(|| format!("the snapshot through {last:?} is not what was written")))
 }
 
-/// Lets a process look into the folder.
-pub fn look(store: Store, dir: &Path, node: u64) -> Result<Found> {
+/// Runs [`check`] in a child process.
+pub fn inspect(store: Store, dir: &Path, node: u64) -> Result<OpenResult> {
     let mut command = store.command(&[], "check", dir)?;
     command.arg(format!("--node={node}"));
-    Ok(ask(command)?.unwrap_or_else(Found::Died))
+    Ok(run_json(command)?.unwrap_or_else(OpenResult::Died))
 }
 
-/// Runs a subcommand of this program and reads its answer; or how it died.
-pub fn ask<T: DeserializeOwned>(command: Command) -> Result<Result<T, String>> {
-    let ended = match run("a check", command, TIMEOUT) {
+/// Runs a subcommand of this program and parses its JSON output. The inner error describes a crash or a timeout.
+pub fn run_json<T: DeserializeOwned>(command: Command) -> Result<Result<T, String>> {
+    let ended = match run("a check", command, CHECK_TIMEOUT) {
         Ok(ended) => ended,
         Err(error) => return Ok(Err(format!("{error:#}"))),
     };

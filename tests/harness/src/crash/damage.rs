@@ -8,19 +8,19 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use anyhow::{Context as _, Result};
+use anyhow::Result;
 
-use super::accept;
-use super::check::{Found, check, look};
+use super::check::{OpenResult, check, inspect};
 use super::harm::{copy, damage, files, fingerprint};
+use super::record_verdict;
 use super::store::Store;
-use super::verdict::{Fault, Verdict, judge};
-use super::watch::{Known, Writer};
+use super::verdict::{Fault, Verdict, evaluate};
+use super::watch::{Expected, Writer};
 use crate::random::Random;
 use crate::report::{Report, empty};
 
-/// Stopped nodes that are damaged: what their writers were told in each of their lives.
-const PREPARED: [(&str, &[&[&str]]); 5] = [
+/// The folders to damage: a name, and the arguments of each writer that runs on the folder in turn.
+const FOLDERS: [(&str, &[&[&str]]); 5] = [
     (
         "a log in the log file only",
         &[&["--steps", "40", "--killed"]],
@@ -51,38 +51,38 @@ const PREPARED: [(&str, &[&[&str]]); 5] = [
 ];
 
 /// A stopped node's folder.
-struct Stopped {
+struct StoppedNode {
     name: &'static str,
     store: Store,
     dir: PathBuf,
-    known: Known,
+    expected: Expected,
 }
 
 pub(crate) fn run(report: &mut Report, mut random: Random, store: Store) -> Result<()> {
     let rounds = report.rounds(500, 60);
     let mut stopped = Vec::new();
-    for (name, lives) in PREPARED {
-        // The large one takes its time.
-        if report.quick && name == PREPARED[4].0 {
+    for (name, runs) in FOLDERS {
+        // The largest folder takes too long to prepare for the short form.
+        if report.quick && name == FOLDERS[4].0 {
             continue;
         }
         let store = match stopped.len() % 2 {
             0 => store,
             _ => store.small(128 << 10),
         };
-        stopped.push(prepare(report, &mut random, store, name, lives)?);
+        stopped.push(prepare(report, &mut random, store, name, runs)?);
     }
     let (mut whole, mut refused) = (0, 0);
     for round in 1..=rounds {
         let at = random.below(stopped.len() as u64 * 8);
-        // The large one less often than the others.
+        // The last folder is the largest, so it is chosen less often.
         let which = if at < 4 {
             stopped.len() - 1
         } else {
             at as usize % (stopped.len() - 1)
         };
-        match one(report, &mut random, &stopped[which])? {
-            Verdict::Whole { .. } => whole += 1,
+        match damage_one(report, &mut random, &stopped[which])? {
+            Verdict::Intact { .. } => whole += 1,
             Verdict::Refused(_) => refused += 1,
             Verdict::Faulty(..) => {}
         }
@@ -97,13 +97,13 @@ pub(crate) fn run(report: &mut Report, mut random: Random, store: Store) -> Resu
         .figures
         .exactly("damages_judged_right", whole + refused, "count", rounds);
     if store.has_segments() {
-        each_byte(report, &mut random, store.small(2048))?;
+        damage_each_byte(report, &mut random, store.small(2048))?;
     }
     Ok(())
 }
 
 /// Deletes each segment of a small log, and flips a bit in each of its bytes.
-fn each_byte(report: &mut Report, random: &mut Random, store: Store) -> Result<()> {
+fn damage_each_byte(report: &mut Report, random: &mut Random, store: Store) -> Result<()> {
     let run = ["--steps=12", "--batch=1", "--snapshot-every=0", "--killed"];
     let stopped = prepare(report, random, store, "a small log", &[&run])?;
     let segments = store.logs(&stopped.dir)?;
@@ -120,7 +120,7 @@ fn each_byte(report: &mut Report, random: &mut Random, store: Store) -> Result<(
         {
             empty(&dir)?;
             copy(&stopped.dir, &dir)?;
-            let (how, expected) = if let Some(at) = at {
+            let (how, reason) = if let Some(at) = at {
                 let mut bytes = bytes.clone();
                 bytes[at] ^= 1 << random.below(8);
                 fs::write(&file, bytes)?;
@@ -132,14 +132,14 @@ fn each_byte(report: &mut Report, random: &mut Random, store: Store) -> Result<(
             // A process for each byte would take too long.
             let verdict = match open_damaged(&stopped, &file, &dir, || Ok(check(store, &dir, 1)))? {
                 Verdict::Refused(why)
-                    if !why.contains(expected) || !why.contains(&*file.to_string_lossy()) =>
+                    if !why.contains(reason) || !why.contains(&*file.to_string_lossy()) =>
                 {
                     Verdict::Faulty(Fault::NamelessRefusal, why)
                 }
                 verdict => verdict,
             };
             tried += 1;
-            right += u64::from(accept(
+            right += u64::from(record_verdict(
                 report,
                 &verdict,
                 &format!("{}: {how}", file.display()),
@@ -153,17 +153,17 @@ fn each_byte(report: &mut Report, random: &mut Random, store: Store) -> Result<(
     Ok(())
 }
 
-/// Judges what `open` finds in `dir`, a copy of a stopped node's folder in which `file` is damaged.
+/// Evaluates the result of `open` for `dir`, a copy of a stopped node's folder in which `file` is damaged.
 fn open_damaged(
-    stopped: &Stopped,
+    stopped: &StoppedNode,
     file: &Path,
     dir: &Path,
-    open: impl Fn() -> Result<Found>,
+    open: impl Fn() -> Result<OpenResult>,
 ) -> Result<Verdict> {
     let before = fingerprint(dir)?;
     // Damage inside a snapshot is found only after the start.
     let has_started = file.starts_with(dir.join("snapshots"));
-    Ok(match judge(open()?, &stopped.known, dir) {
+    Ok(match evaluate(open()?, &stopped.expected, dir) {
         Verdict::Refused(why) if !has_started && fingerprint(dir)? != before => {
             Verdict::Faulty(Fault::SilentLoss, format!("the folder was changed: {why}"))
         }
@@ -176,57 +176,49 @@ fn prepare(
     random: &mut Random,
     store: Store,
     name: &'static str,
-    lives: &[&[&str]],
-) -> Result<Stopped> {
+    runs: &[&[&str]],
+) -> Result<StoppedNode> {
     let dir = report.dir().join(name.replace([' ', ','], "-"));
-    let mut known = Known::default();
-    for life in lives {
-        known = Writer::complete(store, &dir, known, random, life)?;
+    let mut expected = Expected::default();
+    for run in runs {
+        expected = Writer::complete(store, &dir, expected, random, run)?;
     }
     let files = files(&dir)?;
     let bytes: u64 = files
         .iter()
-        .filter_map(|file| fs::metadata(file).ok())
+        .flat_map(fs::metadata)
         .map(|file| file.len())
         .sum();
     report.say(&format!(
         "{name}: {} files, {} KiB, the log from {} to {}, a snapshot through {:?}",
         files.len(),
         bytes >> 10,
-        known.acked.start.1 + 1,
-        known.acked.last(),
-        known.acked.snapshot
+        expected.acked.start.1 + 1,
+        expected.acked.last(),
+        expected.acked.snapshot
     ));
-    Ok(Stopped {
+    Ok(StoppedNode {
         name,
         store,
         dir,
-        known,
+        expected,
     })
 }
 
-fn one(report: &mut Report, random: &mut Random, stopped: &Stopped) -> Result<Verdict> {
+fn damage_one(report: &mut Report, random: &mut Random, stopped: &StoppedNode) -> Result<Verdict> {
     let dir = report.dir().join("damaged");
     copy(&stopped.dir, &dir)?;
-    let mut told = None;
-    let mut name = String::new();
-    while told.is_none() {
-        let files = files(&dir)?;
-        let file = &files[random.below(files.len() as u64) as usize];
-        name = file
-            .strip_prefix(&dir)
-            .context("a file of it")?
-            .display()
-            .to_string();
-        told = damage(file, random)?;
-    }
-    let what = format!("{}: {name}: {}", stopped.name, told.unwrap_or_default());
-    let verdict = open_damaged(stopped, &dir.join(name), &dir, || {
-        look(stopped.store, &dir, 1)
-    })?;
-    if matches!(verdict, Verdict::Faulty(..)) {
-        accept(report, &verdict, &what, &dir);
-    }
+    let (file, how) = loop {
+        let mut files = files(&dir)?;
+        let file = files.swap_remove(random.below(files.len() as u64) as usize);
+        if let Some(how) = damage(&file, random)? {
+            break (file, how);
+        }
+    };
+    let name = file.strip_prefix(&dir)?.display();
+    let what = format!("{}: {name}: {how}", stopped.name);
+    let verdict = open_damaged(stopped, &file, &dir, || inspect(stopped.store, &dir, 1))?;
+    record_verdict(report, &verdict, &what, &dir);
     if dir.exists() {
         fs::remove_dir_all(&dir)?;
     }

@@ -19,33 +19,35 @@ mod file;
 
 use std::collections::BTreeMap;
 
+use rustix::io::Errno;
+
 use crate::random::Random;
 use file::File;
 
-/// The unit in which dirty bytes are remembered.
+/// The size in bytes of the pages in which unsynced data is tracked.
 pub const PAGE: usize = 4096;
-/// The root folder's number.
+/// The inode number of the root folder.
 pub const ROOT: u64 = 1;
 
 type Folder = BTreeMap<String, u64>;
 
-/// What a power loss takes of what was not synced.
+/// Which unsynced data a power loss discards.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Loss {
-    /// Everything.
+    /// All unsynced data is lost.
     All,
-    /// Nothing: as if all had been written back just before.
+    /// No data is lost, as if everything had just been written back.
     Nothing,
-    /// What was dirty behind a page of each file.
+    /// Each file loses its dirty pages from a random page on.
     Suffix,
-    /// Any pages.
+    /// A random subset of the dirty pages is lost.
     Pages,
-    /// Any sectors.
+    /// A random subset of the dirty sectors is lost.
     Sectors,
 }
 
 impl Loss {
-    /// All of them.
+    /// Every variant, for choosing one at random.
     pub const KINDS: [Self; 5] = [
         Self::All,
         Self::Nothing,
@@ -55,29 +57,14 @@ impl Loss {
     ];
 }
 
-/// Why a call is refused.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Refusal {
-    /// The power is off, or a sync has failed.
-    Off,
-    /// There is no such file or folder.
-    Missing,
-    /// There is one already.
-    Exists,
-    /// The folder is not empty.
-    NotEmpty,
-    /// It is the wrong one of file and folder.
-    WrongKind,
-}
-
-/// What is asked for of a file or folder.
+/// The metadata of a file or folder that `stat` returns.
 #[derive(Clone, Copy, Debug)]
 pub struct Attributes {
-    /// Whether it is a folder.
+    /// False for a regular file.
     pub is_folder: bool,
-    /// Its length in bytes.
+    /// The length in bytes; 0 for a folder.
     pub size: u64,
-    /// Its permission bits.
+    /// The Unix permission bits.
     pub mode: u16,
 }
 
@@ -91,37 +78,37 @@ enum Content {
 struct Inode {
     mode: u16,
     content: Content,
-    /// The journal is durable for it when it is so far.
-    concerned: usize,
-    /// The length of the journal at its last sync.
+    /// The length of the journal after the last change of this inode. A sync commits the journal up to there.
+    last_change: usize,
+    /// The length of the journal when this inode was last synced.
     synced: usize,
 }
 
-/// One change of names or sizes, as the journal has it.
+/// A journal record: one change of a name or size.
 #[derive(Clone, Debug)]
 enum Change {
     Make(u64, String, u64),
     Remove(u64, String),
-    /// The old folder and name, the new ones, and what is renamed.
+    /// The old folder and name, the new folder and name, and the renamed inode.
     Rename(u64, String, u64, String, u64),
-    /// Its size stands with the file.
+    /// The new size is stored in the [`File`].
     Resize,
 }
 
-/// The disk.
+/// An in-memory file system that tracks which of its data is durable. Files and folders are addressed by inode number.
 #[derive(Clone, Debug)]
 pub struct Disk {
     inodes: BTreeMap<u64, Inode>,
     next: u64,
-    /// The folders as they are durable, before the journal.
+    /// The contents of the folders before the first change in the journal.
     durable: BTreeMap<u64, Folder>,
     journal: Vec<Change>,
-    /// So much of the journal is durable.
+    /// The number of journal records that are durable.
     committed: usize,
     calls: u64,
     cut_at: Option<u64>,
     off: bool,
-    lies: bool,
+    ignores_syncs: bool,
     has_unordered_names: bool,
     syncs: u64,
     failing_sync: Option<u64>,
@@ -133,7 +120,7 @@ impl Default for Disk {
         let root = Inode {
             mode: 0o755,
             content: Content::Folder(Folder::new()),
-            concerned: 0,
+            last_change: 0,
             synced: 0,
         };
         Self {
@@ -145,7 +132,7 @@ impl Default for Disk {
             calls: 0,
             cut_at: None,
             off: false,
-            lies: false,
+            ignores_syncs: false,
             has_unordered_names: false,
             syncs: 0,
             failing_sync: None,
@@ -154,7 +141,8 @@ impl Default for Disk {
     }
 }
 
-type Answer<T> = Result<T, Refusal>;
+/// The result of a file system call. The error is `EIO` if the power is off or a sync fails.
+type CallResult<T> = Result<T, Errno>;
 
 impl Disk {
     /// An empty disk on which only a sync of its folder makes a name durable.
@@ -166,22 +154,22 @@ impl Disk {
         }
     }
 
-    /// Lets the sync with this number fail, or none. The first sync of the disk has number 1.
+    /// Makes the sync with this number fail, counting from 1. `None` disables the fault.
     pub fn fail_sync(&mut self, number: Option<u64>) {
         self.failing_sync = number;
     }
 
-    /// How many syncs were called.
+    /// The number of syncs so far.
     #[must_use]
     pub fn syncs(&self) -> u64 {
         self.syncs
     }
-    /// Lets the power fail at the `calls`-th call from now that changes or syncs something, instead of it.
+    /// Cuts the power just before the `calls`-th call from now that changes or syncs something.
     pub fn cut_after(&mut self, calls: u64) {
         self.cut_at = Some(self.calls + calls.max(1));
     }
 
-    /// Lets the power fail now.
+    /// Cuts the power now. All calls fail until [`Self::lose`] is called.
     pub fn cut(&mut self) {
         self.off = true;
     }
@@ -192,7 +180,7 @@ impl Disk {
         self.off
     }
 
-    /// How many calls have changed or synced something.
+    /// The number of calls so far that changed or synced something.
     #[must_use]
     pub fn calls(&self) -> u64 {
         self.calls
@@ -204,69 +192,66 @@ impl Disk {
         self.logs_reused
     }
 
-    /// From now on a sync does nothing, and says that it did.
-    pub fn lie(&mut self) {
-        self.lies = true;
+    /// Makes all syncs until the next power loss report success without doing anything.
+    pub fn ignore_syncs(&mut self) {
+        self.ignores_syncs = true;
     }
 
-    fn counted(&mut self) -> Answer<()> {
+    fn count_call(&mut self) -> CallResult<()> {
         self.calls += 1;
         self.off |= self.cut_at == Some(self.calls);
-        self.powered()
+        self.check_power()
     }
 
-    fn powered(&self) -> Answer<()> {
-        if self.off { Err(Refusal::Off) } else { Ok(()) }
+    fn check_power(&self) -> CallResult<()> {
+        if self.off { Err(Errno::IO) } else { Ok(()) }
     }
 
-    fn inode(&self, number: u64) -> Answer<&Inode> {
-        self.inodes.get(&number).ok_or(Refusal::Missing)
+    fn inode(&self, number: u64) -> CallResult<&Inode> {
+        self.inodes.get(&number).ok_or(Errno::NOENT)
     }
 
-    fn folder(&self, number: u64) -> Answer<&Folder> {
+    fn folder(&self, number: u64) -> CallResult<&Folder> {
         match &self.inode(number)?.content {
             Content::Folder(folder) => Ok(folder),
-            Content::File(_) => Err(Refusal::WrongKind),
+            Content::File(_) => Err(Errno::INVAL),
         }
     }
 
-    fn folder_mut(&mut self, number: u64) -> Answer<&mut Folder> {
+    fn folder_mut(&mut self, number: u64) -> CallResult<&mut Folder> {
         match self.inodes.get_mut(&number).map(|inode| &mut inode.content) {
             Some(Content::Folder(folder)) => Ok(folder),
-            Some(Content::File(_)) => Err(Refusal::WrongKind),
-            None => Err(Refusal::Missing),
+            Some(Content::File(_)) => Err(Errno::INVAL),
+            None => Err(Errno::NOENT),
         }
     }
 
-    fn file_mut(&mut self, number: u64) -> Answer<&mut File> {
+    fn file_mut(&mut self, number: u64) -> CallResult<&mut File> {
         match self.inodes.get_mut(&number).map(|inode| &mut inode.content) {
             Some(Content::File(file)) => Ok(file),
-            Some(Content::Folder(_)) => Err(Refusal::WrongKind),
-            None => Err(Refusal::Missing),
+            Some(Content::Folder(_)) => Err(Errno::INVAL),
+            None => Err(Errno::NOENT),
         }
     }
 
-    fn log(&mut self, change: Change, concerned: &[u64]) {
+    fn log(&mut self, change: Change, affected: &[u64]) {
         self.journal.push(change);
-        for number in concerned {
+        for number in affected {
             if let Some(inode) = self.inodes.get_mut(number) {
-                inode.concerned = self.journal.len();
+                inode.last_change = self.journal.len();
             }
         }
     }
 
-    /// The number of what has this name.
-    pub fn lookup(&self, parent: u64, name: &str) -> Answer<u64> {
-        self.powered()?;
-        self.folder(parent)?
-            .get(name)
-            .copied()
-            .ok_or(Refusal::Missing)
+    /// Returns the inode number of `name` in the folder `parent`.
+    pub fn lookup(&self, parent: u64, name: &str) -> CallResult<u64> {
+        self.check_power()?;
+        self.folder(parent)?.get(name).copied().ok_or(Errno::NOENT)
     }
 
-    /// What is known of a file or folder.
-    pub fn attributes(&self, number: u64) -> Answer<Attributes> {
-        self.powered()?;
+    /// Returns the kind, size and permissions of an inode.
+    pub fn attributes(&self, number: u64) -> CallResult<Attributes> {
+        self.check_power()?;
         let inode = self.inode(number)?;
         let (is_folder, size) = match &inode.content {
             Content::Folder(_) => (true, 0),
@@ -279,22 +264,15 @@ impl Disk {
         })
     }
 
-    /// The names in a folder.
-    pub fn list(&self, number: u64) -> Answer<Vec<(String, u64)>> {
-        self.powered()?;
-        let names = self.folder(number)?.iter();
-        Ok(names
-            .map(|(name, number)| (name.clone(), *number))
-            .collect())
+    /// Returns the names in a folder, with their inode numbers.
+    pub fn list(&self, number: u64) -> CallResult<Vec<(String, u64)>> {
+        self.check_power()?;
+        Ok(self.folder(number)?.clone().into_iter().collect())
     }
 
-    /// Makes a file or a folder.
-    pub fn make(&mut self, parent: u64, name: &str, is_folder: bool, mode: u16) -> Answer<u64> {
-        self.counted()?;
+    /// Creates a file or a folder, and returns its inode number.
+    pub fn make(&mut self, parent: u64, name: &str, is_folder: bool, mode: u16) -> CallResult<u64> {
         let number = self.next;
-        if self.folder(parent)?.contains_key(name) {
-            return Err(Refusal::Exists);
-        }
         let content = if is_folder {
             Content::Folder(Folder::new())
         } else {
@@ -304,23 +282,19 @@ impl Disk {
         let inode = Inode {
             mode,
             content,
-            concerned: 0,
+            last_change: 0,
             synced: 0,
         };
         self.inodes.insert(number, inode);
-        self.folder_mut(parent)?.insert(name.to_owned(), number);
-        let change = Change::Make(parent, name.to_owned(), number);
-        self.log(change, &[parent, number]);
-        Ok(number)
+        self.link(number, parent, name)
     }
 
-    /// Gives a file one more name.
-    pub fn link(&mut self, number: u64, parent: u64, name: &str) -> Answer<u64> {
-        self.counted()?;
-        self.file_mut(number)?;
+    /// Adds a name for an inode, and returns the inode number.
+    pub fn link(&mut self, number: u64, parent: u64, name: &str) -> CallResult<u64> {
+        self.count_call()?;
         let folder = self.folder_mut(parent)?;
         if folder.contains_key(name) {
-            return Err(Refusal::Exists);
+            return Err(Errno::EXIST);
         }
         folder.insert(name.to_owned(), number);
         let change = Change::Make(parent, name.to_owned(), number);
@@ -328,28 +302,25 @@ impl Disk {
         Ok(number)
     }
 
-    /// Takes a name away. What has it lives on for who has it open.
-    pub fn remove(&mut self, parent: u64, name: &str, is_folder: bool) -> Answer<()> {
-        self.counted()?;
-        let number = *self.folder(parent)?.get(name).ok_or(Refusal::Missing)?;
+    /// Removes a name. The inode remains usable through open handles.
+    pub fn remove(&mut self, parent: u64, name: &str, is_folder: bool) -> CallResult<()> {
+        self.count_call()?;
+        let number = *self.folder(parent)?.get(name).ok_or(Errno::NOENT)?;
         match (&self.inode(number)?.content, is_folder) {
-            (Content::Folder(folder), true) if !folder.is_empty() => return Err(Refusal::NotEmpty),
+            (Content::Folder(folder), true) if !folder.is_empty() => return Err(Errno::NOTEMPTY),
             (Content::Folder(_), true) | (Content::File(_), false) => {}
-            _ => return Err(Refusal::WrongKind),
+            _ => return Err(Errno::INVAL),
         }
         self.folder_mut(parent)?.remove(name);
         self.log(Change::Remove(parent, name.to_owned()), &[parent]);
         Ok(())
     }
 
-    /// Gives another name, over whatever has that now.
-    pub fn rename(&mut self, from: u64, name: &str, to: u64, new_name: &str) -> Answer<()> {
-        self.counted()?;
+    /// Renames a file or folder, replacing any that has the new name.
+    pub fn rename(&mut self, from: u64, name: &str, to: u64, new_name: &str) -> CallResult<()> {
+        self.count_call()?;
         self.logs_reused += u64::from(name.ends_with(".log") || name.ends_with(".segment"));
-        let number = self
-            .folder_mut(from)?
-            .remove(name)
-            .ok_or(Refusal::Missing)?;
+        let number = self.folder_mut(from)?.remove(name).ok_or(Errno::NOENT)?;
         self.folder_mut(to)?.insert(new_name.to_owned(), number);
         let change = Change::Rename(from, name.to_owned(), to, new_name.to_owned(), number);
         self.log(change, &[from, to]);
@@ -357,15 +328,15 @@ impl Disk {
     }
 
     /// Sets the permission bits.
-    pub fn set_mode(&mut self, number: u64, mode: u16) -> Answer<()> {
-        self.counted()?;
-        self.inodes.get_mut(&number).ok_or(Refusal::Missing)?.mode = mode;
+    pub fn set_mode(&mut self, number: u64, mode: u16) -> CallResult<()> {
+        self.count_call()?;
+        self.inodes.get_mut(&number).ok_or(Errno::NOENT)?.mode = mode;
         Ok(())
     }
 
     /// Sets a file's length.
-    pub fn resize(&mut self, number: u64, size: u64) -> Answer<()> {
-        self.counted()?;
+    pub fn resize(&mut self, number: u64, size: u64) -> CallResult<()> {
+        self.count_call()?;
         let at = self.journal.len();
         let file = self.file_mut(number)?;
         file.resize(at, size);
@@ -373,36 +344,36 @@ impl Disk {
         Ok(())
     }
 
-    /// Reads what was written.
-    pub fn read(&mut self, number: u64, offset: u64, length: usize) -> Answer<Vec<u8>> {
-        self.powered()?;
+    /// Reads up to `length` bytes, including unsynced data.
+    pub fn read(&mut self, number: u64, offset: u64, length: usize) -> CallResult<Vec<u8>> {
+        self.check_power()?;
         Ok(self.file_mut(number)?.read(offset, length))
     }
 
-    /// Writes, to memory.
-    pub fn write(&mut self, number: u64, offset: u64, bytes: &[u8]) -> Answer<()> {
-        self.counted()?;
+    /// Writes to the page cache. The data is not durable until the file is synced.
+    pub fn write(&mut self, number: u64, offset: u64, bytes: &[u8]) -> CallResult<()> {
+        self.count_call()?;
         self.file_mut(number)?.write(offset, bytes);
         Ok(())
     }
 
-    /// Makes durable what a file holds, or which names a folder has.
-    pub fn sync(&mut self, number: u64) -> Answer<()> {
-        self.counted()?;
-        if self.lies {
+    /// Makes a file's contents or a folder's names durable.
+    pub fn sync(&mut self, number: u64) -> CallResult<()> {
+        self.count_call()?;
+        if self.ignores_syncs {
             return Ok(());
         }
-        let inode = self.inodes.get_mut(&number).ok_or(Refusal::Missing)?;
+        let inode = self.inodes.get_mut(&number).ok_or(Errno::NOENT)?;
         self.syncs += 1;
         if self.failing_sync == Some(self.syncs) {
             if let Content::File(file) = &mut inode.content {
                 file.fail_sync();
             }
-            return Err(Refusal::Off);
+            return Err(Errno::IO);
         }
         inode.synced = self.journal.len();
         if !self.has_unordered_names {
-            self.committed = self.committed.max(inode.concerned);
+            self.committed = self.committed.max(inode.last_change);
         }
         if let Content::File(file) = &mut inode.content {
             file.sync();
@@ -410,7 +381,7 @@ impl Disk {
         Ok(())
     }
 
-    /// Forgets, and switches the power on again. Says what was kept.
+    /// Discards unsynced data as `loss` specifies, and restores the power. Returns a description of what survived.
     pub fn lose(&mut self, loss: Loss, random: &mut Random) -> String {
         let open = self.journal.len() - self.committed;
         let kept = match loss {
@@ -438,11 +409,7 @@ impl Disk {
             }
             match change {
                 Change::Make(parent, name, number) => {
-                    let is_folder = matches!(
-                        self.inodes.get(&number).map(|inode| &inode.content),
-                        Some(Content::Folder(_))
-                    );
-                    if is_folder {
+                    if self.folder(number).is_ok() {
                         folders.insert(number, Folder::new());
                     }
                     folders.entry(parent).or_default().insert(name, number);
@@ -464,7 +431,7 @@ impl Disk {
             let Some(mut inode) = self.inodes.remove(&number) else {
                 continue;
             };
-            (inode.concerned, inode.synced) = (0, 0);
+            (inode.last_change, inode.synced) = (0, 0);
             match &mut inode.content {
                 Content::Folder(folder) => {
                     *folder = folders.get(&number).cloned().unwrap_or_default();
@@ -480,7 +447,7 @@ impl Disk {
         folders.retain(|number, _| inodes.contains_key(number));
         self.inodes = inodes;
         self.durable = folders;
-        (self.committed, self.cut_at, self.off, self.lies) = (0, None, false, false);
+        (self.committed, self.cut_at, self.off, self.ignores_syncs) = (0, None, false, false);
         format!(
             "{loss:?}: {kept} of {open} name and size changes kept, {lost} of {dirty} dirty pages lost or torn"
         )

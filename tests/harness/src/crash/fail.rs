@@ -5,48 +5,48 @@
 //! resumes. A node that cannot prepare spare segments continues without them.
 
 use std::collections::BTreeSet;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result};
 use processes::free_ports;
 
-use super::PATIENCE;
-use super::check::ask;
+use super::TIMEOUT;
+use super::check::run_json;
 use super::node::{Command, FAILED, NOT_STARTED};
 use super::store::Store;
-use super::strace::{Ended, Files, Injection, Tampered, Traced, missing};
+use super::strace::{Ended, Files, Injection, TracedNode, missing};
 use crate::random::Random;
 use crate::report::Report;
 
-/// The calls that fail. Their k-th call fails for each k up to 50.
-const ROCKSDB: &[Injection] = &[
+/// The faults that are injected with RocksDB. The k-th call fails, for each k up to [`MAX_CALL_NUMBER`].
+const ROCKSDB_FAULTS: &[Injection] = &[
     injection("fdatasync", "error=EIO", Files::Needed),
     injection("write", "error=ENOSPC", Files::Log),
     injection("pwrite64", "error=EIO", Files::Needed),
 ];
-/// The same for segments. Each change of segments syncs their folder with `fsync`.
-const SEGMENTS: &[Injection] = &[
+/// The faults that are injected with segments. Each change of segments syncs their folder with `fsync`.
+const SEGMENT_FAULTS: &[Injection] = &[
     injection("fdatasync", "error=EIO", Files::Needed),
     injection("pwrite64", "error=ENOSPC", Files::Log),
     injection("pwrite64", "error=EIO", Files::Needed),
     injection("fsync", "error=EIO", Files::Needed),
 ];
-/// Calls that a node makes when it starts, and seldom later.
-const AT_START: Injection = injection("fsync", "error=EIO", Files::Needed);
-/// So many of them a new node makes at least.
-const AT_START_MAX: u64 = 8;
-/// A stall of ten seconds, once the node is well on its way.
+/// A fault in a call that a node makes mostly at startup.
+const STARTUP_FAULT: Injection = injection("fsync", "error=EIO", Files::Needed);
+/// The minimum number of `fsync` calls with which a new node starts.
+const STARTUP_SYNCS: u64 = 8;
+/// A stall of ten seconds, well after startup.
 const STALL: Injection = Injection {
     when: 60,
     ..injection("fdatasync", "delay_enter=10s", Files::Needed)
 };
 
-const K_MAX: u64 = 50;
-/// A folder is used so often; then the next node begins with an empty one.
-const LIVES: u64 = 5;
-/// How soon a node must have ended.
-const END_WITHIN_MICROS: u64 = 1_000_000;
+const MAX_CALL_NUMBER: u64 = 50;
+/// After this many runs, the next node starts with an empty folder.
+const RUNS_PER_FOLDER: u64 = 5;
+/// The maximum time from a failed call to the exit of the node.
+const MAX_EXIT_MICROS: u64 = 1_000_000;
 
 const fn injection(call: &'static str, how: &'static str, files: Files) -> Injection {
     Injection {
@@ -62,13 +62,13 @@ pub(crate) fn run(report: &mut Report, mut random: Random, store: Store) -> Resu
         report.skip(&format!("needs {missing}"));
         return Ok(());
     }
-    // In the short form a few of each, from the start's calls on.
-    let each = report.rounds(K_MAX, 5);
+    // The short form samples a few call numbers, beginning with the calls at startup.
+    let each = report.rounds(MAX_CALL_NUMBER, 5);
     let (mut failed, mut stalled) = (0, 0);
     let kinds = if store.has_segments() {
-        SEGMENTS
+        SEGMENT_FAULTS
     } else {
-        ROCKSDB
+        ROCKSDB_FAULTS
     };
     for &kind in kinds {
         // With the smallest segments, almost every command begins a new one.
@@ -77,12 +77,12 @@ pub(crate) fn run(report: &mut Report, mut random: Random, store: Store) -> Resu
         let mut node = Node::new(report, small, &name)?;
         let mut starts = 0;
         for nth in 1..=each {
-            let when = if each == K_MAX {
+            let when = if each == MAX_CALL_NUMBER {
                 nth
             } else {
                 nth * nth * 2 - 1
             };
-            if nth % LIVES == 0 {
+            if nth % RUNS_PER_FOLDER == 0 {
                 node = Node::new(report, small, &format!("{name}-{nth}"))?;
             }
             match node.fail(report, Injection { when, ..kind })? {
@@ -99,9 +99,18 @@ pub(crate) fn run(report: &mut Report, mut random: Random, store: Store) -> Resu
         ));
     }
     let mut extra = 0;
-    for when in 1..=if report.quick { 2 } else { AT_START_MAX } {
+    for when in 1..=if report.quick { 2 } else { STARTUP_SYNCS } {
         let mut node = Node::new(report, store.small(1024), &format!("start-{when}"))?;
-        extra += u64::from(node.fail(report, Injection { when, ..AT_START })?.is_some());
+        extra += u64::from(
+            node.fail(
+                report,
+                Injection {
+                    when,
+                    ..STARTUP_FAULT
+                },
+            )?
+            .is_some(),
+        );
     }
     report.say(&format!("fsync: {extra} calls failed"));
     // A stall takes long, and the code that waits for it is the same for both stores.
@@ -124,7 +133,7 @@ pub(crate) fn run(report: &mut Report, mut random: Random, store: Store) -> Resu
     Ok(())
 }
 
-/// A node's folder, and what was acknowledged there.
+/// A node's folder, and the commands that were acknowledged in it.
 struct Node {
     store: Store,
     dir: PathBuf,
@@ -145,129 +154,109 @@ impl Node {
         })
     }
 
-    fn start(&self, injection: Injection) -> Result<Traced> {
-        Traced::start(self.store, &self.dir, self.port, self.next, injection)
+    fn start(&self, injection: Injection) -> Result<TracedNode> {
+        TracedNode::start(self.store, &self.dir, self.port, self.next, injection)
+    }
+
+    /// Records a fault of `kind` unless `is_ok`, and keeps the folder for debugging. Returns `is_ok`.
+    fn require(&self, report: &mut Report, is_ok: bool, kind: &'static str, what: &str) -> bool {
+        if !is_ok {
+            report.fault_of(kind, what, Some(&self.dir));
+        }
+        is_ok
     }
 
     /// Fails every write to a spare segment, while the node fills several segments.
     fn fail_spares(&mut self, report: &mut Report) -> Result<()> {
         let mut traced = self.start(injection("write,pwrite64", "error=ENOSPC", Files::Spares))?;
-        let is_done = |traced: &mut Traced| traced.acks().len() >= 300;
-        traced.wait(PATIENCE, is_done);
+        let is_done = |traced: &mut TracedNode| traced.acks().len() >= 300;
+        traced.wait(TIMEOUT, is_done);
         let has_continued = is_done(&mut traced);
         let ended = traced.end()?;
         let what = "no space for spare segments";
-        self.take(report, &ended, what)?;
-        if !has_continued || ended.tampered.is_none() {
-            let words = format!("{what}: {:?}: {}", ended.tampered, ended.words);
-            report.fault_of("other_faults", &words, Some(&self.dir));
+        self.check_acks(report, &ended, what)?;
+        if !has_continued || ended.injected.is_none() {
+            let message = format!("{what}: {:?}: {}", ended.injected, ended.stderr);
+            report.fault_of("other_faults", &message, Some(&self.dir));
         }
         Ok(())
     }
 
-    /// Fails one call. The exit code, if all went as it must.
+    /// Makes one call fail. Returns the node's exit code if all checks pass.
     fn fail(&mut self, report: &mut Report, injection: Injection) -> Result<Option<i32>> {
         let mut traced = self.start(injection)?;
-        traced.wait(PATIENCE, |_| false);
+        traced.wait(TIMEOUT, |_| false);
         let ended = traced.end()?;
         let what = format!("{} {} {}", injection.call, injection.how, injection.when);
         let code = ended.status.and_then(|status| status.code());
-        let mut right = self.take(report, &ended, &what)?;
-        let Some(tampered) = &ended.tampered else {
-            let words = format!("{what}: never happened: {}", ended.words);
-            report.fault_of("other_faults", &words, Some(&self.dir));
+        let mut right = self.check_acks(report, &ended, &what)?;
+        let Some(injected) = &ended.injected else {
+            let message = format!("{what}: never happened: {}", ended.stderr);
+            report.fault_of("other_faults", &message, Some(&self.dir));
             return Ok(None);
         };
-        let what = format!("{what}: {}", tampered.line);
-        let late = ended.at_micros.saturating_sub(tampered.at_micros);
-        if ended.status.is_none() || late > END_WITHIN_MICROS {
-            report.fault_of(
-                "ended_late",
-                &format!("{what}: after {late} µs"),
-                Some(&self.dir),
-            );
-            right = false;
-        }
-        // One command is under way at a time. So at most one can have been durable before the call, and be acknowledged after it,
-        // and none if the call was part of the command's own write. Beside the first command of a life the node records what it
-        // is a member of.
-        let is_first = !ended.acks.iter().any(|(_, at)| *at < tampered.at_micros);
-        let under_way = usize::from(!tampered.is_in_a_write() || is_first);
-        let after = ended.acks.iter().filter(|(_, at)| *at > tampered.at_micros);
-        let after: Vec<_> = after.skip(under_way).collect();
-        if !after.is_empty() {
-            let first = &after[..after.len().min(3)];
-            let words = format!(
-                "{what}: {} acknowledged, the first ones {first:?}",
-                after.len()
-            );
-            report.fault_of("acks_after_failure", &words, Some(&self.dir));
-            right = false;
-        }
-        // The first sync of all is that of the folder above.
+        let what = format!("{what}: {}", injected.line);
+        let late = ended.at_micros.saturating_sub(injected.at_micros);
+        let is_prompt = ended.status.is_some() && late <= MAX_EXIT_MICROS;
+        let message = format!("{what}: after {late} µs");
+        right &= self.require(report, is_prompt, "ended_late", &message);
+        // Only one command is in flight. It may be acknowledged after the failed call if it was durable before, which
+        // is impossible if the call belongs to its own write. The first command of a run is an exception, because the
+        // node writes its cluster metadata at the same time.
+        let is_first = !ended.acks.iter().any(|(_, at)| *at < injected.at_micros);
+        let in_flight = usize::from(!injected.is_in_a_write() || is_first);
+        let after = ended.acks.iter().filter(|(_, at)| *at > injected.at_micros);
+        let after: Vec<_> = after.skip(in_flight).collect();
+        let (count, first) = (after.len(), &after[..after.len().min(3)]);
+        let message = format!("{what}: {count} acknowledged, the first ones {first:?}");
+        right &= self.require(report, count == 0, "acks_after_failure", &message);
+        // The very first sync is that of the parent folder, so the error may name the parent.
         let above = self.dir.parent().unwrap_or(&self.dir);
-        let by_name = ended.words.contains(&*above.to_string_lossy())
+        let by_name = ended.stderr.contains(&*above.to_string_lossy())
             && ["Input/output error", "No space left"]
                 .iter()
-                .any(|why| ended.words.contains(why))
-            && !ended.words.contains("panicked");
-        // RocksDB's own threads may still be at work when the program exits, and find its globals destroyed.
-        let aborted = ended.words.contains("pthread lock: Invalid argument");
+                .any(|why| ended.stderr.contains(why))
+            && !ended.stderr.contains("panicked");
+        // RocksDB's background threads may still run when the program exits, and abort because its globals are gone.
+        let aborted = ended.stderr.contains("pthread lock: Invalid argument");
         if aborted {
-            // It is rare, so that the short form only says it.
-            report.say(&format!("ABORTED on exit, {what}: {:?}", ended.words));
+            // This is rare, so the short form prints it without failing.
+            report.say(&format!("ABORTED on exit, {what}: {:?}", ended.stderr));
             report.count("aborted_exits", u64::from(!report.quick));
         }
-        if !(aborted || matches!(code, Some(FAILED | NOT_STARTED))) || !by_name {
-            let words = format!("{what}: {:?}: {:?}", ended.status, ended.words);
-            report.fault_of("nameless_refusals", &words, Some(&self.dir));
-            right = false;
-        }
+        let is_reported = by_name && (aborted || matches!(code, Some(FAILED | NOT_STARTED)));
+        let message = format!("{what}: {:?}: {:?}", ended.status, ended.stderr);
+        right &= self.require(report, is_reported, "nameless_refusals", &message);
         Ok(code.or(aborted.then_some(FAILED)).filter(|_| right))
     }
 
-    /// Stalls one call. Whether all went as it must.
+    /// Stalls one call. Returns whether all checks pass.
     fn stall(&mut self, report: &mut Report, injection: Injection) -> Result<bool> {
         let mut traced = self.start(injection)?;
-        let over = 10_000_000;
-        let has_gone_on = |traced: &mut Traced| {
-            let tampered = traced.tampered().ok().flatten();
+        let length = 10_000_000;
+        let has_resumed = |traced: &mut TracedNode| {
+            let injected = traced.injected().ok().flatten();
             let last = traced.acks().last().map_or(0, |(_, at)| *at);
-            tampered.is_some_and(|tampered| last > tampered.at_micros + over)
+            injected.is_some_and(|injected| last > injected.at_micros + length)
         };
-        traced.wait(Duration::from_secs(40), has_gone_on);
-        let goes_on = has_gone_on(&mut traced);
+        traced.wait(Duration::from_secs(40), has_resumed);
+        let resumed = has_resumed(&mut traced);
         let ended = traced.end()?;
         let what = format!("a stall at fdatasync {}", injection.when);
-        let mut right = self.take(report, &ended, &what)?;
-        let from = ended
-            .tampered
-            .as_ref()
-            .map_or(0, |tampered| tampered.at_micros);
-        let is_other = |tampered: &Tampered| !tampered.is_in_a_write();
-        let under_way = usize::from(ended.tampered.as_ref().is_some_and(is_other));
-        // The clocks of the two agree, and a margin at the end is for the call itself.
+        let mut right = self.check_acks(report, &ended, &what)?;
+        let injected = ended.injected.as_ref();
+        let from = injected.map_or(0, |injected| injected.at_micros);
+        let in_flight = usize::from(injected.is_some_and(|call| !call.is_in_a_write()));
+        // strace and the node use the same clock. The margin at the end allows for the duration of the call itself.
         let during = ended
             .acks
             .iter()
-            .filter(|(_, at)| (from..from + over - 100_000).contains(at));
-        let during = during.count().saturating_sub(under_way);
-        if during > 0 {
-            report.fault_of(
-                "acks_after_failure",
-                &format!("{what}: {during} acks during it"),
-                Some(&self.dir),
-            );
-            right = false;
-        }
-        if !goes_on {
-            let words = format!(
-                "{what}: did not resume: {:?} {}",
-                ended.tampered, ended.words
-            );
-            report.fault_of("other_faults", &words, Some(&self.dir));
-            right = false;
-        }
+            .filter(|(_, at)| (from..from + length - 100_000).contains(at));
+        let during = during.count().saturating_sub(in_flight);
+        let message = format!("{what}: {during} acks during it");
+        right &= self.require(report, during == 0, "acks_after_failure", &message);
+        let message = format!("{what}: did not resume: {injected:?} {}", ended.stderr);
+        right &= self.require(report, resumed, "other_faults", &message);
         report.say(&format!(
             "{what}: {} acknowledged, none during the stall",
             ended.acks.len()
@@ -275,38 +264,25 @@ impl Node {
         Ok(right)
     }
 
-    /// Takes note of what was acknowledged, and looks whether the folder holds it.
-    fn take(&mut self, report: &mut Report, ended: &Ended, what: &str) -> Result<bool> {
+    /// Records the acknowledgements of a run, and checks that the folder contains all acknowledged commands.
+    fn check_acks(&mut self, report: &mut Report, ended: &Ended, what: &str) -> Result<bool> {
         self.acked
             .extend(ended.acks.iter().map(|(command, _)| *command));
-        // Those that were under way were never answered; no number is used twice.
+        // Skip the numbers of commands that were in flight, so that no number is used twice.
         self.next = self.acked.last().map_or(self.next, |last| last.n + 1) + 1000;
-        let dir: &Path = &self.dir;
-        let found: Result<Vec<Command>, String> =
-            match ask(self.store.command(&[], "commands", dir)?)? {
-                Ok(answer) => answer,
-                Err(died) => {
-                    report.fault_of("died", &format!("{what}: {died}"), Some(dir));
-                    return Ok(false);
+        let (kind, why) = match run_json(self.store.command(&[], "commands", &self.dir)?)? {
+            Err(died) => ("died", died),
+            Ok(Err(why)) => ("wrong_refusals", why),
+            Ok(Ok::<BTreeSet<Command>, String>(found)) => {
+                let is_lost = |command: &&Command| !found.contains(command);
+                let lost: Vec<_> = self.acked.iter().filter(is_lost).collect();
+                if lost.is_empty() {
+                    return Ok(true);
                 }
-            };
-        let found: BTreeSet<_> = match found {
-            Ok(found) => found
-                .iter()
-                .map(|command| (command.n, command.index, command.term))
-                .collect(),
-            Err(why) => {
-                report.fault_of("wrong_refusals", &format!("{what}: {why}"), Some(dir));
-                return Ok(false);
+                ("lost_acks", format!("{lost:?}"))
             }
         };
-        let is_lost =
-            |command: &&Command| !found.contains(&(command.n, command.index, command.term));
-        let lost: Vec<_> = self.acked.iter().filter(is_lost).collect();
-        if !lost.is_empty() {
-            report.fault_of("lost_acks", &format!("{what}: {lost:?}"), Some(dir));
-            return Ok(false);
-        }
-        Ok(true)
+        report.fault_of(kind, &format!("{what}: {why}"), Some(&self.dir));
+        Ok(false)
     }
 }

@@ -11,7 +11,7 @@ use crate::random::Random;
 
 const PAGE: usize = 4096;
 
-/// How the last record of a log is torn.
+/// The ways in which the last record of a log can be torn.
 pub const TEARS: [&str; 6] = [
     "cut",
     "zeros to its end",
@@ -21,7 +21,7 @@ pub const TEARS: [&str; 6] = [
     "leftovers of an older record to its end",
 ];
 
-/// Tears what lies in `range`, behind which nothing counts, in the given way. Says where; none if that changes no byte.
+/// Tears the last record, which lies in `range`, as `TEARS[kind]`. Returns a description, or `None` if no byte changed.
 pub fn tear(
     file: &Path,
     range: &Range<usize>,
@@ -36,7 +36,7 @@ pub fn tear(
         1 => bytes[at..range.end].fill(0),
         2 => bytes[at..].fill(0),
         3 => {
-            // The part of one page that this record has.
+            // Zero only the part of the page that belongs to the record.
             let page = at / PAGE * PAGE;
             let end = (page + PAGE).min(range.end);
             bytes[page.max(range.start)..end].fill(0);
@@ -64,7 +64,7 @@ pub fn tear(
     )))
 }
 
-/// Damages any file in one of six ways. Says how; none if that changes no byte.
+/// Damages or removes a file at random. Returns a description, or `None` if no byte changed.
 pub fn damage(file: &Path, random: &mut Random) -> Result<Option<String>> {
     let before = fs::read(file).with_context(|| format!("read {}", file.display()))?;
     if before.is_empty() || random.below(10) == 0 {
@@ -76,7 +76,7 @@ pub fn damage(file: &Path, random: &mut Random) -> Result<Option<String>> {
     // Most of a segment can be zeros that were written ahead.
     let used = bytes.iter().rposition(|byte| *byte != 0);
     let used = used.map_or(length, |last| length.min(last + 100));
-    let at = spot(used, random);
+    let at = random_offset(used, random);
     let size_max = [8, 512, 8192][random.below(3) as usize];
     let size = (1 + random.below(size_max) as usize).min(length - at);
     let how = match random.below(5) {
@@ -94,7 +94,7 @@ pub fn damage(file: &Path, random: &mut Random) -> Result<Option<String>> {
             format!("cut to {at} bytes")
         }
         _ => {
-            let other = spot(used, random);
+            let other = random_offset(used, random);
             let size = size.min(length - other).min(at.abs_diff(other));
             for offset in 0..size {
                 bytes.swap(at + offset, other + offset);
@@ -109,8 +109,8 @@ pub fn damage(file: &Path, random: &mut Random) -> Result<Option<String>> {
     Ok(Some(format!("{how} (of {length})")))
 }
 
-/// A place in a file: its two ends are hit more often than their share.
-fn spot(length: usize, random: &mut Random) -> usize {
+/// Chooses an offset in a file, with a bias towards its first and last 600 bytes.
+fn random_offset(length: usize, random: &mut Random) -> usize {
     let near = length.min(600) as u64;
     match random.below(4) {
         0 => random.below(near) as usize,
@@ -119,13 +119,13 @@ fn spot(length: usize, random: &mut Random) -> usize {
     }
 }
 
-/// A file of its own: what else has the old one's bytes keeps them.
+/// Replaces the file with a new inode, so that other hard links keep the old contents.
 fn rewrite(file: &Path, bytes: &[u8]) -> Result<()> {
     fs::remove_file(file).with_context(|| format!("remove {}", file.display()))?;
     fs::write(file, bytes).with_context(|| format!("write {}", file.display()))
 }
 
-/// Copies a stopped node's folder. Table files, which are never written again, are shared with the original.
+/// Copies a stopped node's folder. Table files are immutable, so they are hard-linked.
 pub fn copy(from: &Path, to: &Path) -> Result<()> {
     fs::create_dir_all(to).with_context(|| format!("create {}", to.display()))?;
     for file in fs::read_dir(from).with_context(|| format!("list {}", from.display()))? {
@@ -143,7 +143,7 @@ pub fn copy(from: &Path, to: &Path) -> Result<()> {
     Ok(())
 }
 
-/// All files below a folder, in order.
+/// Lists the files below a folder recursively, sorted by path.
 pub fn files(dir: &Path) -> Result<Vec<PathBuf>> {
     let mut found = Vec::new();
     for file in fs::read_dir(dir).with_context(|| format!("list {}", dir.display()))? {
@@ -171,7 +171,7 @@ pub fn fingerprint(dir: &Path) -> Result<BTreeMap<PathBuf, (usize, u32)>> {
     Ok(found)
 }
 
-/// Makes a file that takes up `bytes` of its disk.
+/// Creates a file that occupies `bytes` of disk space.
 pub fn ballast(file: &Path, bytes: usize) -> Result<()> {
     fs::write(file, vec![1; bytes]).with_context(|| format!("write {}", file.display()))?;
     File::open(file)?.sync_all().context("sync the ballast")

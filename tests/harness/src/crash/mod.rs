@@ -4,12 +4,12 @@
 //! [`damage`], [`fail`], [`reads`], [`full`], [`live`]. The supporting modules, in reading order:
 //!
 //! - [`store`] the store under test, and how the two stores differ;
-//! - [`held`] the expected contents of a store, and how a writer changes them;
+//! - [`model`] the expected contents of a store, and how a writer changes them;
 //! - [`writer`] a process that writes as a node does, and reports before and after each step;
 //! - [`watch`] the harness's view of the writer: what is acknowledged and what is in progress;
 //! - [`check`] a process that opens a folder and reads all of it;
 //! - [`verdict`] compares the actual contents with the expected ones;
-//! - [`disk`] a disk that loses unsynced data, [`forgetful`] that disk as a file system; [`mounts`] keeps mounts from
+//! - [`disk`] a disk that loses unsynced data, [`fuse`] that disk as a file system; [`mounts`] keeps mounts from
 //!   outliving the program;
 //! - [`wal`] and [`frames`] locate the last record of a log file; [`harm`] damages files;
 //! - [`node`] a complete node that proposes its own commands; [`strace`] makes its system calls fail.
@@ -19,13 +19,13 @@ pub mod check;
 mod damage;
 pub mod disk;
 mod fail;
-pub mod forgetful;
 mod frames;
 mod full;
+pub mod fuse;
 pub mod harm;
-pub mod held;
 mod kill;
 mod live;
+pub mod model;
 pub mod mounts;
 pub mod node;
 mod opening;
@@ -47,17 +47,17 @@ use clap::{Subcommand, ValueEnum};
 use raft_storage::StoreKind;
 
 use crate::report::{self, Form, Report};
-use check::Found;
+use check::OpenResult;
 use store::Store;
-use verdict::{Fault, Verdict, judge};
-use watch::Known;
-use writer::Writing;
+use verdict::{Fault, Verdict, evaluate};
+use watch::Expected;
+use writer::WriterOptions;
 
-/// How long a writer may take to end by itself.
-const PATIENCE: Duration = Duration::from_secs(60);
+/// The time limit for a writer or tool to finish or make progress.
+const TIMEOUT: Duration = Duration::from_secs(60);
 
-/// What must never happen, in any part.
-const KINDS: [&str; 9] = [
+/// The kinds of faults that all parts count. Each count must be zero.
+const FAULT_KINDS: [&str; 9] = [
     "lost_acks",
     "lost_votes",
     "silent_losses",
@@ -99,7 +99,7 @@ pub(crate) enum Part {
 pub(crate) enum Process {
     /// Runs the writer that the tests crash.
     #[command(hide = true)]
-    Write(Writing),
+    Write(WriterOptions),
     /// Prints the contents of a data folder.
     #[command(hide = true)]
     Check {
@@ -134,7 +134,7 @@ pub(crate) enum Process {
 
 pub(crate) fn process(process: Process) -> Result<bool> {
     let answer = match process {
-        Process::Write(writing) => std::process::exit(writer::write(&writing)?),
+        Process::Write(options) => std::process::exit(writer::write(&options)?),
         Process::Node {
             dir,
             store,
@@ -166,7 +166,7 @@ pub(crate) fn run(
     for store in stores.iter().copied().map(Store::new) {
         passed &= report::run(&format!("crash_{}", store.kind), form, |report| {
             report.rounds = rounds;
-            for kind in KINDS {
+            for kind in FAULT_KINDS {
                 report.count(kind, 0);
             }
             let _sweeper = mounts::sweeper(&report.dir())?;
@@ -187,21 +187,27 @@ pub(crate) fn run(
     Ok(passed)
 }
 
-/// Counts a fault unless a healthy folder was opened with everything in it. Returns whether it was.
-fn reopens(report: &mut Report, found: Found, known: &mut Known, dir: &Path, what: &str) -> bool {
-    let verdict = match judge(found, known, dir) {
-        Verdict::Whole { starts, held } => {
-            known.opened(starts, held);
+/// Returns whether a healthy folder opened with all its data. Records a fault otherwise.
+fn reopens(
+    report: &mut Report,
+    found: OpenResult,
+    expected: &mut Expected,
+    dir: &Path,
+    what: &str,
+) -> bool {
+    let verdict = match evaluate(found, expected, dir) {
+        Verdict::Intact { starts, state } => {
+            expected.opened(starts, state);
             return true;
         }
         Verdict::Refused(why) => Verdict::Faulty(Fault::WronglyRefused, why),
         faulty @ Verdict::Faulty(..) => faulty,
     };
-    accept(report, &verdict, what, dir)
+    record_verdict(report, &verdict, what, dir)
 }
 
-/// Counts a faulty verdict; `what` says how it came to it. True if there was nothing to count.
-fn accept(report: &mut Report, verdict: &Verdict, what: &str, evidence: &Path) -> bool {
+/// Records the verdict as a fault if it is one; `what` describes the test case. Returns true if there is no fault.
+fn record_verdict(report: &mut Report, verdict: &Verdict, what: &str, evidence: &Path) -> bool {
     let Verdict::Faulty(fault, why) = verdict else {
         return true;
     };
@@ -217,9 +223,9 @@ fn accept(report: &mut Report, verdict: &Verdict, what: &str, evidence: &Path) -
     false
 }
 
-/// Counts a writer that found something else than was acknowledged, and takes its word for what is there.
-fn consistent(report: &mut Report, known: &mut Known, what: &str) -> bool {
-    let Some(contradiction) = known.contradiction.take() else {
+/// Records a fault and returns false if a writer opened its folder and found unexpected contents.
+fn check_consistent(report: &mut Report, expected: &mut Expected, what: &str) -> bool {
+    let Some(contradiction) = expected.contradiction.take() else {
         return true;
     };
     report.fault_of("silent_losses", &format!("{what}: {contradiction}"), None);

@@ -13,7 +13,7 @@ use rustix::mount::{MountFlags, UnmountFlags, mount, mount_remount, unmount};
 
 use crate::programs;
 
-/// What a part that mounts needs and this machine lacks, in words; none if nothing is missing.
+/// Describes the permission that this process lacks for mounting, or returns `None` if it can mount.
 #[must_use]
 pub fn missing(with_fuse: bool) -> Option<String> {
     if !rustix::process::geteuid().is_root() {
@@ -27,15 +27,9 @@ pub fn missing(with_fuse: bool) -> Option<String> {
 
 /// Mounts a tmpfs of `bytes` in the folder `point`.
 pub fn tmpfs(point: &Path, bytes: u64) -> Result<Tmpfs> {
-    let data = size(bytes)?;
-    mount(
-        "crash",
-        point,
-        "tmpfs",
-        MountFlags::empty(),
-        data.as_c_str(),
-    )
-    .with_context(|| format!("mount a tmpfs on {}", point.display()))?;
+    let (flags, options) = (MountFlags::empty(), size(bytes)?);
+    mount("crash", point, "tmpfs", flags, options.as_c_str())
+        .with_context(|| format!("mount a tmpfs on {}", point.display()))?;
     Ok(Tmpfs(point.to_owned()))
 }
 
@@ -43,18 +37,18 @@ fn size(bytes: u64) -> Result<std::ffi::CString> {
     Ok(std::ffi::CString::new(format!("size={bytes}"))?)
 }
 
-/// A mounted tmpfs. Dropped, it is unmounted.
+/// A mounted tmpfs. It is unmounted on drop.
 #[derive(Debug)]
 pub struct Tmpfs(PathBuf);
 
 impl Tmpfs {
-    /// Resizes it so that exactly `bytes` are free.
+    /// Resizes the file system so that exactly `bytes` are free.
     pub fn leave_free(&self, bytes: u64) -> Result<()> {
         let disk = rustix::fs::statvfs(&self.0)?;
         self.resize((disk.f_blocks - disk.f_bfree) * disk.f_frsize + bytes)
     }
 
-    /// Gives it another size.
+    /// Sets the total size of the file system.
     pub fn resize(&self, bytes: u64) -> Result<()> {
         mount_remount(&self.0, MountFlags::empty(), size(bytes)?.as_c_str())
             .with_context(|| format!("resize the tmpfs on {}", self.0.display()))
@@ -67,13 +61,13 @@ impl Drop for Tmpfs {
     }
 }
 
-/// Unmounts at once, whoever still uses it.
+/// Unmounts immediately, even if the file system is in use.
 pub fn detach(point: &Path) {
-    // Not mounted, or not ours to unmount: both are as it was.
+    // An error means that nothing is mounted here, or that this process may not unmount it.
     let _ = unmount(point, UnmountFlags::DETACH);
 }
 
-/// Unmounts all that is mounted below `folder`.
+/// Unmounts everything below `folder`.
 pub fn sweep(folder: &Path) {
     let Ok(mounts) = fs::read_to_string("/proc/self/mountinfo") else {
         return;
@@ -83,20 +77,20 @@ pub fn sweep(folder: &Path) {
         .map(PathBuf::from)
         .filter(|point| point.starts_with(folder))
         .collect();
-    // The innermost first.
+    // Unmount nested mounts first.
     points.sort();
     for point in points.iter().rev() {
         detach(point);
     }
 }
 
-/// What the hidden subcommand does: waits for the end of who started it, and sweeps behind.
+/// The body of the sweeper process: waits until its parent exits and closes the pipe, then calls [`sweep`].
 pub fn wait_and_sweep(folder: &Path) {
     let _ = std::io::stdin().read_to_end(&mut Vec::new());
     sweep(folder);
 }
 
-/// Unmounts what an earlier run left below `folder`, and what this one leaves, when it has ended.
+/// Unmounts the leftovers of earlier runs below `folder`, and starts a process that does so again when this one exits.
 pub fn sweeper(folder: &Path) -> Result<Watcher> {
     let folder = fs::canonicalize(folder).with_context(|| format!("find {}", folder.display()))?;
     sweep(&folder);

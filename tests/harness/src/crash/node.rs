@@ -22,14 +22,14 @@ pub const NOT_STARTED: i32 = 2;
 /// Exit code: the node failed.
 pub const FAILED: i32 = 3;
 
-/// Microseconds of the day's clock, which strace shows too.
+/// The wall-clock time in microseconds, which is comparable with strace's timestamps.
 #[must_use]
 pub fn now_micros() -> u64 {
     let now = SystemTime::now().duration_since(UNIX_EPOCH);
     now.map_or(0, |now| now.as_micros() as u64)
 }
 
-/// Command number `n`: its number, and bytes that follow from it.
+/// Generates command `n`: the number, followed by bytes that are derived from it.
 fn command(n: u64) -> Vec<u8> {
     let mut random = Random::new(n);
     let length = random.below(2000) as usize;
@@ -40,7 +40,7 @@ fn command(n: u64) -> Vec<u8> {
 
 /// Runs the node until it fails, or until its standard input ends. Returns its exit code.
 pub fn run(store: Store, dir: &Path, port: u16, first: u64) -> i32 {
-    // Under strace a node would outlive whoever started both.
+    // Without this, a node under strace would outlive the harness.
     std::thread::spawn(|| {
         let _ = std::io::stdin().read_to_end(&mut Vec::new());
         std::process::exit(0);
@@ -51,7 +51,7 @@ pub fn run(store: Store, dir: &Path, port: u16, first: u64) -> i32 {
             .peers([(NodeId(1), format!("127.0.0.1:{port}"))])
             .heartbeat_interval(Duration::from_millis(20))
             .election_timeout(Duration::from_millis(100), Duration::from_millis(200))
-            // The leader's own entries would be written beside the commands.
+            // Otherwise the leader would write entries of its own concurrently with the commands.
             .automatic_upgrade(false);
         let dir = dir.to_owned();
         let config = match store.segment_bytes {
@@ -61,7 +61,7 @@ pub fn run(store: Store, dir: &Path, port: u16, first: u64) -> i32 {
         let raft = match RaftActor::spawn(config) {
             Ok(raft) => raft,
             Err(error) => {
-                eprintln!("node: {error}{}", causes(&error));
+                eprintln!("node: {:#}", anyhow::Error::new(error));
                 return NOT_STARTED;
             }
         };
@@ -69,7 +69,7 @@ pub fn run(store: Store, dir: &Path, port: u16, first: u64) -> i32 {
         match raft.send(WaitForEnd).await {
             Ok(Ok(())) => 0,
             Ok(Err(failure)) => {
-                eprintln!("node: {failure}{}", causes(&failure));
+                eprintln!("node: {:#}", anyhow::Error::new(failure));
                 FAILED
             }
             Err(error) => {
@@ -78,26 +78,9 @@ pub fn run(store: Store, dir: &Path, port: u16, first: u64) -> i32 {
             }
         }
     });
-    // Not dropped: that would wait for whatever still blocks.
+    // Dropping the system would wait for threads that are blocked in a stalled call.
     std::mem::forget(system);
     code
-}
-
-/// What lies behind an error, as far as its own sentence does not say so.
-fn causes(error: &dyn std::error::Error) -> String {
-    let mut text = error.to_string();
-    let mut more = String::new();
-    let mut at = error.source();
-    while let Some(cause) = at {
-        let words = cause.to_string();
-        if !text.contains(&words) {
-            more.push_str(": ");
-            more.push_str(&words);
-            text.push_str(&words);
-        }
-        at = cause.source();
-    }
-    more
 }
 
 async fn propose(raft: actix::Addr<RaftActor>, first: u64) {
@@ -110,43 +93,35 @@ async fn propose(raft: actix::Addr<RaftActor>, first: u64) {
                 now_micros()
             ),
             Ok(Err(error)) if error.is_certainly_not_applied() => {
-                actix_pause().await;
+                actix::clock::sleep(Duration::from_millis(5)).await;
                 continue;
             }
             Ok(Err(_)) => format!("unknown {n}\n"),
-            // The node is gone, and whoever waits for its end says why.
+            // The node has stopped. `run` prints the reason.
             Err(_) => return,
         };
-        let mut out = std::io::stdout().lock();
-        if out
-            .write_all(line.as_bytes())
-            .and_then(|()| out.flush())
-            .is_err()
-        {
+        // Standard output is line-buffered, so this writes the line immediately.
+        if std::io::stdout().write_all(line.as_bytes()).is_err() {
             return;
         }
     }
 }
 
-async fn actix_pause() {
-    actix::clock::sleep(Duration::from_millis(5)).await;
-}
-
 /// One committed command.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Command {
-    /// Its number.
+    /// The sequence number, from which the command's bytes are generated.
     pub n: u64,
-    /// Its place.
+    /// The index of the log entry.
     pub index: u64,
-    /// Its term.
+    /// The term of the log entry.
     pub term: u64,
 }
 
 impl Command {
-    /// Reads `N INDEX TERM MICROS`; the last is the time.
-    pub fn parse(words: &str) -> Result<(Self, u64)> {
-        let mut numbers = words.split(' ').map(str::parse::<u64>);
+    /// Parses `N INDEX TERM MICROS` into the command and the time of its acknowledgement.
+    pub fn parse(text: &str) -> Result<(Self, u64)> {
+        let mut numbers = text.split(' ').map(str::parse::<u64>);
         let mut next = || numbers.next().context("a number")?.context("a number");
         let command = Self {
             n: next()?,
@@ -157,8 +132,7 @@ impl Command {
     }
 }
 
-/// All commands in a stopped node's folder, each with its bytes as they were proposed; or why it is refused. For a
-/// process of its own, which prints it.
+/// Reads all commands in a stopped node's folder, and verifies their bytes. Fails if the folder is refused.
 pub fn commands(store: Store, dir: &Path) -> Result<Vec<Command>, String> {
     let opened = store
         .open(dir, Some(NodeId(1)))
@@ -176,7 +150,7 @@ pub fn commands(store: Store, dir: &Path) -> Result<Vec<Command>, String> {
             let Some((_, LogEntryData::Command { command: data, .. })) =
                 LogEntryData::decode(&entry.data)
             else {
-                continue; // A session of the node's own.
+                continue; // An entry that manages the node's own session.
             };
             let n = data.first_chunk().map(|n| u64::from_be_bytes(*n));
             let n = n.filter(|n| command(*n) == data[..]);

@@ -3,89 +3,70 @@
 
 use std::fs;
 use std::path::Path;
-use std::thread;
-use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, ensure};
+use processes::wait_for;
 
-use super::check::{Found, look};
+use super::check::{OpenResult, inspect};
 use super::store::Store;
-use super::watch::{Known, Writer};
-use super::{PATIENCE, reopens};
+use super::watch::{Expected, Writer};
+use super::{TIMEOUT, reopens};
 use crate::random::Random;
 use crate::report::Report;
 
 /// The mark's format: two slots, each a magic and a sealed value (version, checksum, body).
 const SLOT_LEN: usize = 512;
-const SLOT_AT: [usize; 2] = [0, 4096];
+const SLOT_OFFSETS: [usize; 2] = [0, 4096];
 const MAGIC: &[u8] = b"raftmark";
 
 pub(crate) fn run(report: &mut Report, mut random: Random, store: Store) -> Result<()> {
     let mut right = 0;
     let dir = report.dir().join("node");
-    Writer::complete(store, &dir, Known::default(), &mut random, &["--steps=25"])?;
-
-    let found = look(store, &dir, 7)?;
-    right += refused(
-        report,
-        found,
+    Writer::complete(
+        store,
         &dir,
-        "another node's folder",
-        &["node 1", "node 7"],
-    );
+        Expected::default(),
+        &mut random,
+        &["--steps=25"],
+    )?;
+
+    let found = inspect(store, &dir, 7)?;
+    let what = "another node's folder";
+    right += expect_refusal(report, found, &dir, what, &["node 1", "node 7"]);
 
     let empty = report.dir().join("empty");
     fs::create_dir(&empty)?;
-    let found = look(store, &empty, 1)?;
+    let found = inspect(store, &empty, 1)?;
     let is_fresh =
-        matches!(&found, Found::Opened { starts: 1, held } if *held == Default::default());
-    right += said(
-        report,
-        is_fresh,
-        &format!("an empty folder starts anew: {found:?}"),
-    );
+        matches!(&found, OpenResult::Opened { starts: 1, state } if *state == Default::default());
+    let what = format!("an empty folder starts anew: {found:?}");
+    right += require(report, is_fresh, &what);
 
     let strange = report.dir().join("strange");
     fs::create_dir(&strange)?;
     fs::write(strange.join("thesis.tex"), "x")?;
-    let found = look(store, &strange, 1)?;
-    right += refused(
-        report,
-        found,
-        &strange,
-        "a folder of other files",
-        &["thesis.tex"],
-    );
+    let found = inspect(store, &strange, 1)?;
+    let what = "a folder of other files";
+    right += expect_refusal(report, found, &strange, what, &["thesis.tex"]);
 
     let newer = report.dir().join("newer");
     super::harm::copy(&dir, &newer)?;
     make_newer(&newer.join("mark"))?;
-    let found = look(store, &newer, 1)?;
-    right += refused(
-        report,
-        found,
-        &newer,
-        "a newer format",
-        &["version", "newer program"],
-    );
+    let found = inspect(store, &newer, 1)?;
+    let what = "a newer format";
+    right += expect_refusal(report, found, &newer, what, &["version", "newer program"]);
 
     let used = report.dir().join("used");
-    let mut writer = Writer::start(store, &used, Known::default(), random.number(), &[])?;
-    let started = Instant::now();
-    while writer.known().acks == 0 && started.elapsed() < PATIENCE {
-        thread::sleep(Duration::from_millis(5));
-    }
-    let found = look(store, &used, 1)?;
-    let acks = writer.known().acks;
-    right += refused(report, found, &used, "a folder in use", &["in use"]);
-    let looked = Instant::now();
-    while writer.known().acks <= acks && looked.elapsed() < PATIENCE {
-        thread::sleep(Duration::from_millis(5));
-    }
-    let goes_on = writer.known().acks > acks && !writer.has_ended();
-    right += said(report, goes_on, "the first process keeps running");
+    let mut writer = Writer::start(store, &used, Expected::default(), random.number(), &[])?;
+    wait_for(TIMEOUT, || (writer.expected().acks > 0).then_some(()));
+    let found = inspect(store, &used, 1)?;
+    let acks = writer.expected().acks;
+    right += expect_refusal(report, found, &used, "a folder in use", &["in use"]);
+    wait_for(TIMEOUT, || (writer.expected().acks > acks).then_some(()));
+    let continues = writer.expected().acks > acks && !writer.has_ended();
+    right += require(report, continues, "the first process keeps running");
     writer.kill();
-    writer.end(PATIENCE)?;
+    writer.end(TIMEOUT)?;
 
     report.figures.exactly("openings", right, "count", 6);
     if store.has_segments() {
@@ -104,20 +85,12 @@ fn many_segments(report: &mut Report, random: &mut Random, store: Store) -> Resu
     let dir = report.dir().join("many");
     let steps = format!("--steps={}", wanted * 3 / 2);
     let arguments = [&steps, "--full", "--batch=24", "--snapshot-every=0"];
-    let mut known = Writer::complete(store, &dir, Known::default(), random, &arguments)?;
-    reopens(
-        report,
-        look(store, &dir, 1)?,
-        &mut known,
-        &dir,
-        "128 open files",
-    );
+    let mut expected = Writer::complete(store, &dir, Expected::default(), random, &arguments)?;
+    let found = inspect(store, &dir, 1)?;
+    reopens(report, found, &mut expected, &dir, "128 open files");
     let verify = store.raftctl(&["log", "verify"], &[&dir])?;
-    said(
-        report,
-        verify.status.success(),
-        &format!("128 open files: {verify:?}"),
-    );
+    let what = format!("128 open files: {verify:?}");
+    require(report, verify.status.success(), &what);
     let segments = store.logs(&dir).map_or(0, |segments| segments.len());
     report
         .figures
@@ -125,37 +98,35 @@ fn many_segments(report: &mut Report, random: &mut Random, store: Store) -> Resu
     Ok(())
 }
 
-/// 1 if the refusal names the folder and says all of `words`.
-fn refused(report: &mut Report, found: Found, dir: &Path, what: &str, words: &[&str]) -> u64 {
-    let named = dir.to_string_lossy().into_owned();
-    match found {
-        Found::Refused(why)
-            if why.contains(&named) && words.iter().all(|word| why.contains(word)) =>
-        {
-            1
-        }
-        other => {
-            report.fault_of(
-                "nameless_refusals",
-                &format!("{what}: {other:?}"),
-                Some(dir),
-            );
-            0
-        }
+/// Returns 1 if the folder was refused with a message that contains its path and all of `texts`. Otherwise records a
+/// fault and returns 0.
+fn expect_refusal(
+    report: &mut Report,
+    found: OpenResult,
+    dir: &Path,
+    what: &str,
+    texts: &[&str],
+) -> u64 {
+    let is_refused = matches!(&found, OpenResult::Refused(why)
+    if why.contains(&*dir.to_string_lossy()) && texts.iter().all(|text| why.contains(text)));
+    if !is_refused {
+        let message = format!("{what}: {found:?}");
+        report.fault_of("nameless_refusals", &message, Some(dir));
     }
+    u64::from(is_refused)
 }
 
-fn said(report: &mut Report, is_so: bool, what: &str) -> u64 {
-    if !is_so {
+fn require(report: &mut Report, is_ok: bool, what: &str) -> u64 {
+    if !is_ok {
         report.fault_of("other_faults", &format!("check failed: {what}"), None);
     }
-    u64::from(is_so)
+    u64::from(is_ok)
 }
 
-/// Writes the mark as a later version would: the number is higher, and the checksum right.
+/// Rewrites the mark with a higher format version and a valid checksum.
 fn make_newer(mark: &Path) -> Result<()> {
     let mut bytes = fs::read(mark).with_context(|| format!("read {}", mark.display()))?;
-    for at in SLOT_AT {
+    for at in SLOT_OFFSETS {
         let slot = &mut bytes[at..at + SLOT_LEN];
         let (magic, sealed) = slot.split_at_mut(MAGIC.len());
         ensure!(magic == MAGIC, "this part does not know the mark's format");

@@ -7,12 +7,12 @@ use std::fs;
 
 use anyhow::Result;
 
-use super::check::{Found, ask, look};
+use super::check::{OpenResult, inspect, run_json};
 use super::harm::{copy, files};
 use super::reopens;
 use super::store::Store;
 use super::strace::{missing, wrapper};
-use super::watch::{Known, Writer};
+use super::watch::{Expected, Writer};
 use crate::random::Random;
 use crate::report::{Report, empty};
 
@@ -25,25 +25,25 @@ pub(crate) fn run(report: &mut Report, mut random: Random, store: Store) -> Resu
     let [stopped, dir, mark, trace] =
         ["stopped", "node", "mark", "trace"].map(|name| report.dir().join(name));
     let steps = ["--steps=30", "--snapshot-every=20"];
-    let known = Writer::complete(store, &stopped, Known::default(), &mut random, &steps)?;
+    let expected = Writer::complete(store, &stopped, Expected::default(), &mut random, &steps)?;
     let aside = format!("--mark-aside={}", mark.display());
     let steps = ["--steps=20", "--snapshot-every=0", "--killed", &aside];
-    let known = Writer::complete(store, &stopped, known, &mut random, &steps)?;
-    // As after a power loss, the mark does not cover the last step, so it cannot reveal that this was dropped.
+    let expected = Writer::complete(store, &stopped, expected, &mut random, &steps)?;
+    // Restore the older mark, as after a power loss. It then cannot reveal that the last step is missing.
     fs::rename(&mark, stopped.join("mark"))?;
 
     let (mut failed, mut right) = (0, 0);
     for call in ["read", "pread64", "getdents64"] {
-        // Returns what was found, and the trace.
-        let start = |when: u64| -> Result<(Found, String)> {
+        // Opens a fresh copy of the folder while call number `when` fails. Returns the result and the trace.
+        let start = |when: u64| -> Result<(OpenResult, String)> {
             empty(&dir)?;
             copy(&stopped, &dir)?;
             let mut paths = files(&dir)?;
             paths.extend([dir.clone(), dir.join("db"), dir.join("snapshots")]);
             let strace = wrapper(&trace, call, &format!("error=EIO:when={when}"), &paths);
-            let found = ask(store.command(&strace, "check", &dir)?)?;
+            let found = run_json(store.command(&strace, "check", &dir)?)?;
             Ok((
-                found.unwrap_or_else(Found::Died),
+                found.unwrap_or_else(OpenResult::Died),
                 fs::read_to_string(&trace)?,
             ))
         };
@@ -58,11 +58,11 @@ pub(crate) fn run(report: &mut Report, mut random: Random, store: Store) -> Resu
                 continue;
             };
             let what = format!("{call} {when}: {line}");
-            let mut known = known.clone();
-            let is_reported = matches!(&found, Found::Refused(why)
+            let mut expected = expected.clone();
+            let is_reported = matches!(&found, OpenResult::Refused(why)
                 if why.contains("Input/output error") && !why.contains("damaged"));
-            let is_right = (is_reported || reopens(report, found, &mut known, &dir, &what))
-                && reopens(report, look(store, &dir, 1)?, &mut known, &dir, &what);
+            let is_right = (is_reported || reopens(report, found, &mut expected, &dir, &what))
+                && reopens(report, inspect(store, &dir, 1)?, &mut expected, &dir, &what);
             failed += 1;
             right += u64::from(is_right);
         }

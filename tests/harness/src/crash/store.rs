@@ -12,11 +12,11 @@ use raft_core::NodeId;
 use raft_storage::{OpenError, OpenedStore, StoreKind, open_folder, open_small_segments};
 
 use super::harm::files;
-use super::{PATIENCE, frames, wal};
+use super::{TIMEOUT, frames, wal};
 use crate::programs;
 use crate::random::Random;
 
-/// The files of a folder that is used only briefly have lower numbers.
+/// An upper bound for the file numbers in a folder that a test uses only briefly.
 const MAX_FILE_NUMBER: u64 = 400;
 
 /// How the processes of a test open their folder.
@@ -38,10 +38,10 @@ pub struct Store {
 pub struct LastRecord {
     /// The newest log file.
     pub file: PathBuf,
-    /// Where the record lies, with its headers and without padding.
+    /// The record's byte range in the file, including headers and excluding padding.
     pub range: Range<usize>,
-    /// Whether it overwrites a part of an older file.
-    pub is_over_another: bool,
+    /// Whether the file is reused, so that old data follows the record.
+    pub is_in_reused_file: bool,
 }
 
 impl Store {
@@ -72,7 +72,7 @@ impl Store {
 
     /// The same store, usually with small segments, so that they are often changed, reused and deleted.
     #[must_use]
-    pub fn varied(self, random: &mut Random) -> Self {
+    pub fn with_random_segments(self, random: &mut Random) -> Self {
         match random.below(4) {
             0 => Self::new(self.kind),
             size => self.small(512 << (3 * size)),
@@ -87,9 +87,9 @@ impl Store {
         }
     }
 
-    /// The harness with a subcommand that opens `dir`, run by the program in `wrapper` if that is not empty.
+    /// Builds a harness command that opens `dir`. If `wrapper` is not empty, that program runs the command.
     pub fn command(self, wrapper: &[String], subcommand: &str, dir: &Path) -> Result<Command> {
-        let mut command = self.limited(wrapper, &programs::harness()?);
+        let mut command = self.with_file_limit(wrapper, &programs::harness()?);
         command.arg(subcommand).arg(dir);
         command.arg(format!("--store={}", self.kind));
         let size = self.segment_bytes;
@@ -97,14 +97,14 @@ impl Store {
         Ok(command)
     }
 
-    /// Runs `raftctl` to its end.
+    /// Runs `raftctl` and waits for it to exit.
     pub fn raftctl(self, subcommand: &[&str], dirs: &[&Path]) -> Result<Ended> {
-        let mut command = self.limited(&[], &programs::folder()?.join("raftctl"));
+        let mut command = self.with_file_limit(&[], &programs::folder()?.join("raftctl"));
         command.args(subcommand).args(dirs);
-        run("raftctl", command, PATIENCE)
+        run("raftctl", command, TIMEOUT)
     }
 
-    fn limited(self, wrapper: &[String], program: &Path) -> Command {
+    fn with_file_limit(self, wrapper: &[String], program: &Path) -> Command {
         let mut command = command("prlimit");
         command.args(self.max_files.map(|max| format!("--nofile={max}")));
         command.arg("--").args(wrapper).arg(program);
@@ -150,13 +150,13 @@ impl Store {
         };
         let range = range.with_context(|| format!("no record in {}", file.display()))?;
         Ok(LastRecord {
-            is_over_another: bytes[range.end..].iter().any(|byte| *byte != 0),
+            is_in_reused_file: bytes[range.end..].iter().any(|byte| *byte != 0),
             file,
             range,
         })
     }
 
-    /// What a refusal says if the mark covers a record that is incomplete.
+    /// The text that the error must contain if the mark covers an incomplete record.
     #[must_use]
     pub fn torn_message(self) -> &'static str {
         match self.has_segments() {
@@ -168,7 +168,7 @@ impl Store {
     }
 }
 
-/// The paths in the database of `dir` that `name` gives to the first numbers.
+/// The paths of all numbered files that the database in `dir` can have; `name` formats a number as a file name.
 pub fn numbered(dir: &Path, name: impl Fn(u64) -> String) -> Vec<PathBuf> {
     let path = |number| dir.join("db").join(name(number));
     (0..MAX_FILE_NUMBER).map(path).collect()

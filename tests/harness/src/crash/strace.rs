@@ -16,13 +16,13 @@ use crate::crash::store::{Store, numbered};
 /// Which call fails, and how.
 #[derive(Clone, Copy, Debug)]
 pub struct Injection {
-    /// The system call.
+    /// The name of the system call.
     pub call: &'static str,
-    /// `error=EIO`, or `delay_enter=10s`.
+    /// The fault in strace's syntax, such as `error=EIO` or `delay_enter=10s`.
     pub how: &'static str,
-    /// The how-manieth call of a thread.
+    /// The number of the call that fails, counted per thread from 1.
     pub when: u64,
-    /// The files whose calls count.
+    /// Only calls on these files are counted.
     pub files: Files,
 }
 
@@ -31,14 +31,14 @@ pub struct Injection {
 pub enum Files {
     /// The log files and manifests, or the segments.
     Log,
-    /// Everything that a node cannot do without, which is all but the spare segments.
+    /// All files except the spare segments, which are optional.
     Needed,
-    /// The spare segments. All later calls fail too.
+    /// The spare segments. For these, all calls after the first failure fail too.
     Spares,
 }
 
 impl Files {
-    /// Their paths, or none for all files.
+    /// The paths to trace. An empty list means all files.
     fn paths(self, store: Store, dir: &Path) -> Vec<PathBuf> {
         match self {
             Self::Log => store.log_paths(dir),
@@ -53,7 +53,7 @@ impl Files {
     }
 }
 
-/// The start of a command that tampers with `call` on `paths`, or on all files if there are none.
+/// The strace command line that injects a fault into `call` on `paths`, or on all files if `paths` is empty.
 #[must_use]
 pub fn wrapper(trace: &Path, call: &str, how: &str, paths: &[PathBuf]) -> Vec<String> {
     let line = format!("strace -f --seccomp-bpf -qq -ttt -y --trace={call} --inject={call}:{how}");
@@ -68,7 +68,7 @@ pub fn wrapper(trace: &Path, call: &str, how: &str, paths: &[PathBuf]) -> Vec<St
         .collect()
 }
 
-/// What strace is missing here, in words; none if it is there.
+/// Describes why strace cannot run here, or returns `None` if it can.
 #[must_use]
 pub fn missing() -> Option<String> {
     let found = Program::new("strace").arg("-V").output();
@@ -79,18 +79,17 @@ pub fn missing() -> Option<String> {
     }
 }
 
-/// One call that strace tampered with.
+/// A call into which strace injected a fault.
 #[derive(Clone, Debug)]
-pub struct Tampered {
-    /// When it was entered, in microseconds of the day's clock.
+pub struct InjectedCall {
+    /// The wall-clock time at which the call began, in microseconds.
     pub at_micros: u64,
-    /// The line in strace's words.
+    /// The line of the trace.
     pub line: String,
 }
 
-impl Tampered {
-    /// Whether nothing that was acknowledged later can have been durable before: the call belongs to the write
-    /// of an entry.
+impl InjectedCall {
+    /// Whether the call is part of writing an entry. If so, that entry cannot have been durable before the call.
     #[must_use]
     pub fn is_in_a_write(&self) -> bool {
         [".log>", ".segment>", " pwrite64("]
@@ -101,9 +100,9 @@ impl Tampered {
 
 /// A node under strace.
 #[derive(Debug)]
-pub struct Traced {
+pub struct TracedNode {
     process: Process,
-    /// While it is open the node lives.
+    /// The node exits when this pipe is closed.
     stdin: Option<ChildStdin>,
     output: Capture,
     acks: Vec<(Command, u64)>,
@@ -113,20 +112,20 @@ pub struct Traced {
 /// How a node ended.
 #[derive(Debug)]
 pub struct Ended {
-    /// What it acknowledged, each with the time.
+    /// The acknowledged commands, each with its wall-clock time in microseconds.
     pub acks: Vec<(Command, u64)>,
-    /// Its exit; none if it had to be killed.
+    /// The exit status, or `None` if the node did not exit by itself.
     pub status: Option<ExitStatus>,
-    /// When that was noticed, in microseconds of the day's clock.
+    /// The wall-clock time at which the exit was noticed, in microseconds.
     pub at_micros: u64,
-    /// What it wrote on standard error.
-    pub words: String,
-    /// The first call that was tampered with.
-    pub tampered: Option<Tampered>,
+    /// The node's standard error.
+    pub stderr: String,
+    /// The first call with an injected fault.
+    pub injected: Option<InjectedCall>,
 }
 
-impl Traced {
-    /// Starts a node on `dir`, whose commands are numbered from `first` on; its trace is kept beside the folder.
+impl TracedNode {
+    /// Starts a node on `dir` that numbers its commands from `first`. The trace is written next to the folder.
     pub fn start(
         store: Store,
         dir: &Path,
@@ -135,16 +134,11 @@ impl Traced {
         injection: Injection,
     ) -> Result<Self> {
         let trace = dir.with_extension("strace");
-        let Injection {
-            call,
-            how,
-            when,
-            files,
-        } = injection;
         let output = Capture::in_memory()?;
+        let files = injection.files;
         let later = if files == Files::Spares { "+" } else { "" };
-        let how = format!("{how}:when={when}{later}");
-        let strace = wrapper(&trace, call, &how, &files.paths(store, dir));
+        let how = format!("{}:when={}{later}", injection.how, injection.when);
+        let strace = wrapper(&trace, injection.call, &how, &files.paths(store, dir));
         let mut command = store.command(&strace, "node", dir)?;
         command
             .args(["--port", &port.to_string(), "--first", &first.to_string()])
@@ -161,7 +155,7 @@ impl Traced {
         })
     }
 
-    /// What it has acknowledged so far.
+    /// The commands that the node has acknowledged so far, with their times.
     pub fn acks(&mut self) -> &[(Command, u64)] {
         let lines = self.output.lines();
         let acks = lines.iter().filter_map(|line| line.strip_prefix("ack "));
@@ -169,8 +163,8 @@ impl Traced {
         &self.acks
     }
 
-    /// The first call that was tampered with so far.
-    pub fn tampered(&self) -> Result<Option<Tampered>> {
+    /// The first call with an injected fault, if there has been one.
+    pub fn injected(&self) -> Result<Option<InjectedCall>> {
         let Ok(text) = fs::read_to_string(&self.trace) else {
             return Ok(None);
         };
@@ -180,32 +174,32 @@ impl Traced {
         };
         let seconds = line.split_whitespace().nth(1).context("a time")?;
         let (whole, part) = seconds.split_once('.').context("a time")?;
-        Ok(Some(Tampered {
+        Ok(Some(InjectedCall {
             at_micros: whole.parse::<u64>()? * 1_000_000 + part.parse::<u64>()?,
             line: line.to_owned(),
         }))
     }
 
-    /// Waits until it has ended, or `enough` says so, or `timeout` is over.
+    /// Waits until the node exits, `enough` returns true, or `timeout` expires.
     pub fn wait(&mut self, timeout: Duration, mut enough: impl FnMut(&mut Self) -> bool) {
         wait_for(timeout, || {
             (self.process.ended().is_some() || enough(self)).then_some(())
         });
     }
 
-    /// Its end, which is made if it has not come: a node ends with its standard input.
+    /// Stops the node by closing its standard input, unless it has already exited, and collects the results.
     pub fn end(mut self) -> Result<Ended> {
         let status = self.process.ended();
         let at_micros = now_micros();
-        let tampered = self.tampered()?;
+        let injected = self.injected()?;
         self.stdin = None;
         self.process.wait(Duration::from_secs(20))?;
         Ok(Ended {
             acks: self.acks().to_vec(),
             status,
             at_micros,
-            words: self.process.log(),
-            tampered,
+            stderr: self.process.log(),
+            injected,
         })
     }
 }

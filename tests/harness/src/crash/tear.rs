@@ -12,26 +12,26 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, Result, bail};
 
-use super::accept;
-use super::check::look;
+use super::check::inspect;
 use super::harm::{TEARS, copy, tear};
+use super::record_verdict;
 use super::store::{LastRecord, Store};
-use super::verdict::{Verdict, judge};
-use super::watch::{Known, Writer};
+use super::verdict::{Verdict, evaluate};
+use super::watch::{Expected, Writer};
 use crate::random::Random;
 use crate::report::Report;
 
-/// So many tears for each writer.
-const TEARS_EACH: u64 = 10;
+/// The number of tears that are tried on each writer's folder.
+const TEARS_PER_WRITER: u64 = 10;
 
 const SECTOR: usize = 512;
 
 /// A killed writer's folder.
-struct Killed {
+struct KilledWriter {
     store: Store,
     dir: PathBuf,
     mark_before: PathBuf,
-    known: Known,
+    expected: Expected,
     record: LastRecord,
 }
 
@@ -40,16 +40,16 @@ pub(crate) fn run(report: &mut Report, mut random: Random, store: Store) -> Resu
     let (mut right, mut refused, mut round) = (0, 0, 0);
     while round < rounds {
         let killed = prepare(report, &mut random, store, round)?;
-        for _ in 0..TEARS_EACH.min(rounds - round) {
+        for _ in 0..TEARS_PER_WRITER.min(rounds - round) {
             round += 1;
             let claimed = random.below(2) == 0;
             let harm = |file: &Path| loop {
                 let kind = random.below(TEARS.len() as u64) as usize;
-                if let Some(told) = tear(file, &killed.record.range, kind, &mut random)? {
-                    return Ok(told);
+                if let Some(how) = tear(file, &killed.record.range, kind, &mut random)? {
+                    return Ok(how);
                 }
             };
-            if one(report, &killed, claimed, harm)? {
+            if check_tear(report, &killed, claimed, harm)? {
                 right += 1;
                 refused += u64::from(claimed);
             }
@@ -59,7 +59,7 @@ pub(crate) fn run(report: &mut Report, mut random: Random, store: Store) -> Resu
             "{round} of {rounds}: {refused} refused, {} opened, the last record had {} bytes{}",
             right - refused,
             killed.record.range.len(),
-            if killed.record.is_over_another {
+            if killed.record.is_in_reused_file {
                 ", over an older log file"
             } else {
                 ""
@@ -69,12 +69,12 @@ pub(crate) fn run(report: &mut Report, mut random: Random, store: Store) -> Resu
     report
         .figures
         .exactly("tears_judged_right", right, "count", rounds);
-    each_subset(report, &mut random, store)
+    lose_sector_subsets(report, &mut random, store)
 }
 
-/// Loses each subset of the sectors of a last record. What they contained before is zeros, or a part of an older record.
-fn each_subset(report: &mut Report, random: &mut Random, store: Store) -> Result<()> {
-    let killed = with_sectors(report, random, store, report.form(2600, 700))?;
+/// Loses each subset of the sectors of a last record. A lost sector reverts to zeros or to part of an older record.
+fn lose_sector_subsets(report: &mut Report, random: &mut Random, store: Store) -> Result<()> {
+    let killed = prepare_sectors(report, random, store, report.form(2600, 700))?;
     let range = &killed.record.range;
     let sectors = range.start / SECTOR..range.end.div_ceil(SECTOR);
     let (mut tried, mut right) = (0, 0);
@@ -84,13 +84,12 @@ fn each_subset(report: &mut Report, random: &mut Random, store: Store) -> Result
             let is_reused = is_reused && store.has_segments();
             let harm = |file: &Path| {
                 let mut bytes = fs::read(file)?;
-                for (_, sector) in sectors
-                    .clone()
-                    .enumerate()
-                    .filter(|(nth, _)| lost >> nth & 1 == 1)
-                {
-                    for at in range.start.max(sector * SECTOR)..range.end.min((sector + 1) * SECTOR)
-                    {
+                for sector in sectors.clone() {
+                    if lost >> (sector - sectors.start) & 1 == 0 {
+                        continue;
+                    }
+                    let (start, end) = (sector * SECTOR, (sector + 1) * SECTOR);
+                    for at in range.start.max(start)..range.end.min(end) {
                         bytes[at] = if is_reused {
                             bytes[at - range.start]
                         } else {
@@ -104,7 +103,7 @@ fn each_subset(report: &mut Report, random: &mut Random, store: Store) -> Result
                 ))
             };
             tried += 1;
-            right += u64::from(one(report, &killed, claimed, harm)?);
+            right += u64::from(check_tear(report, &killed, claimed, harm)?);
         }
     }
     report
@@ -113,13 +112,18 @@ fn each_subset(report: &mut Report, random: &mut Random, store: Store) -> Result
     Ok(())
 }
 
-/// A folder whose last record overwrites entries with about `bytes`, and has more than a few bytes in each sector.
-fn with_sectors(report: &Report, random: &mut Random, store: Store, bytes: u64) -> Result<Killed> {
+/// Prepares a folder whose last record overwrites entries, has about `bytes`, and has over 16 bytes in each sector.
+fn prepare_sectors(
+    report: &Report,
+    random: &mut Random,
+    store: Store,
+    bytes: u64,
+) -> Result<KilledWriter> {
     let overwrite = format!("--overwrite={bytes}");
     for attempt in 0..50 {
         let dir = report.dir().join(format!("sectors-{attempt}"));
         let steps = ["--steps=8", "--batch=12", "--snapshot-every=0", &overwrite];
-        let killed = kill(store, dir, Known::default(), random, &steps)?;
+        let killed = kill(store, dir, Expected::default(), random, &steps)?;
         let (start, end) = (killed.record.range.start, killed.record.range.end);
         if start % SECTOR < SECTOR - 16 && end % SECTOR > 16 {
             return Ok(killed);
@@ -129,41 +133,41 @@ fn with_sectors(report: &Report, random: &mut Random, store: Store, bytes: u64) 
     bail!("each writer's last record began or ended at the border of a sector")
 }
 
-fn prepare(report: &Report, random: &mut Random, store: Store, round: u64) -> Result<Killed> {
+fn prepare(report: &Report, random: &mut Random, store: Store, round: u64) -> Result<KilledWriter> {
     let dir = report.dir().join(format!("{round}"));
-    let mut store = store.varied(random);
-    let mut known = Known::default();
-    // Half of them have table files, from a life before.
+    let mut store = store.with_random_segments(random);
+    let mut expected = Expected::default();
+    // Half of the folders have table files from an earlier run.
     if random.below(2) == 0 {
-        known = Writer::complete(store, &dir, known, random, &["--steps=20"])?;
+        expected = Writer::complete(store, &dir, expected, random, &["--steps=20"])?;
     }
     let steps = format!("--steps={}", 1 + random.below(40));
     let batch = ["--batch=3", "--batch=40", "--batch=400"][random.below(3) as usize];
     let mut arguments = vec![&steps, batch];
-    // Some live until the log file is written over an old one.
-    if round % (5 * TEARS_EACH) == TEARS_EACH {
+    // Some writers run until they reuse an old log file.
+    if round % (5 * TEARS_PER_WRITER) == TEARS_PER_WRITER {
         store = store.small(256 << 10);
         arguments = match store.has_segments() {
             true => vec!["--steps=203", "--snapshot-every=50"],
             false => vec!["--steps=2200", "--full"],
         };
     }
-    kill(store, dir, known, random, &arguments)
+    kill(store, dir, expected, random, &arguments)
 }
 
 /// Runs a writer that saves its mark before its last step, and is killed after it.
 fn kill(
     store: Store,
     dir: PathBuf,
-    known: Known,
+    expected: Expected,
     random: &mut Random,
     arguments: &[&str],
-) -> Result<Killed> {
+) -> Result<KilledWriter> {
     let mark_before = dir.with_extension("mark");
     let aside = format!("--mark-aside={}", mark_before.display());
     let arguments = [arguments, &["--killed", &aside]].concat();
-    Ok(Killed {
-        known: Writer::complete(store, &dir, known, random, &arguments)?,
+    Ok(KilledWriter {
+        expected: Writer::complete(store, &dir, expected, random, &arguments)?,
         record: store.last_record(&dir)?,
         store,
         dir,
@@ -171,40 +175,41 @@ fn kill(
     })
 }
 
-/// One tear, which `harm` makes in the log file and describes. Whether what came of it is right.
-fn one(
+/// Opens a copy of the folder after `harm` has torn its log file, and returns whether the result is correct.
+/// `claimed` selects the mark that covers the last record.
+fn check_tear(
     report: &mut Report,
-    killed: &Killed,
+    killed: &KilledWriter,
     claimed: bool,
     harm: impl FnOnce(&Path) -> Result<String>,
 ) -> Result<bool> {
     let dir = report.dir().join("torn");
     copy(&killed.dir, &dir)?;
     let name = killed.record.file.file_name().context("a name")?;
-    let told = harm(&dir.join("db").join(name))?;
-    let mut known = killed.known.clone();
+    let how = harm(&dir.join("db").join(name))?;
+    let mut expected = killed.expected.clone();
     if !claimed {
         fs::copy(&killed.mark_before, dir.join("mark"))?;
-        known.pending = Some(known.acked.clone());
-        known.acked = killed.known.before_last.clone();
+        expected.pending = Some(expected.acked.clone());
+        expected.acked = killed.expected.before_last.clone();
     }
     let what = format!(
-        "{told}, the mark {} it",
+        "{how}, the mark {} it",
         if claimed { "claims" } else { "does not claim" }
     );
-    let verdict = judge(look(killed.store, &dir, 1)?, &known, &dir);
+    let verdict = evaluate(inspect(killed.store, &dir, 1)?, &expected, &dir);
     let right = match &verdict {
         Verdict::Refused(why) if claimed && why.contains(killed.store.torn_message()) => true,
-        Verdict::Whole { .. } if !claimed => true,
+        Verdict::Intact { .. } if !claimed => true,
         Verdict::Refused(why) => {
             report.fault_of("wrong_refusals", &format!("{what}: {why}"), Some(&dir));
             false
         }
-        Verdict::Whole { .. } => {
+        Verdict::Intact { .. } => {
             report.fault_of("silent_losses", &format!("{what}: {verdict}"), Some(&dir));
             false
         }
-        Verdict::Faulty(..) => accept(report, &verdict, &what, &dir),
+        Verdict::Faulty(..) => record_verdict(report, &verdict, &what, &dir),
     };
     if dir.exists() {
         fs::remove_dir_all(&dir)?;

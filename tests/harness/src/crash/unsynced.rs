@@ -13,55 +13,60 @@ use std::time::{Duration, Instant};
 use anyhow::{Context as _, Result};
 use processes::lock;
 
-use super::check::look;
+use super::check::inspect;
 use super::disk::{Disk, Loss};
-use super::forgetful::Mounted;
+use super::fuse::Mounted;
 use super::mounts;
 use super::store::Store;
-use super::watch::{Known, Writer};
-use super::{PATIENCE, consistent, reopens};
+use super::watch::{Expected, Writer};
+use super::{TIMEOUT, check_consistent, reopens};
 use crate::random::Random;
 use crate::report::Report;
 
-/// A disk is used so often; then the next is an empty one.
-const LIVES: u64 = 5;
-/// A power that has not failed by then is switched off.
-const ON_MAX: Duration = Duration::from_secs(4);
+/// After this many power losses, the next round starts with an empty disk.
+const RUNS_PER_FOLDER: u64 = 5;
+/// The power is cut after this time if the chosen call has not been reached.
+const MAX_UPTIME: Duration = Duration::from_secs(4);
 
-/// With `lie` the disk confirms syncs that it did not do: what this part would say if they were missing.
+/// With `lie`, the disk ignores syncs. This shows that the test detects a store that omits them.
 pub(crate) fn run(report: &mut Report, random: Random, store: Store, lie: bool) -> Result<()> {
     let rounds = report.rounds(if lie { 10 } else { 50 }, 10);
     if let Some(missing) = mounts::missing(true) {
         report.skip(&format!("needs {missing}"));
         return Ok(());
     }
-    let opened = Losses::new(report, random, store, lie)?.rounds(rounds)?;
+    let opened = PowerLossTest::new(report, random, store, lie)?.rounds(rounds)?;
     report
         .figures
         .exactly("unsynced_opened", opened, "count", rounds);
     Ok(())
 }
 
-struct Losses<'r> {
+struct PowerLossTest<'r> {
     report: &'r mut Report,
     random: Random,
     store: Store,
-    lies: bool,
+    ignores_syncs: bool,
     disk: Arc<Mutex<Disk>>,
-    /// Whether much is written to this disk.
+    /// Whether the writers use batches of the maximum size, so that log files are reused.
     is_heavy: bool,
-    nodes: Vec<Known>,
+    nodes: Vec<Expected>,
 }
 
-impl<'r> Losses<'r> {
-    fn new(report: &'r mut Report, random: Random, store: Store, lies: bool) -> Result<Self> {
+impl<'r> PowerLossTest<'r> {
+    fn new(
+        report: &'r mut Report,
+        random: Random,
+        store: Store,
+        ignores_syncs: bool,
+    ) -> Result<Self> {
         let point = report.dir().join("mnt");
         fs::create_dir_all(&point).with_context(|| format!("create {}", point.display()))?;
         Ok(Self {
             report,
             random,
             store,
-            lies,
+            ignores_syncs,
             disk: Arc::default(),
             is_heavy: false,
             nodes: Vec::new(),
@@ -71,22 +76,22 @@ impl<'r> Losses<'r> {
     fn rounds(&mut self, rounds: u64) -> Result<u64> {
         let point = self.report.dir().join("mnt");
         let (mut opened, mut reused) = (0, 0);
-        let mut is_good = false;
+        let mut is_intact = false;
         for round in 1..=rounds {
-            if !is_good || round % LIVES == 1 {
+            if !is_intact || round % RUNS_PER_FOLDER == 1 {
                 reused += lock(&self.disk).logs_reused();
                 *lock(&self.disk) = match self.random.below(2) {
                     0 => Disk::default(),
                     _ => Disk::with_unordered_names(),
                 };
-                self.store = self.store.varied(&mut self.random);
-                self.is_heavy = (round / LIVES) % 3 == 1;
-                let count = if (round / LIVES).is_multiple_of(2) {
+                self.store = self.store.with_random_segments(&mut self.random);
+                self.is_heavy = (round / RUNS_PER_FOLDER) % 3 == 1;
+                let count = if (round / RUNS_PER_FOLDER).is_multiple_of(2) {
                     1
                 } else {
                     3
                 };
-                self.nodes = vec![Known::default(); count];
+                self.nodes = vec![Expected::default(); count];
             }
             let mounted = Mounted::mount(Arc::clone(&self.disk), &point)?;
             let calls = self.write(&point, &mounted)?;
@@ -94,14 +99,18 @@ impl<'r> Losses<'r> {
             let loss = Loss::KINDS[self.random.below(5) as usize];
             let lost = lock(&self.disk).lose(loss, &mut self.random);
             let mounted = Mounted::mount(Arc::clone(&self.disk), &point)?;
-            is_good = self.judge(&point, round, &lost)?;
+            is_intact = self.evaluate(&point, round, &lost)?;
             mounted.unmount()?;
-            opened += u64::from(is_good);
-            let ends: Vec<_> = self.nodes.iter().map(|known| known.acked.last()).collect();
+            opened += u64::from(is_intact);
+            let ends: Vec<_> = self
+                .nodes
+                .iter()
+                .map(|expected| expected.acked.last())
+                .collect();
             self.report.say(&format!(
                 "{round} of {rounds}: power lost at call {calls} of {} nodes; {lost}; {}, ending at {ends:?}",
                 self.nodes.len(),
-                if is_good { "opened" } else { "FAILED THE CHECK" },
+                if is_intact { "opened" } else { "FAILED THE CHECK" },
             ));
         }
         reused += lock(&self.disk).logs_reused();
@@ -110,13 +119,13 @@ impl<'r> Losses<'r> {
         Ok(opened)
     }
 
-    /// Lets all write until the power fails; says after how many calls.
+    /// Runs all writers until the power fails. Returns the number of the call that was chosen for the failure.
     fn write(&mut self, point: &Path, mounted: &Mounted) -> Result<u64> {
-        // Some early, in the making or the recovery of a folder.
+        // Some power losses come early, while a folder is created or recovered.
         let within = match self.random.below(3) {
             0 => 60,
             1 => 500,
-            // Until log files are written over old ones.
+            // Late enough for log files to be reused.
             _ if self.is_heavy => 20_000,
             _ => 5000,
         };
@@ -124,44 +133,44 @@ impl<'r> Losses<'r> {
         {
             let mut disk = mounted.disk();
             disk.cut_after(calls);
-            if self.lies {
-                disk.lie();
+            if self.ignores_syncs {
+                disk.ignore_syncs();
             }
         }
         let mut writers = Vec::new();
-        for (node, known) in (1..).zip(&self.nodes) {
+        for (node, expected) in (1..).zip(&self.nodes) {
             let seed = self.random.number();
             let own = format!("--node={node}");
             let mut arguments = vec![own.as_str()];
             arguments.extend(self.is_heavy.then_some("--full"));
             let dir = point.join(node.to_string());
-            let writer = Writer::start(self.store, &dir, known.clone(), seed, &arguments)?;
+            let writer = Writer::start(self.store, &dir, expected.clone(), seed, &arguments)?;
             writers.push(writer);
         }
         let started = Instant::now();
         while !mounted.disk().is_off() {
-            if started.elapsed() > ON_MAX {
+            if started.elapsed() > MAX_UPTIME {
                 mounted.disk().cut();
             }
             thread::sleep(Duration::from_millis(1));
         }
-        // What fails now may not be acknowledged any more; a little time to do it wrong.
+        // Give a faulty store time to acknowledge a write that has just failed.
         thread::sleep(Duration::from_millis(20));
         writers.iter().for_each(Writer::kill);
-        for (writer, known) in writers.into_iter().zip(&mut self.nodes) {
-            *known = writer.end(PATIENCE)?.known;
+        for (writer, expected) in writers.into_iter().zip(&mut self.nodes) {
+            *expected = writer.end(TIMEOUT)?.expected;
         }
         Ok(calls)
     }
 
-    fn judge(&mut self, point: &Path, round: u64, lost: &str) -> Result<bool> {
+    fn evaluate(&mut self, point: &Path, round: u64, lost: &str) -> Result<bool> {
         let mut all = true;
-        for (node, known) in (1..).zip(&mut self.nodes) {
+        for (node, expected) in (1..).zip(&mut self.nodes) {
             let dir = point.join(node.to_string());
             let what = format!("round {round}, node {node}, {lost}");
-            all &= consistent(self.report, known, &what);
-            let found = look(self.store, &dir, node)?;
-            all &= reopens(self.report, found, known, &dir, &what);
+            all &= check_consistent(self.report, expected, &what);
+            let found = inspect(self.store, &dir, node)?;
+            all &= reopens(self.report, found, expected, &dir, &what);
         }
         Ok(all)
     }

@@ -6,72 +6,72 @@
 use std::fmt;
 use std::path::Path;
 
-use crate::crash::check::Found;
-use crate::crash::held::Held;
-use crate::crash::watch::Known;
+use crate::crash::check::OpenResult;
+use crate::crash::model::Contents;
+use crate::crash::watch::Expected;
 
-/// What is wrong with an answer.
+/// A way in which a store violated its guarantees.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Fault {
-    /// An entry that was acknowledged is not there.
+    /// An acknowledged entry is missing.
     LostAck,
-    /// A term or a vote that was acknowledged is not there.
+    /// An acknowledged term or vote is missing.
     LostVote,
-    /// Anything else is gone, or is there and was never written.
+    /// Other data is missing, or data is present that was never written.
     SilentLoss,
     /// A refusal that does not say which folder, why, or what to do.
     NamelessRefusal,
-    /// A refusal where nothing was lost.
+    /// A folder was refused although nothing was lost.
     WronglyRefused,
-    /// No answer, but a panic, a signal or no end.
+    /// The process panicked, was killed or hung.
     Died,
 }
 
-/// What came of a folder.
+/// The result of comparing a folder with its expected contents.
 #[derive(Clone, Debug)]
 pub enum Verdict {
-    /// Everything is there.
-    Whole {
-        /// How often it was opened.
+    /// All acknowledged data is present.
+    Intact {
+        /// How often the folder has been opened.
         starts: u64,
-        /// What it holds.
-        held: Held,
+        /// The contents that were read.
+        state: Contents,
     },
-    /// It was refused, in words that help.
+    /// The folder was refused with a helpful message.
     Refused(String),
-    /// It did what must not be.
+    /// The store violated a guarantee; the text has the details.
     Faulty(Fault, String),
 }
 
 impl fmt::Display for Verdict {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Whole { held, .. } => write!(f, "intact, with {} entries", held.last()),
+            Self::Intact { state, .. } => write!(f, "intact, with {} entries", state.last()),
             Self::Refused(why) => write!(f, "refused: {why}"),
             Self::Faulty(fault, why) => write!(f, "{fault:?}: {why}"),
         }
     }
 }
 
-/// Words that tell people what to do.
+/// An error message counts as giving advice if it contains one of these words.
 const ADVICE: [&str; 6] = ["move", "use ", "stop ", "free ", "give ", "check the disk"];
 
-/// Judges what was found in `dir`.
+/// Compares the result of opening `dir` with its expected contents.
 #[must_use]
-pub fn judge(found: Found, known: &Known, dir: &Path) -> Verdict {
+pub fn evaluate(found: OpenResult, expected: &Expected, dir: &Path) -> Verdict {
     match found {
-        Found::Died(how) => Verdict::Faulty(Fault::Died, how),
-        Found::Wrong(what) => Verdict::Faulty(Fault::SilentLoss, what),
-        Found::Refused(why) => refusal(why, dir),
-        Found::Opened { starts, held } => match lost(&held, known, starts) {
-            None => Verdict::Whole { starts, held },
+        OpenResult::Died(how) => Verdict::Faulty(Fault::Died, how),
+        OpenResult::Wrong(what) => Verdict::Faulty(Fault::SilentLoss, what),
+        OpenResult::Refused(why) => check_refusal(why, dir),
+        OpenResult::Opened { starts, state } => match find_loss(&state, expected, starts) {
+            None => Verdict::Intact { starts, state },
             Some((fault, why)) => Verdict::Faulty(fault, why),
         },
     }
 }
 
-/// A refusal names its folder or a file in it, the reason, and what to do.
-fn refusal(why: String, dir: &Path) -> Verdict {
+/// Checks that a refusal is one line that names the folder or a file in it, and says what to do.
+fn check_refusal(why: String, dir: &Path) -> Verdict {
     let named = why.contains(&*dir.to_string_lossy());
     let advised = ADVICE.iter().any(|word| why.contains(word));
     let raw = why.contains("panicked") || why.contains("backtrace") || why.lines().count() > 1;
@@ -86,44 +86,44 @@ fn refusal(why: String, dir: &Path) -> Verdict {
     Verdict::Faulty(Fault::NamelessRefusal, format!("{lacking}: {why}"))
 }
 
-/// What is missing from `held`, or there without having been written.
-fn lost(held: &Held, known: &Known, starts: u64) -> Option<(Fault, String)> {
-    let Known { acked, pending, .. } = known;
-    if starts <= known.starts {
-        let why = format!("start counter {starts} is not above {}", known.starts);
+/// Returns the fault if `state` is neither the acknowledged state nor the state after the step in progress.
+fn find_loss(state: &Contents, expected: &Expected, starts: u64) -> Option<(Fault, String)> {
+    let Expected { acked, pending, .. } = expected;
+    if starts <= expected.starts {
+        let why = format!("start counter {starts} is not above {}", expected.starts);
         return Some((Fault::SilentLoss, why));
     }
-    if held == acked || pending.as_ref() == Some(held) {
+    if state == acked || pending.as_ref() == Some(state) {
         return None;
     }
-    let votes = |held: &Held| (held.term, held.vote);
+    let votes = |state: &Contents| (state.term, state.vote);
     let voted = pending.as_ref().map(votes);
-    if votes(held) != votes(acked) && Some(votes(held)) != voted {
+    if votes(state) != votes(acked) && Some(votes(state)) != voted {
         let why = format!(
             "term and vote {:?}, acknowledged {:?}, in progress {voted:?}",
-            votes(held),
+            votes(state),
             votes(acked)
         );
         return Some((Fault::LostVote, why));
     }
-    let under_way = pending.as_ref().map(|held| &held.runs);
-    let fault = if held.runs != acked.runs && Some(&held.runs) != under_way {
+    let in_progress = pending.as_ref().map(|state| &state.runs);
+    let fault = if state.runs != acked.runs && Some(&state.runs) != in_progress {
         Fault::LostAck
     } else {
         Fault::SilentLoss
     };
-    let mut why = differences(held, acked);
+    let mut why = differences(state, acked);
     if let Some(pending) = pending {
         why = format!(
             "{why}; compared with the step in progress: {}",
-            differences(held, pending)
+            differences(state, pending)
         );
     }
     Some((fault, why))
 }
 
-/// Where `found` differs from `wanted`, one after the other.
-fn differences(found: &Held, wanted: &Held) -> String {
+/// Lists the fields in which `found` differs from `wanted`.
+fn differences(found: &Contents, wanted: &Contents) -> String {
     let mut all = Vec::new();
     let mut differ = |name: &str, found: &dyn fmt::Debug, wanted: &dyn fmt::Debug| {
         let (found, wanted) = (format!("{found:?}"), format!("{wanted:?}"));
@@ -146,50 +146,60 @@ fn differences(found: &Held, wanted: &Held) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::crash::held::Step;
+    use crate::crash::model::Step;
 
-    fn known() -> Known {
+    fn expected() -> Expected {
         let step = |hard_state, append| Step::Write {
             hard_state,
             cut: None,
             append,
         };
-        let acked = Held::default().after(&step(Some((2, Some(1))), 9));
-        Known {
+        let acked = Contents::default().after(&step(Some((2, Some(1))), 9));
+        Expected {
             pending: Some(acked.after(&step(Some((3, None)), 1))),
             acked,
             starts: 4,
-            ..Known::default()
+            ..Expected::default()
         }
     }
 
-    fn fault(held: Held, starts: u64) -> Option<Fault> {
-        match judge(Found::Opened { starts, held }, &known(), Path::new("/d")) {
+    fn fault(state: Contents, starts: u64) -> Option<Fault> {
+        match evaluate(
+            OpenResult::Opened { starts, state },
+            &expected(),
+            Path::new("/d"),
+        ) {
             Verdict::Faulty(fault, _) => Some(fault),
-            Verdict::Whole { .. } | Verdict::Refused(_) => None,
+            Verdict::Intact { .. } | Verdict::Refused(_) => None,
         }
     }
 
     #[test]
-    fn only_before_and_after_the_step_under_way_are_whole() {
-        let Known { acked, pending, .. } = known();
+    fn only_the_states_before_and_after_the_pending_step_are_intact() {
+        let Expected { acked, pending, .. } = expected();
         assert_eq!(fault(acked.clone(), 5), None);
         assert_eq!(fault(pending.clone().unwrap_or_default(), 5), None);
         assert_eq!(fault(acked.clone(), 4), Some(Fault::SilentLoss));
-        let mut held = acked.clone();
-        held.runs[0].last = 8;
-        assert_eq!(fault(held, 5), Some(Fault::LostAck));
-        let mut held = acked.clone();
-        held.vote = None;
-        assert_eq!(fault(held, 5), Some(Fault::LostVote));
-        let mut held = acked;
-        held.cluster = Some(3);
-        assert_eq!(fault(held, 5), Some(Fault::SilentLoss));
+        let mut state = acked.clone();
+        state.runs[0].last = 8;
+        assert_eq!(fault(state, 5), Some(Fault::LostAck));
+        let mut state = acked.clone();
+        state.vote = None;
+        assert_eq!(fault(state, 5), Some(Fault::LostVote));
+        let mut state = acked;
+        state.cluster = Some(3);
+        assert_eq!(fault(state, 5), Some(Fault::SilentLoss));
     }
 
     #[test]
     fn a_refusal_must_name_and_advise() {
-        let verdict = |why: &str| judge(Found::Refused(why.to_owned()), &known(), Path::new("/d"));
+        let verdict = |why: &str| {
+            evaluate(
+                OpenResult::Refused(why.to_owned()),
+                &expected(),
+                Path::new("/d"),
+            )
+        };
         assert!(matches!(
             verdict("/d/mark is damaged: use the newest copy"),
             Verdict::Refused(_)

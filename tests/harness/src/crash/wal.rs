@@ -9,9 +9,9 @@ use std::ops::Range;
 
 const BLOCK: usize = 32 << 10;
 const HEADER: usize = 7;
-const HEADER_NUMBERED: usize = 11;
+const RECYCLABLE_HEADER: usize = 11;
 
-/// The last record of file `number` that is whole.
+/// The byte range of the last complete record of log file `number`.
 pub(super) fn last_range(bytes: &[u8], number: u32) -> Option<Range<usize>> {
     let (mut at, mut begun, mut last) = (0, None, None);
     loop {
@@ -20,9 +20,9 @@ pub(super) fn last_range(bytes: &[u8], number: u32) -> Option<Range<usize>> {
             at += left;
             continue;
         }
-        let Some((kind, end)) = piece(bytes, at, number) else {
-            // Padding too, where the longer header does not fit.
-            if left < HEADER_NUMBERED {
+        let Some((kind, end)) = fragment(bytes, at, number) else {
+            // The end of a block is also padding if the longer header does not fit there.
+            if left < RECYCLABLE_HEADER {
                 at += left;
                 continue;
             }
@@ -38,16 +38,20 @@ pub(super) fn last_range(bytes: &[u8], number: u32) -> Option<Range<usize>> {
     }
 }
 
-/// The kind of the piece at `at`, and where it ends; none if there is none, or one of an older file.
-fn piece(bytes: &[u8], at: usize, number: u32) -> Option<(u8, usize)> {
+/// The kind and end offset of the fragment at `at`. `None` if it is invalid or left over from an older file.
+fn fragment(bytes: &[u8], at: usize, number: u32) -> Option<(u8, usize)> {
     let header = bytes.get(at..at + HEADER)?;
     let kind = header[6];
     let is_numbered = matches!(kind, 5..=8 | 11 | 131);
-    let length = if is_numbered { HEADER_NUMBERED } else { HEADER };
+    let length = if is_numbered {
+        RECYCLABLE_HEADER
+    } else {
+        HEADER
+    };
     let end = at + length + usize::from(u16::from_le_bytes([header[4], header[5]]));
     let checked = bytes.get(at + 6..end)?;
     let sum = crc32c::crc32c(checked);
-    // As it is stored: a checksum of what holds checksums is none.
+    // RocksDB masks stored checksums.
     let stored = sum.rotate_right(15).wrapping_add(0xa282_ead8);
     let is_own = !is_numbered || bytes.get(at + HEADER..at + length)? == number.to_le_bytes();
     (kind != 0 && header[..4] == stored.to_le_bytes() && is_own).then_some((kind, end))
@@ -57,48 +61,48 @@ fn piece(bytes: &[u8], at: usize, number: u32) -> Option<(u8, usize)> {
 mod tests {
     use super::*;
 
-    fn piece(kind: u8, length: u16, number: Option<u32>) -> Vec<u8> {
+    fn fragment(kind: u8, length: u16, number: Option<u32>) -> Vec<u8> {
         let mut checked = vec![kind];
         checked.extend(number.into_iter().flat_map(u32::to_le_bytes));
         checked.extend(vec![7; usize::from(length)]);
         let sum = crc32c::crc32c(&checked).rotate_right(15);
-        let mut piece = sum.wrapping_add(0xa282_ead8).to_le_bytes().to_vec();
-        piece.extend(length.to_le_bytes());
-        piece.extend(checked);
-        piece
+        let mut fragment = sum.wrapping_add(0xa282_ead8).to_le_bytes().to_vec();
+        fragment.extend(length.to_le_bytes());
+        fragment.extend(checked);
+        fragment
     }
 
     #[test]
     fn the_last_record_is_found_over_the_border_of_a_block() {
-        let first = piece(1, 32_700, None);
-        let mut bytes = [first.clone(), piece(2, 54, None)].concat();
+        let first = fragment(1, 32_700, None);
+        let mut bytes = [first.clone(), fragment(2, 54, None)].concat();
         assert_eq!(bytes.len(), BLOCK);
         assert_eq!(last_range(&bytes, 3), Some(0..first.len()));
-        bytes.extend(piece(4, 100, None));
+        bytes.extend(fragment(4, 100, None));
         assert_eq!(last_range(&bytes, 3), Some(first.len()..bytes.len()));
         assert_eq!(last_range(&[], 3), None);
     }
 
     #[test]
     fn padding_is_skipped() {
-        let mut bytes = piece(1, 32_757, None);
+        let mut bytes = fragment(1, 32_757, None);
         bytes.resize(BLOCK, 0);
-        bytes.extend(piece(1, 5, None));
+        bytes.extend(fragment(1, 5, None));
         assert_eq!(last_range(&bytes, 3), Some(BLOCK..BLOCK + 12));
         // Ten bytes are left, and the header has eleven.
-        let mut bytes = piece(5, 32_747, Some(3));
+        let mut bytes = fragment(5, 32_747, Some(3));
         bytes.resize(BLOCK, 0);
         assert_eq!(last_range(&bytes, 3), Some(0..BLOCK - 10));
-        bytes.extend(piece(5, 5, Some(3)));
+        bytes.extend(fragment(5, 5, Some(3)));
         assert_eq!(last_range(&bytes, 3), Some(BLOCK..BLOCK + 16));
     }
 
     #[test]
-    fn what_an_older_file_left_is_not_the_last() {
-        let own = piece(5, 10, Some(3));
-        let bytes = [own.clone(), piece(5, 10, Some(2))].concat();
+    fn leftovers_of_an_older_file_are_ignored() {
+        let own = fragment(5, 10, Some(3));
+        let bytes = [own.clone(), fragment(5, 10, Some(2))].concat();
         assert_eq!(last_range(&bytes, 3), Some(0..own.len()));
-        let torn = [own.clone(), piece(5, 10, Some(3))[4..].to_vec()].concat();
+        let torn = [own.clone(), fragment(5, 10, Some(3))[4..].to_vec()].concat();
         assert_eq!(last_range(&torn, 3), Some(0..own.len()));
     }
 }

@@ -7,38 +7,38 @@ use std::time::Duration;
 use anyhow::{Context as _, Result, bail, ensure};
 use processes::{Capture, Process, Signal};
 
-use crate::crash::PATIENCE;
-use crate::crash::held::{Held, Step};
+use crate::crash::TIMEOUT;
+use crate::crash::model::{Contents, Step};
 use crate::crash::store::Store;
 use crate::random::Random;
 
-/// What a folder must hold, from what its writers said.
+/// The expected contents of a folder, derived from the output of its writers.
 #[derive(Clone, Debug, Default)]
-pub struct Known {
-    /// What was acknowledged.
-    pub acked: Held,
-    /// What it is if the step under way has reached the disk.
-    pub pending: Option<Held>,
-    /// The last start that a writer saw.
+pub struct Expected {
+    /// The contents after the last acknowledged step.
+    pub acked: Contents,
+    /// The contents if the step in progress has reached the disk.
+    pub pending: Option<Contents>,
+    /// The start counter at the last opening.
     pub starts: u64,
     /// How many steps were acknowledged.
     pub acks: u64,
     /// Whether the last writer closed its store.
     pub closed: bool,
-    /// What was acknowledged before the last step was.
-    pub before_last: Held,
-    /// A writer found something else when it opened its folder.
+    /// The value of `acked` before the last acknowledged step.
+    pub before_last: Contents,
+    /// Describes the first unexpected contents or malformed line that a writer reported.
     pub contradiction: Option<String>,
 }
 
-impl Known {
-    /// Takes in one line.
-    fn hear(&mut self, line: &str) -> Result<()> {
+impl Expected {
+    /// Processes one line of a writer's output.
+    fn process_line(&mut self, line: &str) -> Result<()> {
         let (word, rest) = line.split_once(' ').unwrap_or((line, ""));
         match word {
             "opened" => {
-                let (starts, held) = rest.split_once(' ').context("malformed `opened` line")?;
-                self.opened(starts.parse()?, serde_json::from_str(held)?);
+                let (starts, state) = rest.split_once(' ').context("malformed `opened` line")?;
+                self.opened(starts.parse()?, serde_json::from_str(state)?);
             }
             "about" => {
                 let step: Step = serde_json::from_str(rest)?;
@@ -55,47 +55,47 @@ impl Known {
         Ok(())
     }
 
-    /// Takes over what was found by an opening, which is what counts from now on.
-    pub fn opened(&mut self, starts: u64, held: Held) {
-        let expected = held == self.acked || self.pending.as_ref() == Some(&held);
-        if !expected || starts <= self.starts {
+    /// Checks the contents found at an opening, and makes them the expected contents from now on.
+    pub fn opened(&mut self, starts: u64, state: Contents) {
+        let is_expected = state == self.acked || self.pending.as_ref() == Some(&state);
+        if !is_expected || starts <= self.starts {
             self.contradiction.get_or_insert(format!(
-                "start {starts} after {}: found {held:?}, acknowledged {:?}, in progress {:?}",
+                "start {starts} after {}: found {state:?}, acknowledged {:?}, in progress {:?}",
                 self.starts, self.acked, self.pending
             ));
         }
         self.starts = starts;
-        self.acked = held;
+        self.acked = state;
         self.pending = None;
         self.closed = false;
     }
 }
 
-/// A running writer. Dropped, it is killed.
+/// A running writer process. It is killed on drop.
 #[derive(Debug)]
 pub struct Writer {
     process: Process,
     output: Capture,
-    known: Known,
+    expected: Expected,
 }
 
 /// How a writer ended.
 #[derive(Debug)]
 pub struct Ended {
-    /// What is known now.
-    pub known: Known,
-    /// Its exit.
+    /// The expected contents of the folder after this run.
+    pub expected: Expected,
+    /// The exit status of the process.
     pub status: ExitStatus,
-    /// What it wrote on standard error.
-    pub words: String,
+    /// The writer's standard error.
+    pub stderr: String,
 }
 
 impl Writer {
-    /// Starts one on `dir`, of which `known` is known, with more `arguments` for it.
+    /// Starts a writer on `dir`, whose expected contents are `expected`, with additional command-line `arguments`.
     pub fn start(
         store: Store,
         dir: &Path,
-        known: Known,
+        expected: Expected,
         seed: u64,
         arguments: &[&str],
     ) -> Result<Self> {
@@ -106,64 +106,66 @@ impl Writer {
         Ok(Self {
             process: Process::start("a writer", command, Some(Capture::in_memory()?))?,
             output,
-            known,
+            expected,
         })
     }
 
-    /// Runs one that nothing disturbs, and that must complete all its steps.
+    /// Runs a writer without faults. Fails unless it completes all its steps.
     pub fn complete(
         store: Store,
         dir: &Path,
-        known: Known,
+        expected: Expected,
         random: &mut Random,
         arguments: &[&str],
-    ) -> Result<Known> {
-        let writer = Self::start(store, dir, known, random.number(), arguments)?;
-        let Ended { known, words, .. } = writer.end(5 * PATIENCE)?;
+    ) -> Result<Expected> {
+        let writer = Self::start(store, dir, expected, random.number(), arguments)?;
+        let Ended {
+            expected, stderr, ..
+        } = writer.end(5 * TIMEOUT)?;
         ensure!(
-            known.contradiction.is_none() && known.pending.is_none() && words.is_empty(),
-            "an undisturbed writer failed: {:?} {words}",
-            known.contradiction
+            expected.contradiction.is_none() && expected.pending.is_none() && stderr.is_empty(),
+            "an undisturbed writer failed: {:?} {stderr}",
+            expected.contradiction
         );
-        Ok(known)
+        Ok(expected)
     }
 
-    /// Kills it with -9.
+    /// Sends SIGKILL to the writer.
     pub fn kill(&self) {
         self.process.signal(Signal::KILL);
     }
 
-    /// What is known from what it has said so far.
-    pub fn known(&mut self) -> &Known {
+    /// The expected contents of the folder, according to the writer's output so far.
+    pub fn expected(&mut self) -> &Expected {
         self.announced();
-        &self.known
+        &self.expected
     }
 
-    /// Reads its new lines. Returns the state after each step that they announce.
-    pub fn announced(&mut self) -> Vec<Held> {
+    /// Reads the writer's new lines. Returns the state after each step that they announce.
+    pub fn announced(&mut self) -> Vec<Contents> {
         let mut states = Vec::new();
         for line in self.output.lines() {
-            if let Err(error) = self.known.hear(&line) {
+            if let Err(error) = self.expected.process_line(&line) {
                 let text = format!("{line:?}: {error:#}");
-                self.known.contradiction.get_or_insert(text);
+                self.expected.contradiction.get_or_insert(text);
             }
-            states.extend(self.known.pending.clone());
+            states.extend(self.expected.pending.clone());
         }
         states
     }
 
-    /// Whether it has ended.
+    /// Whether the process has exited.
     #[must_use]
     pub fn has_ended(&self) -> bool {
         self.process.ended().is_some()
     }
 
-    /// Waits for its end, which must come within `timeout`.
+    /// Waits for the process to exit. Fails after `timeout`.
     pub fn end(mut self, timeout: Duration) -> Result<Ended> {
         Ok(Ended {
             status: self.process.wait(timeout)?,
-            known: self.known().clone(),
-            words: self.process.log(),
+            expected: self.expected().clone(),
+            stderr: self.process.log(),
         })
     }
 }

@@ -15,7 +15,7 @@ use raft_core::{Entry, HardState, LogId, LogIndex, NodeId, SnapshotWrite, Term};
 use raft_storage::{Batch, LogStore, MetadataUpdate, OpenedStore, StorageError};
 use rustix::process::{Signal, getpid, kill_process};
 
-use crate::crash::held::{self, Held, Id, Step, entry, snapshot};
+use crate::crash::model::{self, Contents, Id, Step, entry, snapshot};
 use crate::crash::store::Store;
 use crate::random::Random;
 
@@ -26,10 +26,10 @@ pub const FAILED: i32 = 3;
 
 /// The options of a writer.
 #[derive(Clone, Debug, clap::Args)]
-pub struct Writing {
+pub struct WriterOptions {
     /// The data folder.
     pub dir: PathBuf,
-    /// How it is opened.
+    /// The store and its settings.
     #[command(flatten)]
     pub store: Store,
     /// The id of the node that owns the folder.
@@ -64,16 +64,16 @@ pub struct Writing {
     pub no_records: bool,
 }
 
-/// Writes; returns its exit code, unless it is killed first.
-pub fn write(writing: &Writing) -> Result<i32> {
-    let opened = match writing.store.open(&writing.dir, Some(NodeId(writing.node))) {
+/// Runs the writer, and returns its exit code.
+pub fn write(options: &WriterOptions) -> Result<i32> {
+    let opened = match options.store.open(&options.dir, Some(NodeId(options.node))) {
         Ok(opened) => opened,
         Err(error) => {
             eprintln!("writer: {error}");
             return Ok(REFUSED);
         }
     };
-    let mut writer = Writer::new(writing, opened)?;
+    let mut writer = Writer::new(options, opened)?;
     match writer.run()? {
         Ok(()) => Ok(0),
         Err(error) => {
@@ -84,50 +84,50 @@ pub fn write(writing: &Writing) -> Result<i32> {
 }
 
 struct Writer<'w> {
-    writing: &'w Writing,
+    options: &'w WriterOptions,
     store: Box<dyn LogStore>,
-    held: Held,
+    state: Contents,
     random: Random,
     settled: Instant,
     steps: u64,
 }
 
 impl<'w> Writer<'w> {
-    fn new(writing: &'w Writing, opened: OpenedStore) -> Result<Self> {
-        let held = Held::claimed(&opened);
+    fn new(options: &'w WriterOptions, opened: OpenedStore) -> Result<Self> {
+        let state = Contents::reported(&opened);
         let starts = opened.identity.starts;
-        say(&format!(
+        print_line(&format!(
             "opened {starts} {}",
-            serde_json::to_string(&held)?
+            serde_json::to_string(&state)?
         ))?;
         Ok(Self {
-            writing,
+            options,
             store: opened.store,
-            held,
-            random: Random::new(writing.seed ^ starts << 32),
+            state,
+            random: Random::new(options.seed ^ starts << 32),
             settled: Instant::now(),
             steps: 0,
         })
     }
 
     fn run(&mut self) -> Result<Result<(), StorageError>> {
-        let mut left = self.writing.steps;
+        let mut left = self.options.steps;
         while left != Some(0) {
             left = left.map(|left| left - 1);
             self.steps += 1;
             let step = self.choose(left == Some(0));
-            if let (Some(0), Some(aside)) = (left, &self.writing.mark_aside) {
-                let mark = self.writing.dir.join("mark");
+            if let (Some(0), Some(aside)) = (left, &self.options.mark_aside) {
+                let mark = self.options.dir.join("mark");
                 fs::copy(&mark, aside).with_context(|| format!("copy {}", mark.display()))?;
             }
-            say(&format!("about {}", serde_json::to_string(&step)?))?;
-            let held = self.held.after(&step);
-            if let Err(error) = self.take(&step) {
+            print_line(&format!("about {}", serde_json::to_string(&step)?))?;
+            let state = self.state.after(&step);
+            if let Err(error) = self.execute(&step) {
                 return Ok(Err(error));
             }
-            say("ack")?;
-            self.held = held;
-            // As the storage actor does between its writes.
+            print_line("ack")?;
+            self.state = state;
+            // The storage actor also calls `settle` between its writes.
             if self.settled.elapsed() > Duration::from_millis(500) {
                 self.settled = Instant::now();
                 if let Err(error) = self.store.settle() {
@@ -135,27 +135,27 @@ impl<'w> Writer<'w> {
                 }
             }
         }
-        if self.writing.killed {
+        if self.options.killed {
             kill_process(getpid(), Signal::KILL)?;
         }
         if let Err(error) = self.store.close() {
             return Ok(Err(error));
         }
-        say("closed")?;
+        print_line("closed")?;
         Ok(Ok(()))
     }
 
     fn choose(&mut self, is_last: bool) -> Step {
-        let Held { term, vote, .. } = self.held;
-        let last = self.held.last();
+        let Contents { term, vote, .. } = self.state;
+        let last = self.state.last();
         let write = |hard_state, cut, append| Step::Write {
             hard_state,
             cut,
             append,
         };
-        // What a snapshot covers is committed, and never cut.
-        let covered = self.held.snapshot.map_or(0, |(_, index)| index);
-        if let Some(bytes) = self.writing.overwrite.filter(|_| is_last && last > covered) {
+        // Entries that a snapshot covers are committed, so they are never truncated.
+        let covered = self.state.snapshot.map_or(0, |(_, index)| index);
+        if let Some(bytes) = self.options.overwrite.filter(|_| is_last && last > covered) {
             // The sizes of the entries depend on their term.
             let count = bytes / 300;
             let size = |term| {
@@ -167,13 +167,13 @@ impl<'w> Writer<'w> {
             let cut = write(Some((term, None)), Some(last), count);
             return Step::Writes(vec![cut, write(Some((term + 1, Some(2))), None, count)]);
         }
-        let every = self.writing.snapshot_every;
+        let every = self.options.snapshot_every;
         if every.is_some_and(|every| self.steps.is_multiple_of(every)) && last > covered {
-            let last = (self.held.term_at(last).unwrap_or(term), last);
+            let last = (self.state.term_at(last).unwrap_or(term), last);
             return Step::Compact { last, start: last };
         }
-        let kept_aside = is_last && self.writing.mark_aside.is_some();
-        // A snapshot is more than one record of the log file.
+        let kept_aside = is_last && self.options.mark_aside.is_some();
+        // The last step must be a single log record if the mark is saved before it, and a snapshot takes several.
         let may_snapshot = !kept_aside && every.is_none();
         let other = self.choose_other();
         if let Some(step) = other.filter(|step| may_snapshot || matches!(step, Step::Record { .. }))
@@ -181,15 +181,15 @@ impl<'w> Writer<'w> {
             return step;
         }
         let dice = self.random.below(100);
-        let append = if self.writing.full {
-            self.writing.batch
+        let append = if self.options.full {
+            self.options.batch
         } else if self.random.below(8) == 0 {
-            1 + self.random.below(self.writing.batch)
+            1 + self.random.below(self.options.batch)
         } else {
-            1 + self.random.below(self.writing.batch.min(12))
+            1 + self.random.below(self.options.batch.min(12))
         };
         match dice {
-            // A new term, and whom it voted for; or nobody yet, and the vote comes later.
+            // New terms, with a vote or with the vote in a later step.
             _ if term == 0 => write(Some((1, Some(1))), None, append),
             2..8 => write(Some((term + 1, Some(1 + self.random.below(5)))), None, 0),
             8..10 => write(Some((term + 1, None)), None, 0),
@@ -198,7 +198,7 @@ impl<'w> Writer<'w> {
                 None,
                 append * self.random.below(2),
             ),
-            // A leader of a newer term overwrites what this node has beyond it.
+            // The leader of a newer term overwrites the end of the log.
             14..20 if last > covered && !kept_aside => {
                 let depth = if self.random.below(10) == 0 { 400 } else { 30 };
                 let from = last - self.random.below((last - covered).min(depth));
@@ -213,18 +213,18 @@ impl<'w> Writer<'w> {
         }
     }
 
-    /// Seldom something else than entries, terms and votes.
+    /// Occasionally chooses a metadata update or a snapshot.
     fn choose_other(&mut self) -> Option<Step> {
-        let held = &self.held;
-        let (start, last) = (held.start.1, held.last());
-        let covered = held.snapshot.map_or(0, |(_, index)| index).max(start);
+        let state = &self.state;
+        let (start, last) = (state.start.1, state.last());
+        let covered = state.snapshot.map_or(0, |(_, index)| index).max(start);
         let dice = self.random.below(200);
-        let is_first = held.members.is_none();
+        let is_first = state.members.is_none();
         match dice {
-            _ if self.writing.no_records && (is_first || dice < 6) => None,
+            _ if self.options.no_records && (is_first || dice < 6) => None,
             _ if is_first || dice < 3 => Some(Step::Record {
                 members: Some(self.random.below(1000)),
-                cluster: held.cluster.is_none().then_some(77),
+                cluster: state.cluster.is_none().then_some(77),
                 cursor: None,
             }),
             3..6 => Some(Step::Record {
@@ -242,20 +242,20 @@ impl<'w> Writer<'w> {
                     1 => index,
                     _ => start + self.random.below(index - start + 1),
                 };
-                let id = |index| Some((held.term_at(index)?, index));
+                let id = |index| Some((state.term_at(index)?, index));
                 Some(Step::Compact {
                     last: id(index)?,
-                    start: id(from).unwrap_or(held.start),
+                    start: id(from).unwrap_or(state.start),
                 })
             }
-            8 if held.term > 0 && self.random.below(3) == 0 => Some(Step::Install {
-                last: (held.term, last + 1 + self.random.below(1000)),
+            8 if state.term > 0 && self.random.below(3) == 0 => Some(Step::Install {
+                last: (state.term, last + 1 + self.random.below(1000)),
             }),
             _ => None,
         }
     }
 
-    fn take(&mut self, step: &Step) -> Result<(), StorageError> {
+    fn execute(&mut self, step: &Step) -> Result<(), StorageError> {
         match step {
             Step::Record {
                 members,
@@ -265,8 +265,8 @@ impl<'w> Writer<'w> {
                 let cursors = cursor.iter();
                 self.store.record(&MetadataUpdate {
                     node: None,
-                    known: members.map(held::members),
-                    cluster: cluster.map(held::cluster),
+                    known: members.map(model::members),
+                    cluster: cluster.map(|id| raft_core::ClusterId(id.into())),
                     cursors: cursors
                         .map(|(name, at)| (name.clone(), at.map(LogIndex)))
                         .collect(),
@@ -280,9 +280,9 @@ impl<'w> Writer<'w> {
     }
 
     fn write_batch(&mut self, steps: &[Step]) -> Result<(), StorageError> {
-        let (mut batch, mut held) = (Batch::new(), self.held.clone());
+        let (mut batch, mut state) = (Batch::new(), self.state.clone());
         for step in steps {
-            held = held.after(step);
+            state = state.after(step);
             if let Step::Write {
                 hard_state,
                 cut,
@@ -293,8 +293,8 @@ impl<'w> Writer<'w> {
                     term: Term(term),
                     voted_for: vote.map(NodeId),
                 });
-                let entries: Arc<[Entry]> = (held.last() + 1 - append..=held.last())
-                    .map(|index| entry(held.term, index))
+                let entries: Arc<[Entry]> = (state.last() + 1 - append..=state.last())
+                    .map(|index| entry(state.term, index))
                     .collect();
                 batch.push(hard_state, cut.map(LogIndex), entries);
             }
@@ -319,8 +319,8 @@ impl<'w> Writer<'w> {
     }
 }
 
-/// One line, at once and whole.
-fn say(line: &str) -> Result<()> {
+/// Prints a line with a single write, so that a kill cannot truncate it.
+fn print_line(line: &str) -> Result<()> {
     let mut out = std::io::stdout().lock();
     out.write_all(format!("{line}\n").as_bytes())?;
     out.flush().context("standard output")

@@ -9,8 +9,8 @@ use std::process::Command;
 
 const PAGE: &str = include_str!("../../../../docs/stores.md");
 
-/// The body of the fence of `language` that contains `word`.
-fn fence<'a>(language: &str, word: &str) -> &'a str {
+/// The first code block in `language` that contains `word`.
+fn code_block<'a>(language: &str, word: &str) -> &'a str {
     let opening = format!("```{language}\n");
     let bodies = PAGE.split(opening.as_str()).skip(1);
     let mut bodies = bodies.filter_map(|rest| rest.split("```").next());
@@ -18,23 +18,23 @@ fn fence<'a>(language: &str, word: &str) -> &'a str {
     body.unwrap_or_else(|| panic!("the page has no {language} with {word}"))
 }
 
-/// Cargo's target folder, in which this test lies.
+/// Cargo's target folder, which contains this test's executable.
 fn target() -> PathBuf {
     let test = std::env::current_exe().unwrap();
     test.ancestors().nth(3).unwrap().to_path_buf()
 }
 
-/// Runs `script` in `folder` as a new terminal would: without what the page's other commands have exported.
+/// Runs `script` in `folder` as in a new terminal, without the variables that the page's other commands export.
 fn run(folder: &Path, script: &str) -> String {
     let output = Command::new("bash")
         .args(["-euo", "pipefail", "-c", script])
         .current_dir(folder)
         .env("PWD", folder)
-        // What it needs to be built is there.
+        // Reuse the dependencies that are already built.
         .env("CARGO_TARGET_DIR", target())
         .env_remove("ROCKSDB_LIB_DIR")
         .env_remove("ROCKSDB_STATIC")
-        // Those of the `make test` that runs this.
+        // These are inherited from the `make test` that runs this test.
         .env_remove("MAKEFLAGS")
         .env_remove("MAKELEVEL")
         .output()
@@ -45,9 +45,9 @@ fn run(folder: &Path, script: &str) -> String {
     printed
 }
 
-/// A project with the page's dependencies, beside `raft-actor`.
+/// Creates a project with the dependencies that the page lists.
 fn project(folder: &Path) {
-    let dependencies = fence("toml", "[dependencies]");
+    let dependencies = code_block("toml", "[dependencies]");
     fs::create_dir_all(folder.join("src")).unwrap();
     fs::write(folder.join("src/main.rs"), "fn main() {}\n").unwrap();
     let package = "[package]\nname = \"hello\"\nversion = \"0.1.0\"\nedition = \"2024\"\n";
@@ -56,26 +56,26 @@ fn project(folder: &Path) {
 }
 
 #[test]
-fn a_project_that_does_what_the_page_says_links_the_archive_and_compiles_no_cpp() {
+fn the_documented_steps_link_the_archive_without_compiling_rocksdb() {
     let root = Path::new(env!("CARGO_MANIFEST_DIR"))
         .ancestors()
         .nth(2)
         .unwrap();
-    // Below the repository cargo would find the repository's own configuration.
+    // Work outside the repository, so that cargo does not find the repository's configuration.
     let folder = std::env::temp_dir().join(format!("raft-actor-archive-{}", std::process::id()));
     fs::create_dir_all(&folder).unwrap();
     symlink(root, folder.join("raft-actor")).unwrap();
     let hello = folder.join("hello");
     project(&hello);
-    // What is tested here, and nothing that is newer.
+    // Use the tested versions of the dependencies.
     fs::copy(root.join("Cargo.lock"), hello.join("Cargo.lock")).unwrap();
-    // It may have a configuration already.
+    // The commands must cope with an existing configuration.
     fs::create_dir(hello.join(".cargo")).unwrap();
     fs::write(hello.join(".cargo/config.toml"), "[env]\nOTHER = '1'\n").unwrap();
 
-    let commands = fence("sh", "archive-toml");
+    let commands = code_block("sh", "archive-toml");
     run(&hello, commands);
-    // Another time it adds nothing.
+    // Running the commands again must change nothing.
     let once = fs::read_to_string(hello.join(".cargo/config.toml")).unwrap();
     run(&hello, commands);
     assert_eq!(
@@ -111,7 +111,7 @@ fn a_project_that_does_what_the_page_says_links_the_archive_and_compiles_no_cpp(
         script["linked_libs"].to_string().contains("static=rocksdb"),
         "{script}"
     );
-    // It would have compiled the archive into its own folder.
+    // If the build script had compiled RocksDB, the archive would be in its output folder.
     let own = script["out_dir"].as_str().unwrap();
     assert!(!Path::new(own).join("librocksdb.a").exists(), "{own}");
     fs::remove_dir_all(&folder).unwrap();

@@ -8,23 +8,24 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result};
 
-use super::document::{Action, Document, Step, Thing};
+use super::document::{Action, Document, Reference, Step};
 use super::ports::Ports;
 use super::stand_in::Repository;
-use super::terminal::{EXPECTED, Terminal};
+use super::terminal::{OUTPUT_TIMEOUT, Terminal};
 use crate::report::Report;
 
 /// How many of a terminal's last lines are shown when something failed.
 const LINES_SHOWN: usize = 12;
-/// How long the commands of a fence may take, and a target of make that is named in passing: it may have to be compiled.
-const COMMANDS: Duration = Duration::from_secs(180);
-const TARGET: Duration = Duration::from_secs(1800);
-/// Fewer commands than this in all documents together: they are not found any more.
-const COMMANDS_MIN: u64 = 12;
+/// The timeout for the commands of one code block.
+const BLOCK_TIMEOUT: Duration = Duration::from_secs(180);
+/// The timeout for a make target that the prose mentions, which may have to compile first.
+const MAKE_TIMEOUT: Duration = Duration::from_secs(1800);
+/// If all documents together have fewer commands than this, the parser is probably broken.
+const MIN_COMMANDS: u64 = 12;
 
-/// How a target that is named in passing is run in its short form, where that is not said by `QUICK=1`; and what one says
-/// that does not end by itself.
-const SHORT: [(&str, &str, Option<&str>); 5] = [
+/// Make targets for which `QUICK=1` is not enough: the target, the arguments of its short form, and the output to
+/// wait for if it never exits.
+const SHORT_FORMS: [(&str, &str, Option<&str>); 5] = [
     ("chat", "ID=1", Some("cannot reach the peer")),
     ("checkers", "HISTORIES=1000", None),
     ("explore", "", Some("http://")),
@@ -36,11 +37,10 @@ const SHORT: [(&str, &str, Option<&str>); 5] = [
     ("sequences", "SEQUENCES=2000", None),
 ];
 
-/// Targets that measure speed. That they run and print their figures is looked at; whether this machine reaches the floors
-/// is theirs to say.
-const SPEED: [&str; 3] = ["bench", "bench-storage", "peers"];
+/// Benchmark targets. They must run and print figures, but may miss their limits on this machine.
+const BENCHMARKS: [&str; 3] = ["bench", "bench-storage", "peers"];
 
-/// Counts what is not as the documents say.
+/// Runs the documents in `only`, or all if it is empty, and records each discrepancy as a fault.
 pub(crate) fn run(report: &mut Report, repository: &Repository, only: &[String]) -> Result<()> {
     let folder = report.dir();
     let stand_ins = folder.join("stand-ins");
@@ -70,7 +70,7 @@ pub(crate) fn run(report: &mut Report, repository: &Repository, only: &[String])
                 continue;
             }
         };
-        untrue(report, repository, &name, &document, &mut targets);
+        check_mentions(report, repository, &name, &document, &mut targets);
         if document.steps.is_empty() {
             continue;
         }
@@ -92,7 +92,7 @@ pub(crate) fn run(report: &mut Report, repository: &Repository, only: &[String])
             )),
             Err((line, error)) => {
                 report.fault(&format!("{name}:{line}: {error:#}"));
-                shells.show();
+                shells.print_last_lines();
             }
         }
     }
@@ -103,17 +103,17 @@ pub(crate) fn run(report: &mut Report, repository: &Repository, only: &[String])
             let ended = shells.make(target);
             if let Err(error) = ended {
                 report.fault(&format!("make {target}: {error:#}"));
-                shells.show();
+                shells.print_last_lines();
                 shells.open.clear();
             }
         }
     }
-    let floor = if only.is_empty() { COMMANDS_MIN } else { 0 };
+    let floor = if only.is_empty() { MIN_COMMANDS } else { 0 };
     report.figures.at_least("commands", done, "count", floor);
     Ok(())
 }
 
-/// The documents, in the order in which a reader would come to them.
+/// Lists the documents to check, with the README first.
 fn documents(root: &Path, only: &[String]) -> Result<Vec<String>> {
     if !only.is_empty() {
         return Ok(only.to_vec());
@@ -147,8 +147,8 @@ fn documents(root: &Path, only: &[String]) -> Result<Vec<String>> {
     Ok(names)
 }
 
-/// Counts the targets and files that the document names and that do not exist.
-fn untrue<'a>(
+/// Records a fault for each missing make target, missing file or uncompiled Rust block. Collects the `targets`.
+fn check_mentions<'a>(
     report: &mut Report,
     repository: &'a Repository,
     name: &str,
@@ -161,33 +161,33 @@ fn untrue<'a>(
         .join(folder.parent().unwrap_or(Path::new("")));
     for mention in &document.mentions {
         let wrong = match &mention.what {
-            Thing::Target(target) => match repository.targets().get(target.as_str()) {
+            Reference::Target(target) => match repository.targets().get(target.as_str()) {
                 Some(target) => {
                     targets.insert(target);
                     continue;
                 }
                 None => format!("{target} is not a make target"),
             },
-            Thing::Rust if repository.compiles(name) => continue,
-            Thing::Rust => "no doctest includes this document".to_owned(),
-            Thing::File(file) if folder.join(file).exists() => continue,
-            Thing::File(file) => format!("{file} does not exist"),
+            Reference::Rust if repository.compiles(name) => continue,
+            Reference::Rust => "no doctest includes this document".to_owned(),
+            Reference::File(file) if folder.join(file).exists() => continue,
+            Reference::File(file) => format!("{file} does not exist"),
         };
         report.fault(&format!("{name}:{}: {wrong}", mention.line));
     }
 }
 
-/// How many commands a step has: lines that are neither empty nor a comment nor the rest of one.
+/// Counts the commands of a step. Empty lines, comments and continuation lines do not count.
 fn commands(action: &Action) -> u64 {
     let lines = match action {
         Action::Run { script, .. } => script,
         Action::Type { lines, .. } => lines,
         Action::Press(_) => return 0,
     };
-    let mut goes_on = false;
+    let mut keeps_running = false;
     let begins = |line: &&str| {
-        let is_rest = goes_on;
-        goes_on = line.ends_with('\\');
+        let is_rest = keeps_running;
+        keeps_running = line.ends_with('\\');
         !is_rest && !line.trim().is_empty() && !line.starts_with(['#', ' '])
     };
     lines.lines().filter(begins).count() as u64
@@ -206,7 +206,7 @@ impl Shells<'_> {
     fn step(&mut self, step: &Step) -> Result<()> {
         let ports = self.ports;
         let all = |texts: &[String]| -> Vec<String> {
-            texts.iter().map(|text| ports.moved(text)).collect()
+            texts.iter().map(|text| ports.mapped(text)).collect()
         };
         let terminal = self.terminal(step.terminal)?;
         match &step.action {
@@ -214,45 +214,51 @@ impl Shells<'_> {
                 script,
                 until: Some(text),
                 ..
-            } => terminal.run_until(&ports.moved(script), &ports.moved(text)),
+            } => terminal.run_until(&ports.mapped(script), &ports.mapped(text)),
             Action::Run {
                 script,
                 expect,
                 until: None,
                 exit,
-                goes_on,
+                keeps_running,
             } => {
-                let within = if *goes_on { EXPECTED } else { COMMANDS };
-                let script = ports.moved(script);
-                terminal.run(&script, &all(expect), *exit, *goes_on, within)
+                let within = if *keeps_running {
+                    OUTPUT_TIMEOUT
+                } else {
+                    BLOCK_TIMEOUT
+                };
+                let script = ports.mapped(script);
+                terminal.run(&script, &all(expect), *exit, *keeps_running, within)
             }
             Action::Type {
                 lines,
                 expect,
                 until,
             } => {
-                let until = until.as_ref().map(|text| ports.moved(text));
-                terminal.type_lines(&ports.moved(lines), &all(expect), until.as_deref())
+                let until = until.as_ref().map(|text| ports.mapped(text));
+                terminal.type_lines(&ports.mapped(lines), &all(expect), until.as_deref())
             }
             Action::Press(key) => terminal.press(*key),
         }
         .with_context(|| format!("in terminal {}", step.terminal))
     }
 
-    /// Runs a target that is named in passing.
+    /// Runs a make target that the prose mentions.
     fn make(&mut self, target: &str) -> Result<()> {
-        let short = SHORT.iter().find(|(name, _, _)| *name == target);
-        let (arguments, says) = short.map_or(("", None), |(_, arguments, says)| (arguments, *says));
+        let short = SHORT_FORMS.iter().find(|(name, _, _)| *name == target);
+        let (arguments, ready_text) = short.map_or(("", None), |(_, arguments, ready_text)| {
+            (arguments, *ready_text)
+        });
         let mut script = format!("make {target} {arguments}");
-        let mut expect: Vec<_> = says.into_iter().map(str::to_owned).collect();
-        if SPEED.contains(&target) {
+        let mut expect: Vec<_> = ready_text.into_iter().map(str::to_owned).collect();
+        if BENCHMARKS.contains(&target) {
             script.push_str(" || true");
             expect.push("FIGURE".to_owned());
         }
         script.push('\n');
         self.terminal(1)?
-            .run(&script, &expect, 0, says.is_some(), TARGET)?;
-        if says.is_some() {
+            .run(&script, &expect, 0, ready_text.is_some(), MAKE_TIMEOUT)?;
+        if ready_text.is_some() {
             self.open.clear();
         }
         Ok(())
@@ -270,18 +276,18 @@ impl Shells<'_> {
             .context("the terminal is not open")
     }
 
-    /// What has ended by itself did so as it should.
+    /// Checks the exit codes of the background programs that have exited.
     fn end(&mut self) -> Result<()> {
         for (number, terminal) in &mut self.open {
             terminal
-                .end_if_it_came()
+                .check_if_exited()
                 .with_context(|| format!("in terminal {number}"))?;
         }
         Ok(())
     }
 
-    fn show(&self) {
-        // What was printed last may still be on its way.
+    fn print_last_lines(&self) {
+        // The last output may still be in the pipe.
         thread::sleep(Duration::from_millis(100));
         for (number, terminal) in &self.open {
             println!("docs: the last lines of terminal {number}:");

@@ -18,10 +18,10 @@
 
 use anyhow::{Context as _, Result, bail, ensure};
 
-/// What is done at one place of a document.
+/// An action that a code block or a marker in a document specifies.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct Step {
-    /// Where the fence, or the comment, begins; counted from 1.
+    /// The line on which the code block or marker begins, counted from 1.
     pub(crate) line: usize,
     pub(crate) terminal: u32,
     pub(crate) action: Action,
@@ -33,19 +33,19 @@ pub(crate) enum Action {
     Run {
         script: String,
         expect: Vec<String>,
-        /// They are repeated until this is seen.
+        /// The commands are repeated until this text appears.
         until: Option<String>,
         exit: i32,
-        /// The last one stays when all that is expected has been seen.
-        goes_on: bool,
+        /// Whether the last command keeps running after all expected texts have appeared.
+        keeps_running: bool,
     },
-    /// Lines for the program that goes on there.
+    /// Input for the program that is running in the terminal.
     Type {
         lines: String,
         expect: Vec<String>,
         until: Option<String>,
     },
-    /// A key that ends it: ctrl-c, or ctrl-\, which leaves it no time for a word.
+    /// A key that stops the running program: ctrl-c, or ctrl-\, which allows no clean shutdown.
     Press(Key),
 }
 
@@ -55,51 +55,51 @@ pub(crate) enum Key {
     CtrlBackslash,
 }
 
-/// A word of a document that must be true of the repository.
+/// A reference in a document that must be valid in the repository.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct Mention {
     pub(crate) line: usize,
-    pub(crate) what: Thing,
+    pub(crate) what: Reference,
 }
 
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) enum Thing {
+pub(crate) enum Reference {
     /// `make TARGET`, in inline code.
     Target(String),
     /// The target of a link to a file, as it is written.
     File(String),
-    /// A fence of Rust: somebody must compile it.
+    /// A Rust code block, which a doctest must compile.
     Rust,
 }
 
-/// A document, read.
+/// A parsed document.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(crate) struct Document {
     pub(crate) steps: Vec<Step>,
     pub(crate) mentions: Vec<Mention>,
 }
 
-/// The comments that stand before a fence.
+/// The HTML comments before a code block.
 #[derive(Default)]
-struct Remarks {
-    /// The line of the first.
+struct Markers {
+    /// The line number of the first marker.
     line: Option<usize>,
     terminal: Option<u32>,
     expect: Vec<String>,
     until: Option<String>,
     exit: Option<i32>,
-    goes_on: bool,
+    keeps_running: bool,
     typed: bool,
 }
 
-/// Languages of fences that are read and not run here: Rust is compiled, as doctests.
+/// The languages of code blocks that are not run here. Rust is compiled by doctests.
 const NOT_RUN: [&str; 3] = ["text", "toml", "rust"];
 
 impl Document {
-    /// The error names the line.
+    /// Parses Markdown. An error includes the line number.
     pub(crate) fn parse(text: &str) -> Result<Self> {
         let mut document = Self::default();
-        let mut remarks = Remarks::default();
+        let mut markers = Markers::default();
         let mut lines = (1..).zip(text.lines());
         while let Some((line, text)) = lines.next() {
             if let Some(language) = text.strip_prefix("```") {
@@ -115,11 +115,11 @@ impl Document {
                     body.push('\n');
                 }
                 if language.starts_with("rust") {
-                    let what = Thing::Rust;
+                    let what = Reference::Rust;
                     document.mentions.push(Mention { line, what });
                 }
-                let action = std::mem::take(&mut remarks)
-                    .fence(language, body)
+                let action = std::mem::take(&mut markers)
+                    .into_action(language, body)
                     .with_context(|| format!("line {line}"))?;
                 document.steps.extend(action.map(|(terminal, action)| Step {
                     line,
@@ -130,7 +130,7 @@ impl Document {
                 let comment = comment.strip_suffix("-->").with_context(|| {
                     format!("line {line}: the comment does not end on this line")
                 })?;
-                if let Some((terminal, key)) = pressed(comment.trim()) {
+                if let Some((terminal, key)) = parse_key(comment.trim()) {
                     let action = Action::Press(key);
                     document.steps.push(Step {
                         line,
@@ -138,24 +138,24 @@ impl Document {
                         action,
                     });
                 } else {
-                    remarks
-                        .take(line, comment.trim())
+                    markers
+                        .add_marker(line, comment.trim())
                         .with_context(|| format!("line {line}"))?;
                 }
             } else {
                 document.mentions.extend(mentions(line, text));
                 if !text.trim().is_empty() {
-                    remarks.end()?;
+                    markers.end()?;
                 }
             }
         }
-        remarks.end()?;
+        markers.end()?;
         Ok(document)
     }
 }
 
-impl Remarks {
-    fn take(&mut self, line: usize, comment: &str) -> Result<()> {
+impl Markers {
+    fn add_marker(&mut self, line: usize, comment: &str) -> Result<()> {
         self.line.get_or_insert(line);
         let (word, rest) = comment.split_once([':', ' ']).unwrap_or((comment, ""));
         let rest = rest.trim();
@@ -164,14 +164,14 @@ impl Remarks {
             "expect" if !rest.is_empty() => self.expect.push(rest.to_owned()),
             "until" if !rest.is_empty() => self.until = Some(rest.to_owned()),
             "exit" => self.exit = Some(rest.parse().context("invalid exit code")?),
-            "goes" if rest == "on" => self.goes_on = true,
+            "goes" if rest == "on" => self.keeps_running = true,
             "typed" if rest.is_empty() => self.typed = true,
             _ => bail!("unknown marker: <!-- {comment} -->"),
         }
         Ok(())
     }
 
-    /// No fence follows.
+    /// Fails if there are markers, because no code block follows them.
     fn end(&self) -> Result<()> {
         match self.line {
             None => Ok(()),
@@ -179,13 +179,13 @@ impl Remarks {
         }
     }
 
-    fn fence(self, language: &str, body: String) -> Result<Option<(u32, Action)>> {
+    fn into_action(self, language: &str, body: String) -> Result<Option<(u32, Action)>> {
         let Self {
             terminal,
             expect,
             until,
             exit,
-            goes_on,
+            keeps_running,
             typed,
             line,
         } = self;
@@ -194,11 +194,11 @@ impl Remarks {
         if word == "sh" {
             ensure!(!typed, "`typed` needs a `text` code block");
             ensure!(
-                !goes_on || !expect.is_empty(),
+                !keeps_running || !expect.is_empty(),
                 "a block marked `goes on` needs an `expect` marker"
             );
             ensure!(
-                until.is_none() || (expect.is_empty() && exit.is_none() && !goes_on),
+                until.is_none() || (expect.is_empty() && exit.is_none() && !keeps_running),
                 "`until` cannot be combined with `expect`, `exit` or `goes on`"
             );
             return Ok(Some((
@@ -208,7 +208,7 @@ impl Remarks {
                     expect,
                     until,
                     exit: exit.unwrap_or(0),
-                    goes_on,
+                    keeps_running,
                 },
             )));
         }
@@ -219,7 +219,7 @@ impl Remarks {
         if typed {
             ensure!(word == "text", "`typed` needs a `text` code block");
             ensure!(
-                exit.is_none() && !goes_on,
+                exit.is_none() && !keeps_running,
                 "`exit` and `goes on` belong on the block that starts the program"
             );
             return Ok(Some((
@@ -236,8 +236,8 @@ impl Remarks {
     }
 }
 
-/// `ctrl-c in terminal 2`.
-fn pressed(comment: &str) -> Option<(u32, Key)> {
+/// Parses a marker such as `ctrl-c in terminal 2`.
+fn parse_key(comment: &str) -> Option<(u32, Key)> {
     let (key, terminal) = comment.split_once(" in terminal ")?;
     let key = match key {
         "ctrl-c" => Key::CtrlC,
@@ -247,22 +247,22 @@ fn pressed(comment: &str) -> Option<(u32, Key)> {
     Some((terminal.parse().ok()?, key))
 }
 
-/// The targets of make and the links in a line of prose.
+/// Finds the make targets and file links in a line of prose.
 fn mentions(line: usize, text: &str) -> Vec<Mention> {
     let mut mentions = Vec::new();
-    // Every second piece is code; a link may stand in the others alone.
+    // Every second piece between backticks is inline code.
     for (n, piece) in text.split('`').enumerate() {
         if n % 2 == 1
             && let Some(target) = target_of(piece)
         {
-            let what = Thing::Target(target.to_owned());
+            let what = Reference::Target(target.to_owned());
             mentions.push(Mention { line, what });
         }
     }
     for piece in text.split("](").skip(1) {
         let link = piece.split([')', '#']).next().unwrap_or_default();
         if !link.is_empty() && !link.contains("://") {
-            let what = Thing::File(link.to_owned());
+            let what = Reference::File(link.to_owned());
             mentions.push(Mention { line, what });
         }
     }
@@ -289,18 +289,18 @@ pub(crate) fn target_of(command: &str) -> Option<&str> {
 mod tests {
     use super::*;
 
-    fn run(script: &str) -> Action {
+    fn run(script: &str, exit: i32) -> Action {
         Action::Run {
             script: script.into(),
             expect: Vec::new(),
             until: None,
-            exit: 0,
-            goes_on: false,
+            exit,
+            keeps_running: false,
         }
     }
 
     #[test]
-    fn fences_and_the_comments_before_them_are_steps() {
+    fn code_blocks_and_markers_become_steps() {
         let text = "prose\n```sh\na\nb\n```\n\n<!-- terminal 2 -->\n<!-- goes on -->\n<!-- expect: up: 7001 -->\n```sh\nnode\n```\n\
             <!-- terminal 2 -->\n<!-- typed -->\n<!-- until: two -->\n\n```text\n/members\n```\n<!-- ctrl-\\ in terminal 2 -->\n\
             ```rust,no_run\n```\n```text\n```\n<!-- exit: 3 -->\n```sh\nc\n```\n";
@@ -315,44 +315,27 @@ mod tests {
             expect: vec!["up: 7001".into()],
             until: None,
             exit: 0,
-            goes_on: true,
+            keeps_running: true,
         };
         let typed = Action::Type {
             lines: "/members\n".into(),
             expect: Vec::new(),
             until: Some("two".into()),
         };
-        let Action::Run {
-            script,
-            expect,
-            until,
-            goes_on,
-            ..
-        } = run("c\n")
-        else {
-            unreachable!()
-        };
-        let failing = Action::Run {
-            script,
-            expect,
-            until,
-            exit: 3,
-            goes_on,
-        };
         assert_eq!(
             steps,
             [
-                step(2, 1, run("a\nb\n")),
+                step(2, 1, run("a\nb\n", 0)),
                 step(10, 2, node),
                 step(17, 2, typed),
                 step(20, 2, Action::Press(Key::CtrlBackslash)),
-                step(26, 1, failing),
+                step(26, 1, run("c\n", 3)),
             ]
         );
     }
 
     #[test]
-    fn what_would_be_left_out_is_a_mistake() {
+    fn nothing_is_skipped_silently() {
         for (text, mistake) in [
             ("```sh\na\n", "line 1: unclosed code block"),
             ("```\na\n```", "line 1: language \"\""),
@@ -381,10 +364,10 @@ mod tests {
         assert_eq!(
             things,
             [
-                Thing::Target("sim".into()),
-                Thing::Target("archive-env".into()),
-                Thing::File("docs/a.md".into()),
-                Thing::Rust,
+                Reference::Target("sim".into()),
+                Reference::Target("archive-env".into()),
+                Reference::File("docs/a.md".into()),
+                Reference::Rust,
             ]
         );
     }

@@ -24,7 +24,7 @@ pub(crate) fn run(documents: &[String], form: Form) -> Result<bool> {
     })
 }
 
-/// Becomes what stands behind a name in the documents' shells.
+/// Runs as the stand-in for `make` or `cargo` in a document's shell.
 pub(crate) fn stand_in(name: &str, arguments: &[String]) -> Result<bool> {
     Repository::here()?.stand_in(name, arguments)?;
     Ok(true)

@@ -19,16 +19,16 @@ use anyhow::{Context as _, Result, bail, ensure};
 use super::document::target_of;
 use crate::programs;
 
-/// The PATH that the programs behind the stand-ins have; set in the documents' shells.
-const PATH: &str = "DOCS_PATH";
-/// The first of the ports of the run, for `make demo`.
-const PORT: &str = "DOCS_PORT";
+/// The environment variable that passes the original PATH, without the stand-ins, to the real programs.
+const PATH_VARIABLE: &str = "DOCS_PATH";
+/// The environment variable that passes the first port of this run to `make demo`.
+const PORT_VARIABLE: &str = "DOCS_PORT";
 
-/// The repository, and what was built of it.
+/// The checkout and its built programs.
 #[derive(Clone, Debug)]
 pub(crate) struct Repository {
     pub(crate) root: PathBuf,
-    /// Where this program lies, and all others.
+    /// The folder with this executable and the other built programs.
     pub(crate) programs: PathBuf,
     makefile: String,
 }
@@ -71,7 +71,7 @@ impl Repository {
         tools.chain(["test", "verify"]).collect()
     }
 
-    /// Whether the Rust of a document is compiled by `cargo test`, as doctests of one of the two crates that have them.
+    /// Whether one of the two crates with doctests includes the document, so that `cargo test` compiles its Rust code.
     pub(crate) fn compiles(&self, document: &str) -> bool {
         let included = format!("../{document}\")]");
         ["tests/harness", "raft-actor"].iter().any(|package| {
@@ -87,11 +87,11 @@ impl Repository {
         }
     }
 
-    /// A shell for a document: the stand-ins before, and the built programs behind all else that there is, for one of them is
-    /// called `tail`. What this program was told by its own environment is not passed on.
+    /// Builds the shell command for a document. The stand-ins come first in PATH. The built programs come last, because
+    /// one of them is called `tail`. Variables that configure nodes or make are removed from the environment.
     pub(crate) fn shell(&self, stand_ins: &Path, first_port: u16) -> Result<Command> {
         let path = env::var("PATH").context("PATH")?;
-        // Whoever runs this in the background may have ctrl-c and ctrl-\ ignored, which bash cannot undo.
+        // A background job may inherit SIGINT and SIGQUIT as ignored, which bash cannot undo.
         let mut command = Command::new("env");
         command.args(["--default-signal=INT,QUIT", "bash"]);
         command.args(["--norc", "--noprofile"]);
@@ -106,8 +106,8 @@ impl Repository {
         let programs = self.programs.display();
         command
             .env("PATH", format!("{}:{path}:{programs}", stand_ins.display()))
-            .env(PATH, path)
-            .env(PORT, first_port.to_string())
+            .env(PATH_VARIABLE, path)
+            .env(PORT_VARIABLE, first_port.to_string())
             .env("CARGO_TARGET_DIR", self.target());
         Ok(command)
     }
@@ -128,25 +128,22 @@ impl Repository {
         Ok(())
     }
 
-    /// Becomes what stands behind the name. Returns only if that is nothing, or nothing is to be done.
+    /// Replaces this process with the real command. Returns only on an error, or if there is nothing to run.
     pub(crate) fn stand_in(&self, name: &str, arguments: &[String]) -> Result<()> {
-        let mut command = match name {
-            "make" => match self.make(arguments)? {
-                Some(command) => command,
-                None => return Ok(()),
-            },
-            "cargo" => match self.cargo(arguments)? {
-                Some(command) => command,
-                None => return Ok(()),
-            },
+        let command = match name {
+            "make" => self.make(arguments)?,
+            "cargo" => self.cargo(arguments)?,
             _ => bail!("there is no stand-in for {name}"),
         };
-        Err(command.env("PATH", env::var(PATH)?).exec()).context("cannot be run")
+        let Some(mut command) = command else {
+            return Ok(());
+        };
+        Err(command.env("PATH", env::var(PATH_VARIABLE)?).exec()).context("cannot be run")
     }
 
     fn make(&self, arguments: &[String]) -> Result<Option<Command>> {
-        let said = format!("make {}", arguments.join(" "));
-        let target = target_of(&said).with_context(|| format!("{said}: no target"))?;
+        let line = format!("make {}", arguments.join(" "));
+        let target = target_of(&line).with_context(|| format!("{line}: no target"))?;
         ensure!(
             self.targets().contains(target),
             "{target} is not a make target"
@@ -155,7 +152,7 @@ impl Repository {
             println!("docs: make {target} is run by make test");
             return Ok(None);
         }
-        // Where the document has the repository, it is not here.
+        // Drop `-C FOLDER`: the repository is not where the document assumes it.
         let folder = arguments.iter().position(|word| word == "-C");
         let arguments = match folder {
             Some(place) => [
@@ -171,7 +168,7 @@ impl Repository {
             .arg(&self.root)
             .args(arguments)
             .args(["QUICK=1", &format!("PROFILE={}", self.profile())])
-            .arg(format!("PORT={}", env::var(PORT)?));
+            .arg(format!("PORT={}", env::var(PORT_VARIABLE)?));
         Ok(Some(command))
     }
 
@@ -186,11 +183,11 @@ impl Repository {
             Some(place) => (&arguments[..place], &arguments[place + 1..]),
             None => (arguments, &[][..]),
         };
-        let behind = |option: &str| {
+        let value_of = |option: &str| {
             let place = own.iter().position(|word| word == option)?;
             own.get(place + 1)
         };
-        let package = behind("-p").context("missing -p PACKAGE")?;
+        let package = value_of("-p").context("missing -p PACKAGE")?;
         ensure!(
             self.root.join(package).join("Cargo.toml").is_file(),
             "{package} is not a workspace package"
@@ -198,7 +195,7 @@ impl Repository {
         match own.first().map(String::as_str) {
             Some("build") => Ok(None),
             Some("run") => {
-                let program = self.programs.join(behind("--bin").unwrap_or(package));
+                let program = self.programs.join(value_of("--bin").unwrap_or(package));
                 ensure!(program.is_file(), "{} is not built", program.display());
                 let mut command = Command::new(program);
                 command.args(handed_on);

@@ -25,55 +25,55 @@ use rustix::process::{Pid, kill_process};
 use super::document::Key;
 use crate::report::empty;
 
-/// How long what is repeated may take each time, and a program that was told to end.
-const ENDING: Duration = Duration::from_secs(60);
-/// How long what is expected may take to be seen, behind the end of the commands or beside them.
-pub(crate) const EXPECTED: Duration = Duration::from_secs(60);
-/// How long nothing is repeated.
-const PAUSE: Duration = Duration::from_millis(500);
-const LOOK: Duration = Duration::from_millis(10);
-/// What is kept of the output, in bytes: the end of it.
-const OUTPUT_MAX: usize = 4 << 20;
+/// The timeout for each run of a repeated block, and for a program to exit after it was asked to.
+const EXIT_TIMEOUT: Duration = Duration::from_secs(60);
+/// The timeout for an expected text to appear.
+pub(crate) const OUTPUT_TIMEOUT: Duration = Duration::from_secs(60);
+/// The pause between two runs of a repeated block.
+const REPEAT_PAUSE: Duration = Duration::from_millis(500);
+const POLL_INTERVAL: Duration = Duration::from_millis(10);
+/// Only this many bytes from the end of the output are kept.
+const MAX_OUTPUT_BYTES: usize = 4 << 20;
 
-/// One shell.
+/// A bash process with its captured output.
 #[derive(Debug)]
 pub(crate) struct Terminal {
     shell: Child,
-    /// Ends the group: when it is dropped, or when this process ends.
+    /// Kills the process group when it is dropped or this process exits.
     watcher: Option<Watcher>,
-    /// None once it has been closed.
+    /// The shell's standard input.
     input: Option<ChildStdin>,
     output: Arc<Mutex<Output>>,
-    /// Where the files lie that are sourced, and the exit codes.
+    /// The folder for the sourced scripts and the files with their exit codes.
     control: PathBuf,
     count: usize,
-    /// What goes on, if something does: the file of its exit code, and which code it must be.
-    going: Option<(PathBuf, i32)>,
+    /// For a program that is still running: the file that will hold its exit code, and the expected code.
+    running: Option<(PathBuf, i32)>,
 }
 
 #[derive(Debug, Default)]
 struct Output {
-    /// How many bytes are gone from the beginning.
-    gone: usize,
+    /// The number of bytes that were discarded from the start.
+    discarded: usize,
     bytes: Vec<u8>,
 }
 
 impl Output {
     fn end(&self) -> usize {
-        self.gone + self.bytes.len()
+        self.discarded + self.bytes.len()
     }
 
-    /// From a place on, as far as it is kept.
-    fn since(&self, place: usize) -> String {
-        let from = place.saturating_sub(self.gone).min(self.bytes.len());
+    /// The output from `offset` on, as far as it is still kept.
+    fn since(&self, offset: usize) -> String {
+        let from = offset.saturating_sub(self.discarded).min(self.bytes.len());
         String::from_utf8_lossy(&self.bytes[from..]).into_owned()
     }
 }
 
 impl Terminal {
-    /// Opens a shell in `folder`, its own files in `control`, with the environment of `command`.
+    /// Starts the shell `command` in `folder`. Scripts and exit codes are stored in `control`.
     pub(crate) fn open(mut command: Command, folder: &Path, control: &Path) -> Result<Self> {
-        // The exit codes of an earlier one with this name would be taken for this one's.
+        // Remove the exit codes of an earlier terminal with the same name.
         empty(control)?;
         let mut shell = command
             .current_dir(folder)
@@ -99,9 +99,9 @@ impl Terminal {
             while let Ok(len @ 1..) = stream.read(&mut buffer) {
                 let mut kept = lock(&kept);
                 kept.bytes.extend_from_slice(&buffer[..len]);
-                let over = kept.bytes.len().saturating_sub(OUTPUT_MAX);
+                let over = kept.bytes.len().saturating_sub(MAX_OUTPUT_BYTES);
                 kept.bytes.drain(..over);
-                kept.gone += over;
+                kept.discarded += over;
             }
         });
         let mut terminal = Self {
@@ -111,7 +111,7 @@ impl Terminal {
             output,
             control: control.to_path_buf(),
             count: 0,
-            going: None,
+            running: None,
         };
         terminal.type_in(
             r#"exec 2>&1; ulimit -c 0; set -o pipefail; trap 'echo "failed: $BASH_COMMAND"' ERR
@@ -120,68 +120,65 @@ impl Terminal {
         Ok(terminal)
     }
 
-    /// Runs `script` to its end, which comes `within` that time and with `exit`; or, if it `goes_on`, until all of `expect` is seen.
+    /// Runs `script`, and waits for all texts in `expect`. Unless `keeps_running` is set, the script must also finish
+    /// with the code `exit` before `within` expires.
     pub(crate) fn run(
         &mut self,
         script: &str,
         expect: &[String],
         exit: i32,
-        goes_on: bool,
+        keeps_running: bool,
         within: Duration,
     ) -> Result<()> {
-        self.end_of_what_goes_on()?;
-        let from = self.place();
+        self.wait_for_program()?;
+        let from = self.offset();
         let code = self.source(script, exit == 0)?;
-        if goes_on {
-            self.going = Some((code.clone(), exit));
+        if keeps_running {
+            self.running = Some((code.clone(), exit));
             self.expect(from, expect, Some(&code), within)
         } else {
             self.wait_for_end(&code, exit, within)?;
-            // What it has printed may still be on its way from the pipe.
-            self.expect(from, expect, None, EXPECTED)
+            // The script's output may still be in the pipe.
+            self.expect(from, expect, None, OUTPUT_TIMEOUT)
         }
     }
 
-    /// Runs `script` again and again until the terminal shows `text`. How it ends does not matter before that.
+    /// Runs `script` repeatedly until the terminal shows `text`. Exit codes are ignored.
     pub(crate) fn run_until(&mut self, script: &str, text: &str) -> Result<()> {
-        self.end_of_what_goes_on()?;
-        let deadline = Instant::now() + EXPECTED;
+        self.wait_for_program()?;
+        let deadline = Instant::now() + OUTPUT_TIMEOUT;
         loop {
-            let from = self.place();
+            let from = self.offset();
             let code = self.source(script, false)?;
-            let ended = Instant::now() + ENDING;
-            while self.ended(&code)?.is_none() {
-                ensure!(Instant::now() < ended, "still running after {ENDING:?}");
-                thread::sleep(LOOK);
-            }
-            thread::sleep(PAUSE);
+            self.wait_for_code(&code, EXIT_TIMEOUT)?;
+            thread::sleep(REPEAT_PAUSE);
             if self.shows(from, text) {
                 return Ok(());
             }
             ensure!(
                 Instant::now() < deadline,
-                "{text:?} did not appear within {EXPECTED:?}"
+                "{text:?} did not appear within {OUTPUT_TIMEOUT:?}"
             );
         }
     }
 
-    /// Types lines into what goes on, and waits for what is expected of that.
+    /// Types lines into the running program, and waits for the expected output.
     pub(crate) fn type_lines(
         &mut self,
         lines: &str,
         expect: &[String],
         until: Option<&str>,
     ) -> Result<()> {
-        let (code, _) = self.going.clone().context("no program is running")?;
-        let deadline = Instant::now() + EXPECTED;
-        let from = self.place();
+        let (code, _) = self.running.clone().context("no program is running")?;
+        let deadline = Instant::now() + OUTPUT_TIMEOUT;
+        let from = self.offset();
         loop {
             self.type_in(lines)?;
             let Some(text) = until else {
-                // It may end by what it was told.
-                return self.expect(from, expect, None, EXPECTED);
+                // The input may make the program exit, which is not an error.
+                return self.expect(from, expect, None, OUTPUT_TIMEOUT);
             };
-            thread::sleep(PAUSE);
+            thread::sleep(REPEAT_PAUSE);
             if self.shows(from, text) {
                 return Ok(());
             }
@@ -190,14 +187,14 @@ impl Terminal {
             }
             ensure!(
                 Instant::now() < deadline,
-                "{text:?} did not appear within {EXPECTED:?}"
+                "{text:?} did not appear within {OUTPUT_TIMEOUT:?}"
             );
         }
     }
 
-    /// Presses a key that ends what goes on, and waits until it has.
+    /// Sends the key's signal to the running program, and waits for it to exit.
     pub(crate) fn press(&mut self, key: Key) -> Result<()> {
-        ensure!(self.going.is_some(), "no program is running");
+        ensure!(self.running.is_some(), "no program is running");
         let signal = match key {
             Key::CtrlC => Signal::INT,
             Key::CtrlBackslash => Signal::QUIT,
@@ -208,21 +205,21 @@ impl Terminal {
             let child = child.parse().ok().and_then(Pid::from_raw);
             kill_process(child.context("a process id")?, signal)?;
         }
-        self.end_of_what_goes_on()
+        self.wait_for_program()
     }
 
-    /// What went on has ended by now, as it should.
-    pub(crate) fn end_of_what_goes_on(&mut self) -> Result<()> {
-        match self.going.take() {
+    /// Waits for the running program to exit, if there is one, and checks its exit code.
+    pub(crate) fn wait_for_program(&mut self) -> Result<()> {
+        match self.running.take() {
             None => Ok(()),
-            Some((code, exit)) => self.wait_for_end(&code, exit, ENDING),
+            Some((code, exit)) => self.wait_for_end(&code, exit, EXIT_TIMEOUT),
         }
     }
 
-    /// If what went on has ended, then as it should.
-    pub(crate) fn end_if_it_came(&mut self) -> Result<()> {
-        match self.going.clone() {
-            Some((code, _)) if self.ended(&code)?.is_some() => self.end_of_what_goes_on(),
+    /// Checks the exit code of the last program if it has already exited.
+    pub(crate) fn check_if_exited(&mut self) -> Result<()> {
+        match self.running.clone() {
+            Some((code, _)) if self.ended(&code)?.is_some() => self.wait_for_program(),
             _ => Ok(()),
         }
     }
@@ -234,7 +231,8 @@ impl Terminal {
         lines[lines.len().saturating_sub(count)..].join("\n")
     }
 
-    /// The file in which the exit code will be. With `strict` the shell itself ends at the first command that fails.
+    /// Starts `script`, and returns the file that will hold its exit code. With `strict`, the shell exits at the first
+    /// command that fails.
     fn source(&mut self, script: &str, strict: bool) -> Result<PathBuf> {
         self.count += 1;
         let file = self.control.join(format!("{}.sh", self.count));
@@ -265,19 +263,17 @@ impl Terminal {
     }
 
     fn wait_for_end(&mut self, code: &Path, exit: i32, within: Duration) -> Result<()> {
-        let deadline = Instant::now() + within;
-        let ended = loop {
-            match self.ended(code)? {
-                Some(code) => break code,
-                None => ensure!(Instant::now() < deadline, "still running after {within:?}"),
-            }
-            thread::sleep(LOOK);
-        };
+        let ended = self.wait_for_code(code, within)?;
         ensure!(ended == exit, "exited with {ended}, expected {exit}");
         Ok(())
     }
 
-    /// The exit code, once there is one; the shell's own if that has ended.
+    fn wait_for_code(&mut self, code: &Path, within: Duration) -> Result<i32> {
+        processes::wait_for(within, || self.ended(code).transpose())
+            .with_context(|| format!("still running after {within:?}"))?
+    }
+
+    /// The script's exit code once it has finished, or the shell's if the shell has exited.
     fn ended(&mut self, code: &Path) -> Result<Option<i32>> {
         if let Ok(text) = fs::read_to_string(code) {
             return Ok(Some(text.trim().parse().context("an exit code")?));
@@ -285,25 +281,29 @@ impl Terminal {
         Ok(self.shell.try_wait()?.map(exit_code))
     }
 
-    /// Waits until all of `expect` is seen; in vain if that ends whose exit code will be in `goes_on`.
+    /// Waits for all texts in `expect`. Fails early if the script whose exit code file is `keeps_running` finishes.
     fn expect(
         &mut self,
         from: usize,
         expect: &[String],
-        goes_on: Option<&Path>,
+        keeps_running: Option<&Path>,
         within: Duration,
     ) -> Result<()> {
         let deadline = Instant::now() + within;
         for text in expect {
             while !self.shows(from, text) {
-                if let Some(code) = goes_on.map(|code| self.ended(code)).transpose()?.flatten() {
+                if let Some(code) = keeps_running
+                    .map(|code| self.ended(code))
+                    .transpose()?
+                    .flatten()
+                {
                     bail!("{text:?} did not appear: exited with {code}");
                 }
                 ensure!(
                     Instant::now() < deadline,
                     "{text:?} did not appear within {within:?}"
                 );
-                thread::sleep(LOOK);
+                thread::sleep(POLL_INTERVAL);
             }
         }
         Ok(())
@@ -313,7 +313,7 @@ impl Terminal {
         self.output().since(from).contains(text)
     }
 
-    fn place(&self) -> usize {
+    fn offset(&self) -> usize {
         self.output().end()
     }
 
@@ -329,7 +329,7 @@ impl Drop for Terminal {
     }
 }
 
-/// The code that a shell would say.
+/// The exit code as a shell reports it: 128 plus the signal number for a killed process.
 fn exit_code(status: ExitStatus) -> i32 {
     let signal = || status.signal().unwrap_or_default();
     status.code().unwrap_or_else(|| 128 + signal())

@@ -4,25 +4,28 @@ use std::net::TcpStream;
 
 use anyhow::{Context as _, Result};
 
-use super::forge::{connect, kind, send, wait_end};
-use super::scene::{Scene, counted, refused, wait_counted};
-use crate::replicas::protocol::Status;
+use super::forge::{Introduction, connect, kind, send, wait_end};
+use super::impostor::{Impostor, refusal_metric, sum_metric, wait_for_metric};
 use crate::report::Report;
 
-/// How it is sent.
-pub(crate) enum Way {
-    /// Each on a connection of its own, which says nothing before.
-    Stranger(fn(&Scene<'_>, u64) -> Vec<u8>),
-    /// Each on a connection of the borrowed node, which it ends.
-    Frame(fn(&Now) -> Vec<u8>),
-    /// All on one connection of the borrowed node to the leader, which does not end.
-    Message(fn(&Now) -> Vec<u8>),
-    /// Each in a way of its own.
-    Own(fn(&Scene<'_>, &Now, u64) -> Result<()>),
+/// How the input of a case is generated and sent.
+pub(crate) enum Input {
+    /// Raw bytes, each time on a new connection without a handshake.
+    Raw(fn(u64) -> Vec<u8>),
+    /// The impersonated node's `Hello` after this function has changed it, each time on a new connection.
+    Hello(fn(&mut Introduction)),
+    /// A frame, each time on a new connection of the impersonated node. The receiver must close the connection.
+    Frame(fn(&LeaderState) -> Vec<u8>),
+    /// A message, always on the same connection from the impersonated node to the leader, which stays open.
+    Message(fn(&LeaderState) -> Vec<u8>),
+    /// A snapshot offer, each time on a new snapshot connection of the impersonated node.
+    Offer(fn(&LeaderState) -> Vec<u8>),
+    /// A function that does its own sending to the given node.
+    Custom(fn(&Impostor<'_>, &LeaderState, u64) -> Result<()>),
 }
 
-/// How the cluster stands while it is attacked.
-pub(crate) struct Now {
+/// The leader's state when a case starts.
+pub(crate) struct LeaderState {
     pub(crate) term: u64,
     pub(crate) commit: u64,
     pub(crate) leader: u64,
@@ -30,26 +33,15 @@ pub(crate) struct Now {
     pub(crate) snapshot: u64,
 }
 
-impl Now {
-    pub(crate) fn of(leader: u64, status: &Status) -> Self {
-        Self {
-            term: status.term,
-            commit: status.commit,
-            leader,
-            snapshot: status.snapshot,
-        }
-    }
-}
-
-/// See the [module](self).
+/// An invalid input, and the labels under which the nodes must count its refusal.
 pub(crate) struct Case {
-    /// What is wrong with it, in words.
+    /// Describes what is wrong with the input.
     pub(crate) name: &'static str,
     /// What is refused: a connection, a frame, a message or a snapshot.
     pub(crate) what: &'static str,
-    /// The name of the refusal.
+    /// The `reason` label of `raft_refused_total`.
     pub(crate) reason: &'static str,
-    pub(crate) way: Way,
+    pub(crate) input: Input,
 }
 
 impl Case {
@@ -57,32 +49,36 @@ impl Case {
         name: &'static str,
         what: &'static str,
         reason: &'static str,
-        way: Way,
+        input: Input,
     ) -> Self {
         Self {
             name,
             what,
             reason,
-            way,
+            input,
         }
     }
 
-    /// Sends it `times` times. Gives how many were counted as refused by their name.
-    pub(crate) fn run(&self, scene: &Scene<'_>, report: &mut Report, times: u64) -> Result<u64> {
-        let counter = refused(self.what, self.reason);
-        let before = counted(scene.replicas, &counter)?;
-        // Open until all of it was read: the end of a connection can overtake what came before it.
-        let _open = match self.send(scene, times) {
+    /// Sends the input `times` times. Returns the number of refusals that were counted with the expected labels.
+    pub(crate) fn run(
+        &self,
+        impostor: &Impostor<'_>,
+        report: &mut Report,
+        times: u64,
+    ) -> Result<u64> {
+        let counter = refusal_metric(self.what, self.reason);
+        let before = sum_metric(impostor.replicas, &counter)?;
+        // Keep the connection open until the node has read everything: a reset could discard unread data.
+        let _open = match self.send(impostor, times) {
             Ok(open) => open,
             Err(error) => {
                 report.fault(&format!("while sending {}: {error:#}", self.name));
                 None
             }
         };
-        let after = wait_counted(scene.replicas, &counter, before + times)?;
+        let after = wait_for_metric(impostor.replicas, &counter, before + times)?;
         let counted = after - before;
-        let exactly = counted == times;
-        if !exactly {
+        if counted != times {
             report.fault(&format!(
                 "{}: sent {times} times, {counted} counted as refused ({}, reason {})",
                 self.name, self.what, self.reason
@@ -91,35 +87,49 @@ impl Case {
         Ok(counted.min(times))
     }
 
-    fn send(&self, scene: &Scene<'_>, times: u64) -> Result<Option<TcpStream>> {
-        let replicas = scene.replicas;
-        let leader = replicas.leader(Some(super::scene::BORROWED));
+    fn send(&self, impostor: &Impostor<'_>, times: u64) -> Result<Option<TcpStream>> {
+        let replicas = impostor.replicas;
+        let leader = replicas.leader(Some(super::impostor::IMPERSONATED));
         let leader = leader.context("no leader")?.number;
-        let now = Now::of(leader, &replicas.place(leader).status()?);
-        let nodes = scene.nodes();
+        let status = replicas.place(leader).status()?;
+        let state = LeaderState {
+            term: status.term,
+            commit: status.commit,
+            leader,
+            snapshot: status.snapshot,
+        };
+        let nodes = impostor.nodes();
         let mut open: Option<TcpStream> = None;
         for number in 0..times as usize {
             let node = nodes[number % nodes.len()];
-            match self.way {
-                Way::Stranger(bytes) => {
-                    let mut stream = connect(replicas.place(node).address)?;
-                    send(&mut stream, &bytes(scene, node));
-                    wait_end(&mut stream)?;
+            let anonymous = || connect(replicas.place(node).address);
+            let (mut stream, bytes) = match self.input {
+                Input::Raw(bytes) => (anonymous()?, bytes(node)),
+                Input::Hello(change) => {
+                    let mut hello = impostor.introduction(node);
+                    change(&mut hello);
+                    (anonymous()?, hello.frame(kind::HELLO))
                 }
-                Way::Frame(bytes) => {
-                    let mut stream = scene.established(node, kind::HELLO)?;
-                    send(&mut stream, &bytes(&now));
-                    wait_end(&mut stream)?;
-                }
-                Way::Message(bytes) => {
+                Input::Frame(bytes) => (impostor.handshake(node, kind::HELLO)?, bytes(&state)),
+                Input::Offer(bytes) => (
+                    impostor.handshake(node, kind::SNAPSHOT_HELLO)?,
+                    bytes(&state),
+                ),
+                Input::Message(bytes) => {
                     let stream = match &mut open {
                         Some(stream) => stream,
-                        None => open.insert(scene.established(leader, kind::HELLO)?),
+                        None => open.insert(impostor.handshake(leader, kind::HELLO)?),
                     };
-                    send(stream, &bytes(&now));
+                    send(stream, &bytes(&state));
+                    continue;
                 }
-                Way::Own(act) => act(scene, &now, node)?,
-            }
+                Input::Custom(act) => {
+                    act(impostor, &state, node)?;
+                    continue;
+                }
+            };
+            send(&mut stream, &bytes);
+            wait_end(&mut stream)?;
         }
         Ok(open)
     }

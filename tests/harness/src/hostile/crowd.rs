@@ -9,27 +9,27 @@ use anyhow::{Context as _, Result};
 
 use super::PACE;
 use super::forge::{connect, frame, kind};
-use super::scene::{counted, refused, wait_counted};
+use super::impostor::{refusal_metric, sum_metric, wait_for_metric};
 use crate::replicas::cluster::Replicas;
 use crate::replicas::load::proposing;
 use crate::replicas::memory::look;
 use crate::report::Report;
 
-/// Connections that a node keeps in the middle of their handshake: the default of the limits.
-const PLACES: usize = 64;
-/// Of them, those that drip: none pushes out another.
-const SLOW_PER_NODE: usize = 33;
-/// What a connection attempt is followed by at the earliest: a thousand in a second.
-const ATTEMPT: Duration = Duration::from_millis(1);
-/// How many of them are held open.
-const HELD: usize = 1_000;
+/// The default limit of connections in mid-handshake on one node.
+const MAX_HANDSHAKES: usize = 64;
+/// The maximum number of slow connections per node. It is below the limit, so that none evicts another.
+const MAX_SLOW_PER_NODE: usize = 33;
+/// The minimum time between two connection attempts.
+const ATTEMPT_INTERVAL: Duration = Duration::from_millis(1);
+/// The number of connections that a flood keeps open.
+const OPEN_CONNECTIONS: usize = 1_000;
 
-/// One byte a second: how long each is suffered.
+/// Sends a handshake at one byte per second, and measures how long the nodes keep such connections open.
 pub(crate) fn slow(report: &mut Report, replicas: &Replicas) -> Result<()> {
-    let counter = refused("connection", "slow");
-    let before = counted(replicas, &counter)?;
-    let (times, nodes) = (report.form(100, 100), replicas.ids().count());
-    assert!(times / nodes <= SLOW_PER_NODE);
+    let counter = refusal_metric("connection", "slow");
+    let before = sum_metric(replicas, &counter)?;
+    let (times, nodes) = (100, replicas.ids().count());
+    assert!(times / nodes <= MAX_SLOW_PER_NODE);
     let mut open = Vec::new();
     for number in 0..times {
         let node = 1 + (number % nodes) as u64;
@@ -43,7 +43,7 @@ pub(crate) fn slow(report: &mut Report, replicas: &Replicas) -> Result<()> {
         if Instant::now() >= next {
             next += Duration::from_secs(1);
             for (stream, _) in &mut open {
-                // If it has ended, that is seen below.
+                // The read below detects a closed connection.
                 let _ = stream.write(&hello[written..=written]);
             }
             written += 1;
@@ -70,37 +70,37 @@ pub(crate) fn slow(report: &mut Report, replicas: &Replicas) -> Result<()> {
         .figures
         .at_most("hostile_slow_cut", worst, "ms", 5_000);
     let times = times as u64;
-    let named = wait_counted(replicas, &counter, before + times)? - before;
+    let named = wait_for_metric(replicas, &counter, before + times)? - before;
     report
         .figures
         .exactly("hostile_slow_refused", named.min(times), "count", times);
     Ok(())
 }
 
-/// The latency of a commit with a crowd at the doors, of that without one.
-const LATENCY_PERCENT_MAX: u64 = 200;
-/// So often that is measured, while it is missed.
-const TURNS: usize = 3;
+/// The limit for the median commit latency during a flood, in percent of the latency without one.
+const MAX_LATENCY_PERCENT: u64 = 200;
+/// How often the latency is measured before a miss counts.
+const MAX_MEASUREMENTS: usize = 3;
 
-/// Who comes to a node and is not let in.
-pub(super) struct Crowd<'a> {
-    /// What its figures begin with.
+/// A flood of connections that never complete their handshake.
+pub(super) struct Flood<'a> {
+    /// The prefix of the figure names.
     pub(super) name: &'a str,
-    /// What they say who stay.
+    /// The bytes sent on each connection of the memory test.
     pub(super) held: &'a [u8],
-    /// What they say who only try, by their number.
+    /// Returns the bytes sent on the n-th connection of the latency test.
     pub(super) attempts: &'a dyn Fn(usize) -> &'a [u8],
 }
 
-impl Crowd<'_> {
-    /// Connections that say a part of what a handshake may be, and then nothing: what each costs the node.
+impl Flood<'_> {
+    /// Measures a node's memory per connection that sends part of a handshake and then stays silent.
     pub(super) fn memory(&self, report: &mut Report, replicas: &Replicas, node: u64) -> Result<()> {
         let pid = replicas.place(node).pid()?;
         let before = look(pid)?.anonymous;
         let mut held = Vec::new();
-        for _ in 0..HELD {
+        for _ in 0..OPEN_CONNECTIONS {
             let mut stream = connect(replicas.place(node).address)?;
-            // Those that the node has let go of do not take it.
+            // The write fails if the node has already closed the connection.
             let _ = stream.write_all(self.held);
             held.push(stream);
         }
@@ -110,28 +110,28 @@ impl Crowd<'_> {
             thread::sleep(Duration::from_millis(50));
         }
         drop(held);
-        // Of those that are held open here, the node keeps as many as it has places for.
-        let each = most.div_ceil(PLACES as u64);
+        // The node keeps only as many of these connections as its limit allows.
+        let each = most.div_ceil(MAX_HANDSHAKES as u64);
         let name = format!("{}_connection_memory", self.name);
         report.figures.at_most(&name, each, "KiB", 64);
         Ok(())
     }
 
-    /// Ten thousand attempts under load, a thousand of them held open.
+    /// Measures the commit latency during ten thousand connection attempts, of which the last thousand stay open.
     pub(super) fn flood(&self, report: &mut Report, replicas: &Replicas) -> Result<()> {
         let nodes: Vec<u64> = replicas.ids().collect();
         let rest = Duration::from_secs(report.form(20, 4));
         let quiet = || proposing(replicas, &nodes, &PACE, || thread::sleep(rest)).1;
         let attempts = 10_000;
         let (mut failed, mut latency) = (0, u64::MAX);
-        // What others take of the machine meanwhile looks like the crowd's doing, which is there each time.
-        for _ in 0..TURNS {
+        // Other load on the machine can spoil one measurement, but a real slowdown appears in all of them.
+        for _ in 0..MAX_MEASUREMENTS {
             let before = quiet();
             let (flooded, during) =
                 proposing(replicas, &nodes, &PACE, || self.attack(replicas, attempts));
             flooded?;
             let after = quiet();
-            // The machine may have been faster before than after, or slower.
+            // The machine's speed may have changed meanwhile, so compare with the slower of the two quiet phases.
             let calm = before.median_micros().max(after.median_micros()).max(1);
             report.say(&format!(
                 "median commit latency: {} µs before, {} µs during {attempts} attempts, {} µs after",
@@ -141,14 +141,14 @@ impl Crowd<'_> {
             ));
             failed += before.failed + during.failed + after.failed;
             latency = latency.min(during.median_micros().saturating_mul(100) / calm);
-            if latency <= LATENCY_PERCENT_MAX {
+            if latency <= MAX_LATENCY_PERCENT {
                 break;
             }
         }
         let name = |what| format!("{}_crowd_{what}", self.name);
         let figures = &mut report.figures;
         figures.exactly(&name("failed_proposals"), failed, "count", 0);
-        figures.at_most(&name("latency"), latency, "%", LATENCY_PERCENT_MAX);
+        figures.at_most(&name("latency"), latency, "%", MAX_LATENCY_PERCENT);
         Ok(())
     }
 
@@ -161,12 +161,12 @@ impl Crowd<'_> {
             let stream = TcpStream::connect_timeout(&address, Duration::from_secs(2));
             let mut stream = stream.with_context(|| format!("attempt {number}"))?;
             let _ = stream.write_all((self.attempts)(number));
-            if held.len() < HELD {
+            if held.len() < OPEN_CONNECTIONS {
                 held.push(stream);
             } else {
-                held[number % HELD] = stream;
+                held[number % OPEN_CONNECTIONS] = stream;
             }
-            next += ATTEMPT;
+            next += ATTEMPT_INTERVAL;
             thread::sleep(next.saturating_duration_since(Instant::now()));
         }
         Ok(())

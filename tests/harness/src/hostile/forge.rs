@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context as _, Result, bail, ensure};
 use serde_bytes::ByteBuf;
 
-/// The kinds of frames, by the number that travels.
+/// The wire numbers of the frame kinds.
 pub mod kind {
     pub const HELLO: u8 = 1;
     pub const WELCOME: u8 = 2;
@@ -27,17 +27,17 @@ pub mod kind {
     pub const SNAPSHOT_CHUNK: u8 = 66;
 }
 
-/// The bytes of a frame's header.
+/// The length of a frame's header in bytes.
 pub const HEADER_LEN: usize = 24;
-/// The longest time that a node may take for what it does at once.
-const AT_ONCE: Duration = Duration::from_secs(8);
+/// The timeout for network operations that a node should complete immediately.
+const IO_TIMEOUT: Duration = Duration::from_secs(8);
 
-/// A body on its way: MessagePack, value by value.
+/// A builder for a MessagePack frame body.
 #[derive(Clone, Debug, Default)]
 pub struct Body(pub Vec<u8>);
 
 impl Body {
-    /// An array of so many values, which follow.
+    /// Starts a body that is an array of `len` values.
     #[must_use]
     pub fn array(len: u32) -> Self {
         Self::default().list(len)
@@ -66,7 +66,7 @@ impl Body {
         self
     }
 
-    /// Nothing, if they are none.
+    /// Appends `bytes`, or nil if they are empty.
     pub fn bin_or_nil(mut self, bytes: &[u8]) -> Self {
         if bytes.is_empty() {
             self.0.push(0xc0);
@@ -87,14 +87,14 @@ impl Body {
         self
     }
 
-    /// So many arrays of one value, each in the one before.
+    /// Appends nil inside `deep` nested arrays.
     pub fn nested(mut self, deep: usize) -> Self {
         self.0.extend(std::iter::repeat_n(0x91, deep));
         self.0.push(0xc0);
         self
     }
 
-    /// The whole frame.
+    /// Wraps the body in a frame with a valid header.
     pub fn frame(&self, kind: u8) -> Vec<u8> {
         frame(version(kind), kind, self.0.len() as u32, &self.0)
     }
@@ -105,7 +105,7 @@ fn version(kind: u8) -> u8 {
     u8::from(kind >= kind::APPEND_ENTRIES)
 }
 
-/// A frame whose header says what it is told to; the checksum is right.
+/// Builds a frame with arbitrary header fields and a valid checksum.
 pub fn frame(version: u8, kind: u8, len: u32, body: &[u8]) -> Vec<u8> {
     let mut frame = Vec::with_capacity(HEADER_LEN + body.len());
     frame.extend(b"rAFt");
@@ -118,21 +118,21 @@ pub fn frame(version: u8, kind: u8, len: u32, body: &[u8]) -> Vec<u8> {
     frame
 }
 
-/// What a side says of itself in the handshake.
+/// The body of a `Hello` or `Welcome`, in which a node identifies itself.
 #[derive(Clone, Debug)]
 pub struct Introduction {
     pub versions: (u64, u64),
-    /// Empty if it is not born.
+    /// The cluster id. Empty if the cluster has not formed yet.
     pub cluster: Vec<u8>,
     pub from: u64,
     pub to: u64,
     pub incarnation: Vec<u8>,
     pub starts: u64,
     pub run: u64,
-    /// The incarnation that it knows the other side by.
+    /// The incarnation that the sender has recorded for the receiver.
     pub known: Vec<u8>,
-    /// The term that its disk held, and the term and index of its last entry.
-    pub held: [u64; 3],
+    /// The sender's durable term, and the term and index of its last entry.
+    pub durable: [u64; 3],
     pub members: Vec<u64>,
     pub address: String,
     pub extra: Vec<u8>,
@@ -157,8 +157,8 @@ type Fields = (
 );
 
 impl Introduction {
-    /// What node 3 might say to `to`, by somebody who knows nothing of the cluster.
-    pub fn nobodys(to: u64) -> Self {
+    /// An introduction from node 3 to `to`, with a made-up cluster id and incarnations.
+    pub fn made_up(to: u64) -> Self {
         Self {
             versions: (1, 1),
             cluster: vec![1; 16],
@@ -168,14 +168,14 @@ impl Introduction {
             starts: 1,
             run: 1,
             known: vec![3; 16],
-            held: [0; 3],
+            durable: [0; 3],
             members: vec![1, 2, 3],
             address: String::new(),
             extra: Vec::new(),
         }
     }
 
-    /// As a frame of this kind.
+    /// Encodes the introduction as a frame of the given kind.
     pub fn frame(&self, kind: u8) -> Vec<u8> {
         let body = Body::array(15)
             .uints(&[self.versions.0, self.versions.1])
@@ -184,7 +184,7 @@ impl Introduction {
             .bin(&self.incarnation)
             .uints(&[self.starts, self.run])
             .bin_or_nil(&self.known)
-            .uints(&self.held)
+            .uints(&self.durable)
             .list(self.members.len() as u32)
             .uints(&self.members)
             .text(&self.address)
@@ -192,14 +192,14 @@ impl Introduction {
         body.frame(kind)
     }
 
-    /// What says back the number that this `Welcome` asks for.
+    /// Builds the `Confirm` frame that echoes the nonce of this `Welcome`.
     pub fn confirm(&self) -> Result<Vec<u8>> {
         let number = self.extra.first_chunk().context("no number to confirm")?;
         let body = Body::array(1).uint(u64::from_be_bytes(*number));
         Ok(body.frame(kind::CONFIRM))
     }
 
-    /// Reads the body of one that a born node sent.
+    /// Parses an introduction. Fails if it has no cluster id.
     pub fn read(body: &[u8]) -> Result<Self> {
         let fields: Fields = rmp_serde::from_slice(body).context("an introduction")?;
         let (min, max, cluster, from, to, incarnation, starts, run, known, ..) = fields;
@@ -214,7 +214,7 @@ impl Introduction {
             starts,
             run,
             known: known.map(ByteBuf::into_vec).unwrap_or_default(),
-            held: [term, last_term, last_index],
+            durable: [term, last_term, last_index],
             members,
             address,
             extra: extra.into_vec(),
@@ -222,16 +222,16 @@ impl Introduction {
     }
 }
 
-/// Connects; every wait on the connection ends.
+/// Connects, and sets read and write timeouts.
 pub fn connect(address: SocketAddr) -> Result<TcpStream> {
-    let stream = TcpStream::connect_timeout(&address, AT_ONCE).context("connect")?;
-    stream.set_read_timeout(Some(AT_ONCE))?;
-    stream.set_write_timeout(Some(AT_ONCE))?;
+    let stream = TcpStream::connect_timeout(&address, IO_TIMEOUT).context("connect")?;
+    stream.set_read_timeout(Some(IO_TIMEOUT))?;
+    stream.set_write_timeout(Some(IO_TIMEOUT))?;
     stream.set_nodelay(true)?;
     Ok(stream)
 }
 
-/// The next frame: its kind and its body.
+/// Reads the next frame, and returns its kind and body.
 pub fn read_frame(stream: &mut TcpStream) -> Result<(u8, Vec<u8>)> {
     let mut header = [0; HEADER_LEN];
     stream.read_exact(&mut header).context("a frame's header")?;
@@ -242,26 +242,24 @@ pub fn read_frame(stream: &mut TcpStream) -> Result<(u8, Vec<u8>)> {
     Ok((header[5], body))
 }
 
-/// Sends `bytes`, which the other side may not read to their end.
+/// Sends `bytes` and ignores errors, because the node may close the connection before it has read them all.
 pub fn send(stream: &mut TcpStream, bytes: &[u8]) {
-    // A refusal is seen when the end is waited for.
     let _ = stream.write_all(bytes);
 }
 
-/// Reads until the other side has ended the connection; what it said.
+/// Reads until the node closes the connection, and returns the received bytes.
 pub fn wait_end(stream: &mut TcpStream) -> Result<Vec<u8>> {
     let started = Instant::now();
-    let (mut said, mut buffer) = (Vec::new(), vec![0; 16 << 10]);
+    let (mut received, mut buffer) = (Vec::new(), vec![0; 16 << 10]);
     loop {
         match stream.read(&mut buffer) {
             Ok(0) => break,
-            Ok(len) if started.elapsed() < AT_ONCE => said.extend(&buffer[..len]),
+            Ok(len) if started.elapsed() < IO_TIMEOUT => received.extend(&buffer[..len]),
             Ok(_) => bail!("the node keeps sending"),
             Err(error) if error.kind() == std::io::ErrorKind::ConnectionReset => break,
             Err(error) => return Err(error).context("wait for the connection to close"),
         }
     }
-    // It is over on both sides.
     let _ = stream.shutdown(Shutdown::Both);
-    Ok(said)
+    Ok(received)
 }

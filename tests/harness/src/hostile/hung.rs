@@ -9,48 +9,44 @@ use std::time::{Duration, Instant};
 use anyhow::{Context as _, Result};
 
 use super::forge::{Body, Introduction, kind, read_frame};
-use super::scene::{BORROWED, Scene};
+use super::impostor::{IMPERSONATED, Impostor};
 use crate::replicas::load::{Pace, proposing};
 use crate::replicas::memory::look;
 use crate::report::Report;
 
-/// Full load, in bytes too.
+/// Proposals without pauses, large enough to fill the peer's send queue.
 const PACE: Pace = Pace::new(8, Duration::ZERO).bytes(16 << 10);
-/// What may wait for one peer: the default of the limits.
+/// The default limit of the send queue for one peer.
 const QUEUE_MIB: u64 = 32;
-/// What the leader may take beside it.
-const BESIDE_MIB: u64 = 32;
+/// The additional memory that the leader may use beyond that queue.
+const MARGIN_MIB: u64 = 32;
 
-pub(crate) fn run(report: &mut Report, scene: &Scene<'_>) -> Result<()> {
-    let replicas = scene.replicas;
-    let leader = replicas.leader(Some(BORROWED));
+pub(crate) fn run(report: &mut Report, impostor: &Impostor<'_>) -> Result<()> {
+    let replicas = impostor.replicas;
+    let leader = replicas.leader(Some(IMPERSONATED));
     let leader = leader.context("no leader")?.number;
     let pid = replicas.place(leader).pid()?;
     let length = Duration::from_secs(report.form(300, 20));
     let nodes = [leader];
-    // Without that peer, under the same load, until the memory has found its level.
-    let (before, quiet) = proposing(replicas, &nodes, &PACE, || {
-        most(pid, length.min(Duration::from_secs(20)) / 2)
-    });
+    // Measure the baseline under the same load without the hung peer, until the memory use is stable.
+    let warm_up = length.min(Duration::from_secs(20)) / 2;
+    let (before, quiet) = proposing(replicas, &nodes, &PACE, || peak_memory(pid, warm_up));
     let before = before?;
-    let over = AtomicBool::new(false);
-    let (during, loud) = thread::scope(|scope| {
-        let hangs = scope.spawn(|| hang(scene, leader, &over));
-        let seen = proposing(replicas, &nodes, &PACE, || most(pid, length));
-        over.store(true, Ordering::Relaxed);
-        hangs.join().map(|hung| (hung, seen))
-    })
-    .map_err(|_| anyhow::anyhow!("the hung peer's thread panicked"))
-    .and_then(|(hung, (most, seen))| {
-        let times = hung?;
-        report.say(&format!(
-            "the leader dialled the peer that reads nothing {times} times"
-        ));
-        Ok((most?, seen))
-    })?;
+    let stop = AtomicBool::new(false);
+    let (hung, (during, loud)) = thread::scope(|scope| {
+        let hangs = scope.spawn(|| hang(impostor, leader, &stop));
+        let seen = proposing(replicas, &nodes, &PACE, || peak_memory(pid, length));
+        stop.store(true, Ordering::Relaxed);
+        (hangs.join(), seen)
+    });
+    let times = hung.ok().context("the hung peer's thread panicked")??;
+    let during = during?;
+    report.say(&format!(
+        "the leader dialled the peer that reads nothing {times} times"
+    ));
     report.say(&format!(
         "commits per second: {} without, {} with a peer that reads nothing; {} and {} MiB",
-        quiet.committed.len() as u64 / (length.min(Duration::from_secs(20)) / 2).as_secs().max(1),
+        quiet.committed.len() as u64 / warm_up.as_secs().max(1),
         loud.committed.len() as u64 / length.as_secs().max(1),
         before >> 10,
         during >> 10,
@@ -58,63 +54,63 @@ pub(crate) fn run(report: &mut Report, scene: &Scene<'_>) -> Result<()> {
     let more = during.saturating_sub(before).div_ceil(1 << 10);
     report
         .figures
-        .at_most("hostile_hung_memory", more, "MiB", QUEUE_MIB + BESIDE_MIB);
+        .at_most("hostile_hung_memory", more, "MiB", QUEUE_MIB + MARGIN_MIB);
     Ok(())
 }
 
-/// The most memory of process `pid` in that time, in KiB.
-fn most(pid: u32, length: Duration) -> Result<u64> {
+/// Samples the anonymous memory of process `pid` for `length`, and returns the maximum in KiB.
+fn peak_memory(pid: u32, length: Duration) -> Result<u64> {
     let until = Instant::now() + length;
-    let mut most = 0;
+    let mut peak_memory = 0;
     while Instant::now() < until {
-        most = most.max(look(pid)?.anonymous);
+        peak_memory = peak_memory.max(look(pid)?.anonymous);
         thread::sleep(Duration::from_millis(20));
     }
-    Ok(most)
+    Ok(peak_memory)
 }
 
-/// Is the peer. Says how often it was dialled by the leader.
-fn hang(scene: &Scene<'_>, leader: u64, over: &AtomicBool) -> Result<u64> {
+/// Acts as the hung peer until `stop` is set. Returns how often the leader connected to it.
+fn hang(impostor: &Impostor<'_>, leader: u64, stop: &AtomicBool) -> Result<u64> {
     let listener =
-        TcpListener::bind(scene.replicas.place(BORROWED).address).context("its address")?;
+        TcpListener::bind(impostor.replicas.place(IMPERSONATED).address).context("its address")?;
     listener.set_nonblocking(true)?;
-    // All of them, to the end: nothing of what this peer does ends a connection.
+    // Keep all connections open, so that only the leader ever closes one.
     let mut open: Vec<TcpStream> = Vec::new();
-    let (mut speaks, mut dialled) = (None, 0);
-    while !over.load(Ordering::Relaxed) {
+    let (mut outgoing, mut dialled) = (None, 0);
+    while !stop.load(Ordering::Relaxed) {
         if let Ok((stream, _)) = listener.accept()
-            && let Some((from, stream)) = welcome(scene, stream)
+            && let Some((from, stream)) = welcome(impostor, stream)
         {
             dialled += u64::from(from == leader);
             open.push(stream);
         }
-        let status = scene.replicas.place(leader).status()?;
-        let stream = match &mut speaks {
+        let status = impostor.replicas.place(leader).status()?;
+        let stream = match &mut outgoing {
             Some(stream) => stream,
-            None => speaks.insert(scene.established(leader, kind::HELLO)?),
+            None => outgoing.insert(impostor.handshake(leader, kind::HELLO)?),
         };
-        // Alive, and up to date: so it says.
-        let heard = Body::array(2)
+        // Claim to be alive and up to date.
+        let response = Body::array(2)
             .uints(&[status.term, 0])
             .frame(kind::HEARTBEAT_RESPONSE);
         let accepted = Body::array(2)
             .uints(&[status.term, status.commit])
             .frame(kind::APPEND_ACCEPTED);
-        if stream.write_all(&[heard, accepted].concat()).is_err() {
-            speaks = None;
+        if stream.write_all(&[response, accepted].concat()).is_err() {
+            outgoing = None;
         }
         thread::sleep(Duration::from_millis(20));
     }
     Ok(dialled)
 }
 
-/// Answers a dial as the borrowed node would.
-fn welcome(scene: &Scene<'_>, mut stream: TcpStream) -> Option<(u64, TcpStream)> {
+/// Answers an incoming handshake as the impersonated node. Returns the id of the caller and the connection.
+fn welcome(impostor: &Impostor<'_>, mut stream: TcpStream) -> Option<(u64, TcpStream)> {
     stream.set_nonblocking(false).ok()?;
     stream.set_read_timeout(Some(Duration::from_secs(1))).ok()?;
     let (_, body) = read_frame(&mut stream).ok()?;
     let from = Introduction::read(&body).ok()?.from;
-    let ours = scene.introduction(from).frame(kind::WELCOME);
+    let ours = impostor.introduction(from).frame(kind::WELCOME);
     stream.write_all(&ours).ok()?;
     Some((from, stream))
 }

@@ -2,108 +2,114 @@
 
 use anyhow::{Result, ensure};
 
-use super::cases::{Case, Now, Way};
+use super::cases::{Case, Input, LeaderState};
 use super::forge::{Body, frame, kind, read_frame, send, wait_end};
-use super::scene::Scene;
+use super::impostor::Impostor;
 
-/// All of them, in the order in which they are sent.
+/// The cases, in the order in which they are sent.
 pub(crate) const CASES: &[Case] = &[
-    // A term or an index near 2^64, and near 2^63, below which every number must be.
+    // Terms and indexes near 2^64, and near the protocol's limit of 2^63.
     frames("a heartbeat of term 2^64 - 1", "number", |_| {
         heartbeat(u64::MAX, 1, 1)
     }),
-    frames("entries after index 2^64 - 1", "number", |now| {
-        append(now.term, (1, u64::MAX), 1, &[])
+    frames("entries after index 2^64 - 1", "number", |state| {
+        append(state.term, (1, u64::MAX), 1, &[])
     }),
-    frames("an acknowledgement of index 2^63", "number", |now| {
-        accepted(now.term, 1 << 63)
+    frames("an acknowledgement of index 2^63", "number", |state| {
+        append_accepted(state.term, 1 << 63)
     }),
-    frames("entries that end beyond index 2^63", "number", |now| {
-        append(now.term + 1, (1, (1 << 63) - 1), 1, &[(1, 1, b"x")])
+    frames("entries that end beyond index 2^63", "number", |state| {
+        append(state.term + 1, (1, (1 << 63) - 1), 1, &[(1, 1, b"x")])
     }),
     messages("a term of 2^63 - 1", "term_beyond", |_| {
         heartbeat(i64::MAX as u64, 1, 0)
     }),
-    messages("a vote in term 2^62", "term_beyond", |_| vote(1 << 62)),
+    messages("a vote in term 2^62", "term_beyond", |_| {
+        vote_response(1 << 62)
+    }),
     messages("an answer in term 2^62", "term_beyond", |_| {
-        heard(1 << 62, 0)
+        heartbeat_response(1 << 62, 0)
     }),
-    messages("a candidate of term 2^62", "term_beyond", |now| {
-        stand(1 << 62, (now.term, 1))
+    messages("a candidate of term 2^62", "term_beyond", |state| {
+        request_vote(1 << 62, (state.term, 1))
     }),
-    messages("an acknowledgement of index 2^62", "acknowledged", |now| {
-        accepted(now.term, 1 << 62)
-    }),
-    messages("an answer to round 2^62", "round", |now| {
-        heard(now.term, 1 << 62)
+    messages(
+        "an acknowledgement of index 2^62",
+        "acknowledged",
+        |state| append_accepted(state.term, 1 << 62),
+    ),
+    messages("an answer to round 2^62", "round", |state| {
+        heartbeat_response(state.term, 1 << 62)
     }),
     // A commit index beyond the log.
-    messages("a commit index beyond the log", "commit", |now| {
-        heartbeat(now.term + 1, 1 << 40, 1)
+    messages("a commit index beyond the log", "commit", |state| {
+        heartbeat(state.term + 1, 1 << 40, 1)
     }),
-    messages("a second leader's bad commit", "another_leads", |now| {
-        append(now.term, (0, 0), now.commit + (1 << 20), &[])
+    messages("a second leader's bad commit", "another_leads", |state| {
+        append(state.term, (0, 0), state.commit + (1 << 20), &[])
     }),
-    messages("a second leader's heartbeat", "another_leads", |now| {
-        heartbeat(now.term, 1, 1)
+    messages("a second leader's heartbeat", "another_leads", |state| {
+        heartbeat(state.term, 1, 1)
     }),
-    // Entries.
-    frames("two million empty entries", "too_long", |now| {
-        many(now, 2_000_000)
+    // Invalid entries.
+    frames("two million empty entries", "too_long", |state| {
+        empty_entries(state, 2_000_000)
     }),
-    frames("as many empty entries as fit a frame", "body", |now| {
-        many(now, 100_000)
+    frames("as many empty entries as fit a frame", "body", |state| {
+        empty_entries(state, 100_000)
     }),
-    frames("a claim of a million entries", "body", |now| {
-        let body = Body::array(5).uints(&[now.term + 1, now.term, now.commit, 1]);
+    frames("a claim of a million entries", "body", |state| {
+        let body = Body::array(5).uints(&[state.term + 1, state.term, state.commit, 1]);
         body.list(1_000_000).frame(kind::APPEND_ENTRIES)
     }),
-    frames("entries of decreasing terms", "entry_term", |now| {
-        let entries = [(now.term + 1, 1, &b"x"[..]), (now.term, 1, b"x")];
-        append(now.term + 1, (now.term, now.commit), 1, &entries)
+    frames("entries of decreasing terms", "entry_term", |state| {
+        let entries = [(state.term + 1, 1, &b"x"[..]), (state.term, 1, b"x")];
+        append(state.term + 1, (state.term, state.commit), 1, &entries)
     }),
-    frames("an entry of unknown kind", "entry_kind", |now| {
+    frames("an entry of unknown kind", "entry_kind", |state| {
         append(
-            now.term + 1,
-            (now.term, now.commit),
+            state.term + 1,
+            (state.term, state.commit),
             1,
-            &[(now.term, 200, b"x")],
+            &[(state.term, 200, b"x")],
         )
     }),
     messages(
         "a configuration of ten thousand nodes",
         "configuration",
-        |now| {
+        |state| {
             let nodes = configuration(10_000);
             append(
-                now.term + 1,
-                (now.term, now.commit),
+                state.term + 1,
+                (state.term, state.commit),
                 1,
-                &[(now.term, CONFIGURATION, &nodes)],
+                &[(state.term, CONFIGURATION, &nodes)],
             )
         },
     ),
     messages(
         "a candidate with entries of its own term",
         "candidate",
-        |now| stand(now.term + 1, (now.term + 1, 1 << 40)),
+        |state| request_vote(state.term + 1, (state.term + 1, 1 << 40)),
     ),
-    messages("a candidate with an index and no term", "position", |now| {
-        stand(now.term + 1, (0, 1 << 40))
-    }),
-    // A sender that is not who the connection is: frames name no sender, so there is none to lie about.
-    frames("a sender's name in a message", "body", |now| {
+    messages(
+        "a candidate with an index and no term",
+        "position",
+        |state| request_vote(state.term + 1, (0, 1 << 40)),
+    ),
+    // Attempts to pose as another sender. Frames have no sender field, so these are malformed.
+    frames("a sender's name in a message", "body", |state| {
         Body::array(4)
-            .uints(&[now.term, 1, 1, now.leader])
+            .uints(&[state.term, 1, 1, state.leader])
             .frame(kind::HEARTBEAT)
     }),
     Case::new(
         "another node's introduction",
         "frame",
         "out_of_place",
-        Way::Own(second_hello),
+        Input::Custom(second_hello),
     ),
-    // Bytes.
+    // Invalid encodings.
     frames("a value nested 1000 deep", "body", |_| {
         Body::default().nested(1000).frame(kind::HEARTBEAT)
     }),
@@ -113,14 +119,14 @@ pub(crate) const CASES: &[Case] = &[
     frames("a false length", "too_long", |_| {
         frame(1, kind::HEARTBEAT, u32::MAX, &[0; 64])
     }),
-    frames("a wrong checksum", "checksum", |now| {
-        let mut bytes = heartbeat(now.term, 1, 1);
+    frames("a wrong checksum", "checksum", |state| {
+        let mut bytes = heartbeat(state.term, 1, 1);
         let last = bytes.len() - 1;
         bytes[last] ^= 1;
         bytes
     }),
-    frames("an old protocol version", "version", |now| {
-        let body = Body::array(3).uints(&[now.term, 1, 1]);
+    frames("an old protocol version", "version", |state| {
+        let body = Body::array(3).uints(&[state.term, 1, 1]);
         frame(0, kind::HEARTBEAT, body.0.len() as u32, &body.0)
     }),
     frames("zero length", "body", |_| frame(1, kind::HEARTBEAT, 0, &[])),
@@ -128,123 +134,76 @@ pub(crate) const CASES: &[Case] = &[
         "a false claim that the receiver's disk is lost",
         "refusal",
         "lost_acknowledged",
-        Way::Own(lost),
+        Input::Custom(claim_lost_entries),
     ),
-    // Snapshots.
-    snapshots(
-        "a snapshot of an absurd size",
-        "too_large",
-        |scene, now, node| {
-            offered(
-                scene,
-                node,
-                offer(
-                    now.term + 1,
-                    (now.term, now.commit + 1000),
-                    1 << 60,
-                    &configuration(3),
-                ),
-            )
-        },
-    ),
-    snapshots(
-        "a snapshot of ten thousand nodes",
-        "malformed",
-        |scene, now, node| {
-            offered(
-                scene,
-                node,
-                offer(
-                    now.term + 1,
-                    (now.term, now.commit + 1000),
-                    100,
-                    &configuration(10_000),
-                ),
-            )
-        },
-    ),
-    snapshots(
-        "a snapshot of index 2^64 - 1",
-        "malformed",
-        |scene, now, node| {
-            offered(
-                scene,
-                node,
-                offer(now.term + 1, (now.term, u64::MAX), 100, &configuration(3)),
-            )
-        },
-    ),
-    snapshots("a snapshot of term 2^62", "failed", |scene, now, node| {
-        offered(
-            scene,
-            node,
-            offer(
-                1 << 62,
-                (now.term, now.commit + 1000),
-                100,
-                &configuration(3),
-            ),
+    // Invalid snapshots.
+    offers("a snapshot of an absurd size", "too_large", |state| {
+        offer(
+            state.term + 1,
+            (state.term, state.commit + 1000),
+            1 << 60,
+            3,
         )
     }),
-    snapshots(
-        "a snapshot from a non-leader",
-        "failed",
-        |scene, now, node| {
-            offered(
-                scene,
-                node,
-                offer(
-                    now.term,
-                    (now.term, now.commit + 100_000),
-                    100,
-                    &configuration(3),
-                ),
-            )
-        },
-    ),
-    snapshots(
-        "the receiver's own snapshot",
-        "failed",
-        |scene, now, node| {
-            offered(
-                scene,
-                node,
-                offer(
-                    now.term + 1,
-                    (now.term, now.snapshot.max(1)),
-                    100,
-                    &configuration(3),
-                ),
-            )
-        },
-    ),
-    snapshots("an invalid snapshot", "failed", |scene, now, node| {
-        chunk(scene, now, node, false)
+    offers("a snapshot of ten thousand nodes", "malformed", |state| {
+        offer(
+            state.term + 1,
+            (state.term, state.commit + 1000),
+            100,
+            10_000,
+        )
     }),
-    snapshots(
+    offers("a snapshot of index 2^64 - 1", "malformed", |state| {
+        offer(state.term + 1, (state.term, u64::MAX), 100, 3)
+    }),
+    offers("a snapshot of term 2^62", "failed", |state| {
+        offer(1 << 62, (state.term, state.commit + 1000), 100, 3)
+    }),
+    offers("a snapshot from a non-leader", "failed", |state| {
+        offer(state.term, (state.term, state.commit + 100_000), 100, 3)
+    }),
+    offers("the receiver's own snapshot", "failed", |state| {
+        offer(state.term + 1, (state.term, state.snapshot.max(1)), 100, 3)
+    }),
+    Case::new(
+        "an invalid snapshot",
+        "snapshot",
+        "failed",
+        Input::Custom(|impostor, state, node| bad_chunk(impostor, state, node, false)),
+    ),
+    Case::new(
         "a snapshot with a wrong digest",
+        "snapshot",
         "malformed",
-        |scene, now, node| chunk(scene, now, node, true),
+        Input::Custom(|impostor, state, node| bad_chunk(impostor, state, node, true)),
     ),
 ];
 
-/// The number of a configuration's entry.
+/// The wire number of the entry kind `Configuration`.
 const CONFIGURATION: u64 = 3;
 
-const fn frames(name: &'static str, reason: &'static str, bytes: fn(&Now) -> Vec<u8>) -> Case {
-    Case::new(name, "frame", reason, Way::Frame(bytes))
-}
-
-const fn messages(name: &'static str, reason: &'static str, bytes: fn(&Now) -> Vec<u8>) -> Case {
-    Case::new(name, "message", reason, Way::Message(bytes))
-}
-
-const fn snapshots(
+const fn frames(
     name: &'static str,
     reason: &'static str,
-    act: fn(&Scene<'_>, &Now, u64) -> Result<()>,
+    bytes: fn(&LeaderState) -> Vec<u8>,
 ) -> Case {
-    Case::new(name, "snapshot", reason, Way::Own(act))
+    Case::new(name, "frame", reason, Input::Frame(bytes))
+}
+
+const fn messages(
+    name: &'static str,
+    reason: &'static str,
+    bytes: fn(&LeaderState) -> Vec<u8>,
+) -> Case {
+    Case::new(name, "message", reason, Input::Message(bytes))
+}
+
+const fn offers(
+    name: &'static str,
+    reason: &'static str,
+    bytes: fn(&LeaderState) -> Vec<u8>,
+) -> Case {
+    Case::new(name, "snapshot", reason, Input::Offer(bytes))
 }
 
 fn heartbeat(term: u64, commit: u64, round: u64) -> Vec<u8> {
@@ -253,25 +212,25 @@ fn heartbeat(term: u64, commit: u64, round: u64) -> Vec<u8> {
         .frame(kind::HEARTBEAT)
 }
 
-fn heard(term: u64, round: u64) -> Vec<u8> {
+fn heartbeat_response(term: u64, round: u64) -> Vec<u8> {
     Body::array(2)
         .uints(&[term, round])
         .frame(kind::HEARTBEAT_RESPONSE)
 }
 
-fn vote(term: u64) -> Vec<u8> {
+fn vote_response(term: u64) -> Vec<u8> {
     Body::array(2)
         .uint(term)
         .flag(false)
         .frame(kind::VOTE_RESPONSE)
 }
 
-fn stand(term: u64, (last_term, last_index): (u64, u64)) -> Vec<u8> {
+fn request_vote(term: u64, (last_term, last_index): (u64, u64)) -> Vec<u8> {
     let body = Body::array(4).uints(&[term, last_term, last_index]);
     body.flag(true).frame(kind::REQUEST_VOTE)
 }
 
-fn accepted(term: u64, matched: u64) -> Vec<u8> {
+fn append_accepted(term: u64, matched: u64) -> Vec<u8> {
     Body::array(2)
         .uints(&[term, matched])
         .frame(kind::APPEND_ACCEPTED)
@@ -281,7 +240,7 @@ fn append(term: u64, prev: (u64, u64), commit: u64, entries: &[(u64, u64, &[u8])
     let mut body = Body::array(5).uints(&[term, prev.0, prev.1, commit]);
     body = body.list(entries.len() as u32);
     for (term, kind, data) in entries {
-        // As short as an entry can be said: a million of them fit a frame.
+        // Use the shortest encoding, so that as many entries as possible fit into a frame.
         body.0.extend([0x93, *term as u8 & 0x7f]);
         match kind {
             0..0x80 => body.0.push(*kind as u8),
@@ -299,12 +258,12 @@ fn append(term: u64, prev: (u64, u64), commit: u64, entries: &[(u64, u64, &[u8])
     body.frame(kind::APPEND_ENTRIES)
 }
 
-fn many(now: &Now, count: usize) -> Vec<u8> {
-    let entries = vec![(now.term, 1, &b""[..]); count];
-    append(now.term + 1, (now.term, now.commit), 1, &entries)
+fn empty_entries(state: &LeaderState, count: usize) -> Vec<u8> {
+    let entries = vec![(state.term, 1, &b""[..]); count];
+    append(state.term + 1, (state.term, state.commit), 1, &entries)
 }
 
-/// The bytes of a configuration with so many voters.
+/// Encodes a configuration with the voters 1 to `voters`.
 fn configuration(voters: u64) -> Vec<u8> {
     let mut bytes = vec![1, 0];
     bytes.extend((voters as u16).to_be_bytes());
@@ -313,19 +272,19 @@ fn configuration(voters: u64) -> Vec<u8> {
     bytes
 }
 
-fn second_hello(scene: &Scene<'_>, now: &Now, node: u64) -> Result<()> {
-    let mut stream = scene.established(node, kind::HELLO)?;
-    let mut hello = scene.introduction(node);
-    hello.from = now.leader;
+fn second_hello(impostor: &Impostor<'_>, state: &LeaderState, node: u64) -> Result<()> {
+    let mut stream = impostor.handshake(node, kind::HELLO)?;
+    let mut hello = impostor.introduction(node);
+    hello.from = state.leader;
     send(&mut stream, &hello.frame(kind::HELLO));
     wait_end(&mut stream).map(drop)
 }
 
-/// A member says that `node` has lost what it acknowledged, and quotes what that had said of itself.
-fn lost(scene: &Scene<'_>, now: &Now, node: u64) -> Result<()> {
-    let mut stream = scene.established(node, kind::HELLO)?;
-    let [term, last_term, last_index] = scene.said(node).held;
-    let numbers = [node, now.term, now.commit, term, last_term, last_index];
+/// Sends a refusal which claims that `node` has lost acknowledged entries, quoting that node's own introduction.
+fn claim_lost_entries(impostor: &Impostor<'_>, state: &LeaderState, node: u64) -> Result<()> {
+    let mut stream = impostor.handshake(node, kind::HELLO)?;
+    let [term, last_term, last_index] = impostor.introduction_from(node).durable;
+    let numbers = [node, state.term, state.commit, term, last_term, last_index];
     let details = Body::array(6).uints(&numbers);
     let refusal = Body::array(3)
         .uint(13)
@@ -335,44 +294,39 @@ fn lost(scene: &Scene<'_>, now: &Now, node: u64) -> Result<()> {
     wait_end(&mut stream).map(drop)
 }
 
-fn offer(term: u64, last: (u64, u64), bytes: u64, configuration: &[u8]) -> Vec<u8> {
+fn offer(term: u64, last: (u64, u64), bytes: u64, voters: u64) -> Vec<u8> {
     let body = Body::array(7)
         .uints(&[term, last.0, last.1])
-        .bin(configuration);
+        .bin(&configuration(voters));
     let body = body
         .bin(&term.to_be_bytes().repeat(2))
         .uints(&[bytes, 1 << 10]);
     body.frame(kind::SNAPSHOT_OFFER)
 }
 
-fn offered(scene: &Scene<'_>, node: u64, offer: Vec<u8>) -> Result<()> {
-    let mut stream = scene.established(node, kind::SNAPSHOT_HELLO)?;
-    send(&mut stream, &offer);
-    wait_end(&mut stream).map(drop)
-}
-
-/// An offer that a new leader could make, and then what is no snapshot's beginning; or was one before a bit of it
-/// was lost.
-fn chunk(scene: &Scene<'_>, now: &Now, node: u64, is_damaged: bool) -> Result<()> {
-    let mut stream = scene.established(node, kind::SNAPSHOT_HELLO)?;
-    let last = (now.term, now.commit + (1 << 30));
-    send(
-        &mut stream,
-        &offer(now.term + 1, last, 100, &configuration(3)),
-    );
+/// Sends a plausible snapshot offer and then a chunk of garbage. With `is_damaged`, the chunk's checksum is wrong too.
+fn bad_chunk(
+    impostor: &Impostor<'_>,
+    state: &LeaderState,
+    node: u64,
+    is_damaged: bool,
+) -> Result<()> {
+    let mut stream = impostor.handshake(node, kind::SNAPSHOT_HELLO)?;
+    let last = (state.term, state.commit + (1 << 30));
+    send(&mut stream, &offer(state.term + 1, last, 100, 3));
     let (answer, _) = read_frame(&mut stream)?;
     ensure!(
         answer == kind::SNAPSHOT_WANTED,
         "an offer was answered with {answer}"
     );
-    let mut chunk = Body::array(2)
+    let mut bad_chunk = Body::array(2)
         .uint(0)
         .bin(&[1; 100])
         .frame(kind::SNAPSHOT_CHUNK);
     if is_damaged {
-        let last = chunk.len() - 1;
-        chunk[last] ^= 1;
+        let last = bad_chunk.len() - 1;
+        bad_chunk[last] ^= 1;
     }
-    send(&mut stream, &chunk);
+    send(&mut stream, &bad_chunk);
     wait_end(&mut stream).map(drop)
 }

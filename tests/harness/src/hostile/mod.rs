@@ -20,8 +20,8 @@ mod crowd;
 )]
 pub mod forge;
 mod hung;
+mod impostor;
 mod members;
-mod scene;
 mod strangers;
 mod tls;
 
@@ -32,28 +32,28 @@ use anyhow::{Result, bail, ensure};
 use crate::replicas::cluster::{Network, Replicas};
 use crate::replicas::load::{Pace, proposing};
 use crate::report::{self, Form, Report};
-use crowd::Crowd;
+use crowd::Flood;
 use forge::{frame, kind};
-use scene::{BORROWED, Scene, counted};
+use impostor::{IMPERSONATED, Impostor, sum_metric};
 
-/// What goes on while strangers and members are tried.
+/// The background load while invalid input is sent.
 const PACE: Pace = Pace::new(4, Duration::from_millis(2)).bytes(256);
 /// How often each input is sent.
-const TIMES: u64 = 100;
-/// The same in the short form, for the many cases without TLS.
-const TIMES_QUICK: u64 = 20;
-/// How many clusters are started to have one that another node leads.
-const ATTEMPTS: usize = 20;
+const REPEATS: u64 = 100;
+/// How often the short form sends each of the many inputs without TLS.
+const QUICK_REPEATS: u64 = 20;
+/// The maximum number of clusters that are started to get one whose leader is not the node to impersonate.
+const MAX_CLUSTER_STARTS: usize = 20;
 
 pub(crate) fn run(form: Form) -> Result<bool> {
     report::run("wire hostile", form, attack)
 }
 
 fn attack(report: &mut Report) -> Result<()> {
-    let (replicas, leader) = led_by_other(report)?;
+    let (replicas, leader) = start_cluster(report)?;
     let leadership = Leadership::of(&replicas)?;
     let half = frame(0, kind::HELLO, 4_072, &[0xc0; 4_000]);
-    let crowd = Crowd {
+    let crowd = Flood {
         name: "hostile",
         held: &half,
         attempts: &|number| &b"rAFt"[number % 4..][..1],
@@ -61,16 +61,16 @@ fn attack(report: &mut Report) -> Result<()> {
     crowd.memory(report, &replicas, leader)?;
     crowd::slow(report, &replicas)?;
     crowd.flood(report, &replicas)?;
-    leadership.judge(report, &replicas, "hostile_crowd_elections")?;
+    leadership.check(report, &replicas, "hostile_crowd_elections")?;
 
-    let scene = Scene::borrow(&replicas)?;
-    for node in scene.nodes() {
-        // From now on this program is that node, to all of them.
-        drop(scene.established(node, forge::kind::HELLO)?);
+    let impostor = Impostor::replace_node(&replicas)?;
+    for node in impostor.nodes() {
+        // After this handshake, the node accepts this program as the current run of the impersonated member.
+        drop(impostor.handshake(node, forge::kind::HELLO)?);
     }
     let leadership = Leadership::of(&replicas)?;
-    let nodes = scene.nodes();
-    let (tried, seen) = proposing(&replicas, &nodes, &PACE, || try_all(report, &scene));
+    let nodes = impostor.nodes();
+    let (tried, seen) = proposing(&replicas, &nodes, &PACE, || run_cases(report, &impostor));
     let (refused, sent) = tried?;
     report.say(&format!(
         "{} proposals were committed meanwhile",
@@ -82,48 +82,48 @@ fn attack(report: &mut Report) -> Result<()> {
     report
         .figures
         .exactly("hostile_refused", refused, "count", sent);
-    leadership.judge(report, &replicas, "hostile_elections")?;
+    leadership.check(report, &replicas, "hostile_elections")?;
 
     let leadership = Leadership::of(&replicas)?;
-    hung::run(report, &scene)?;
-    leadership.judge(report, &replicas, "hostile_hung_elections")?;
-    survivors(report, &replicas, &nodes, "hostile_hurt")?;
-    drop(scene);
+    hung::run(report, &impostor)?;
+    leadership.check(report, &replicas, "hostile_hung_elections")?;
+    check_health(report, &replicas, &nodes, "hostile_hurt")?;
+    drop(impostor);
     drop(replicas);
     tls::run(report)
 }
 
-/// How the nodes are started. The short form runs on machines that are busy with something else, which is to depose nobody
-/// either: a message that does so does it at any timeout.
-fn patience(report: &Report) -> &'static [&'static str] {
+/// The nodes' timeout arguments. The short form runs on busy machines, so it uses a longer election timeout. A
+/// message that deposes the leader does so at any timeout.
+fn timeout_args(report: &Report) -> &'static [&'static str] {
     report.form(&[], &["--election-timeout-ms", "2000"])
 }
 
-/// Sends everything; says how much of it was refused by its name, and how much was sent.
-fn try_all(report: &mut Report, scene: &Scene<'_>) -> Result<(u64, u64)> {
-    let name = format!("raft_peer_messages_total{{peer=\"{BORROWED}\"}}");
+/// Runs all cases. Returns how many inputs were refused for the expected reason, and how many were sent.
+fn run_cases(report: &mut Report, impostor: &Impostor<'_>) -> Result<(u64, u64)> {
+    let name = format!("raft_peer_messages_total{{peer=\"{IMPERSONATED}\"}}");
     let (mut refused, mut sent) = (0, 0);
-    let before = counted(scene.replicas, &name)?;
-    let times = report.form(TIMES, TIMES_QUICK);
+    let before = sum_metric(impostor.replicas, &name)?;
+    let times = report.form(REPEATS, QUICK_REPEATS);
     for case in strangers::CASES.iter().chain(members::CASES) {
-        refused += case.run(scene, report, times)?;
+        refused += case.run(impostor, report, times)?;
         sent += times;
     }
-    let in_core = counted(scene.replicas, &name)? - before;
+    let in_core = sum_metric(impostor.replicas, &name)? - before;
     report
         .figures
         .exactly("hostile_in_core", in_core, "count", 0);
     Ok((refused, sent))
 }
 
-/// A new cluster in which all follow another node than the one whose identity will be borrowed. It has had no other leader: the
-/// cases take the term of its first entry for the present one.
-fn led_by_other(report: &Report) -> Result<(Replicas, u64)> {
+/// Starts a cluster whose leader is not the node to impersonate. It is the cluster's first leader, because the cases
+/// assume that the first entry has the current term.
+fn start_cluster(report: &Report) -> Result<(Replicas, u64)> {
     let dir = report.dir().join("cluster");
-    for _ in 0..ATTEMPTS {
-        let replicas = Replicas::three(&dir, patience(report), Network::Loopback)?;
+    for _ in 0..MAX_CLUSTER_STARTS {
+        let replicas = Replicas::three(&dir, timeout_args(report), Network::Loopback)?;
         let leader = replicas.start_all()?;
-        if leader != BORROWED {
+        if leader != IMPERSONATED {
             replicas.wait("all to follow the leader", || {
                 let status = |id| replicas.link(id).status().ok();
                 let follows = |id| status(id).is_some_and(|status| status.leader == Some(leader));
@@ -132,10 +132,10 @@ fn led_by_other(report: &Report) -> Result<(Replicas, u64)> {
             return Ok((replicas, leader));
         }
     }
-    bail!("node {BORROWED} leads every new cluster")
+    bail!("node {IMPERSONATED} leads every new cluster")
 }
 
-/// Who led, before something was tried.
+/// The nodes' terms and their count of leader changes at the start of a test.
 struct Leadership {
     terms: Vec<(u64, u64)>,
     changes: u64,
@@ -152,14 +152,14 @@ impl Leadership {
         }
         Ok(Self {
             terms,
-            changes: counted(replicas, "raft_leader_changes_total")?,
+            changes: sum_metric(replicas, "raft_leader_changes_total")?,
         })
     }
 
-    /// Whether all is as it was.
-    fn judge(self, report: &mut Report, replicas: &Replicas, name: &str) -> Result<()> {
-        // Fewer than before are those of a node that has ended, which is as wrong.
-        let changes = counted(replicas, "raft_leader_changes_total")?;
+    /// Reports the number of elections since the start as the figure `name`, which must be zero.
+    fn check(self, report: &mut Report, replicas: &Replicas, name: &str) -> Result<()> {
+        // The sum decreases if a node has exited, which is also a fault.
+        let changes = sum_metric(replicas, "raft_leader_changes_total")?;
         let mut elections = changes.abs_diff(self.changes);
         for (id, term) in self.terms {
             elections += replicas.place(id).status()?.term.abs_diff(term);
@@ -169,8 +169,13 @@ impl Leadership {
     }
 }
 
-/// The nodes are what they were: no process has ended, none has failed, nothing has panicked.
-fn survivors(report: &mut Report, replicas: &Replicas, nodes: &[u64], figure: &str) -> Result<()> {
+/// Checks that none of `nodes` has exited, failed or panicked, and that there is a leader.
+fn check_health(
+    report: &mut Report,
+    replicas: &Replicas,
+    nodes: &[u64],
+    figure: &str,
+) -> Result<()> {
     let mut hurt = 0;
     for id in nodes {
         let status = replicas.place(*id).status()?;

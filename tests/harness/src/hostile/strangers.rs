@@ -1,94 +1,86 @@
 //! Input from peers that are not members or that claim a false identity.
 
-use super::cases::{Case, Way};
-use super::forge::{Body, connect, frame, kind, send, wait_end};
-use super::scene::Scene;
+use super::cases::{Case, Input};
+use super::forge::{Body, Introduction, connect, frame, kind, send, wait_end};
+use super::impostor::Impostor;
 
-/// All of them, in the order in which they are sent.
+/// The cases, in the order in which they are sent.
 pub(crate) const CASES: &[Case] = &[
-    connection("garbage", "malformed", Way::Stranger(garbage)),
-    connection("a false length", "malformed", Way::Stranger(lying_length)),
-    connection("zero length", "malformed", Way::Stranger(zero_length)),
-    connection(
-        "an unknown kind of frame",
-        "malformed",
-        Way::Stranger(unknown_kind),
-    ),
-    connection(
-        "ten thousand members",
-        "malformed",
-        Way::Stranger(many_members),
-    ),
-    connection(
-        "another cluster",
-        "wrong_cluster",
-        Way::Stranger(other_cluster),
-    ),
-    connection(
+    malformed("garbage", garbage),
+    malformed("a false length", |_| {
+        frame(0, kind::HELLO, u32::MAX, &[0; 64])
+    }),
+    malformed("zero length", |_| frame(0, kind::HELLO, 0, &[])),
+    malformed("an unknown kind of frame", |_| {
+        Body::array(1).uint(1).frame(250)
+    }),
+    hello("ten thousand members", "malformed", |hello| {
+        hello.members = (1..=10_000).collect()
+    }),
+    hello("another cluster", "wrong_cluster", |hello| {
+        hello.cluster = vec![7; 16]
+    }),
+    hello(
         "an unlisted node without a cluster id",
         "unknown_node",
-        Way::Stranger(unknown_node),
+        |hello| {
+            hello.from = 9;
+            hello.cluster.clear();
+        },
     ),
-    connection(
-        "a node that is no longer a member",
-        "removed",
-        Way::Stranger(removed),
-    ),
-    connection(
-        "an old incarnation",
-        "wrong_incarnation",
-        Way::Stranger(old_incarnation),
-    ),
-    connection(
+    // Ids start at 1 and are never reused, so an unlisted id below the highest counts as removed.
+    hello("a node that is no longer a member", "removed", |hello| {
+        hello.from = 0
+    }),
+    hello("an old incarnation", "wrong_incarnation", |hello| {
+        hello.incarnation = vec![7; 16]
+    }),
+    hello(
         "the receiver's old incarnation",
         "wrong_incarnation",
-        Way::Stranger(old_receiver),
+        |hello| hello.known = vec![7; 16],
     ),
-    connection("an old start counter", "old_copy", Way::Stranger(old_start)),
-    connection(
+    hello("an old start counter", "old_copy", |hello| hello.starts = 1),
+    hello(
         "a copy of the folder with the same number of starts",
         "old_copy",
-        Way::Stranger(duplicate),
+        |hello| hello.run += 1,
     ),
-    connection(
-        "an address of another node",
-        "not_me",
-        Way::Stranger(misdialled),
-    ),
-    connection(
-        "an old protocol version",
-        "version",
-        Way::Stranger(old_version),
-    ),
-    connection(
-        "a future protocol version",
-        "version",
-        Way::Stranger(future_version),
-    ),
-    connection(
-        "a visit with the wrong structure",
-        "malformed",
-        Way::Stranger(shapeless_visit),
-    ),
-    connection(
-        "a visit that makes no sense",
-        "malformed",
-        Way::Stranger(senseless_visit),
-    ),
-    connection(
-        "a visit that is too long",
-        "malformed",
-        Way::Stranger(long_visit),
-    ),
-    connection("a recorded session", "replayed", Way::Own(replayed)),
-    connection("TLS", "no_tls", Way::Own(speaks_tls)),
+    hello("an address of another node", "not_me", |hello| {
+        hello.to = 3 - hello.to
+    }),
+    hello("an old protocol version", "version", |hello| {
+        hello.versions = (0, 0)
+    }),
+    hello("a future protocol version", "version", |hello| {
+        hello.versions = (200, 201)
+    }),
+    malformed("a visit with the wrong structure", |_| {
+        Body::array(1).uint(1).frame(kind::VISIT)
+    }),
+    malformed("a visit that makes no sense", |_| {
+        Body::array(1).bin(&[0xc1; 64]).frame(kind::VISIT)
+    }),
+    malformed("a visit that is too long", |_| {
+        Body::array(1).bin(&[7; 4_040]).frame(kind::VISIT)
+    }),
+    connection("a recorded session", "replayed", Input::Custom(replayed)),
+    connection("TLS", "no_tls", Input::Custom(speaks_tls)),
 ];
 
-const fn connection(name: &'static str, reason: &'static str, way: Way) -> Case {
-    Case::new(name, "connection", reason, way)
+const fn connection(name: &'static str, reason: &'static str, input: Input) -> Case {
+    Case::new(name, "connection", reason, input)
 }
 
-fn garbage(_: &Scene<'_>, node: u64) -> Vec<u8> {
+const fn malformed(name: &'static str, bytes: fn(u64) -> Vec<u8>) -> Case {
+    connection(name, "malformed", Input::Raw(bytes))
+}
+
+const fn hello(name: &'static str, reason: &'static str, change: fn(&mut Introduction)) -> Case {
+    connection(name, reason, Input::Hello(change))
+}
+
+fn garbage(node: u64) -> Vec<u8> {
     let mut state = node | 1;
     let mut byte = || {
         state = state
@@ -99,114 +91,30 @@ fn garbage(_: &Scene<'_>, node: u64) -> Vec<u8> {
     (0..1024).map(|_| byte()).collect()
 }
 
-fn lying_length(_: &Scene<'_>, _: u64) -> Vec<u8> {
-    frame(0, kind::HELLO, u32::MAX, &[0; 64])
-}
-
-fn zero_length(_: &Scene<'_>, _: u64) -> Vec<u8> {
-    frame(0, kind::HELLO, 0, &[])
-}
-
-fn unknown_kind(_: &Scene<'_>, _: u64) -> Vec<u8> {
-    Body::array(1).uint(1).frame(250)
-}
-
-fn many_members(scene: &Scene<'_>, node: u64) -> Vec<u8> {
-    let mut hello = scene.introduction(node);
-    hello.members = (1..=10_000).collect();
-    hello.frame(kind::HELLO)
-}
-
-fn other_cluster(scene: &Scene<'_>, node: u64) -> Vec<u8> {
-    let mut hello = scene.introduction(node);
-    hello.cluster = vec![7; 16];
-    hello.frame(kind::HELLO)
-}
-
-fn unknown_node(scene: &Scene<'_>, node: u64) -> Vec<u8> {
-    let mut hello = scene.introduction(node);
-    hello.from = 9;
-    hello.cluster.clear();
-    hello.frame(kind::HELLO)
-}
-
-fn removed(scene: &Scene<'_>, node: u64) -> Vec<u8> {
-    let mut hello = scene.introduction(node);
-    // Ids begin with 1, and none below the highest is given again.
-    hello.from = 0;
-    hello.frame(kind::HELLO)
-}
-
-fn shapeless_visit(_: &Scene<'_>, _: u64) -> Vec<u8> {
-    Body::array(1).uint(1).frame(kind::VISIT)
-}
-
-fn senseless_visit(_: &Scene<'_>, _: u64) -> Vec<u8> {
-    Body::array(1).bin(&[0xc1; 64]).frame(kind::VISIT)
-}
-
-fn long_visit(_: &Scene<'_>, _: u64) -> Vec<u8> {
-    Body::array(1).bin(&[7; 4_040]).frame(kind::VISIT)
-}
-
-fn old_incarnation(scene: &Scene<'_>, node: u64) -> Vec<u8> {
-    let mut hello = scene.introduction(node);
-    hello.incarnation = vec![7; 16];
-    hello.frame(kind::HELLO)
-}
-
-fn old_receiver(scene: &Scene<'_>, node: u64) -> Vec<u8> {
-    let mut hello = scene.introduction(node);
-    hello.known = vec![7; 16];
-    hello.frame(kind::HELLO)
-}
-
-fn old_start(scene: &Scene<'_>, node: u64) -> Vec<u8> {
-    let mut hello = scene.introduction(node);
-    hello.starts = 1;
-    hello.frame(kind::HELLO)
-}
-
-fn duplicate(scene: &Scene<'_>, node: u64) -> Vec<u8> {
-    let mut hello = scene.introduction(node);
-    hello.run += 1;
-    hello.frame(kind::HELLO)
-}
-
-fn misdialled(scene: &Scene<'_>, node: u64) -> Vec<u8> {
-    let mut hello = scene.introduction(node);
-    hello.to = 3 - node;
-    hello.frame(kind::HELLO)
-}
-
-fn old_version(scene: &Scene<'_>, node: u64) -> Vec<u8> {
-    let mut hello = scene.introduction(node);
-    hello.versions = (0, 0);
-    hello.frame(kind::HELLO)
-}
-
-fn future_version(scene: &Scene<'_>, node: u64) -> Vec<u8> {
-    let mut hello = scene.introduction(node);
-    hello.versions = (200, 201);
-    hello.frame(kind::HELLO)
-}
-
-/// A whole session, frames included, played again byte by byte.
-fn replayed(scene: &Scene<'_>, now: &super::cases::Now, node: u64) -> anyhow::Result<()> {
-    let (stream, mut bytes) = scene.recorded(node, kind::HELLO)?;
+/// Records a handshake and replays it on a new connection, followed by a message.
+fn replayed(
+    impostor: &Impostor<'_>,
+    state: &super::cases::LeaderState,
+    node: u64,
+) -> anyhow::Result<()> {
+    let (stream, mut bytes) = impostor.recorded(node, kind::HELLO)?;
     drop(stream);
     bytes.extend(
         Body::array(2)
-            .uints(&[now.term, 0])
+            .uints(&[state.term, 0])
             .frame(kind::HEARTBEAT_RESPONSE),
     );
-    let mut stream = connect(scene.replicas.place(node).address)?;
+    let mut stream = connect(impostor.replicas.place(node).address)?;
     send(&mut stream, &bytes);
     wait_end(&mut stream).map(drop)
 }
 
-fn speaks_tls(scene: &Scene<'_>, _: &super::cases::Now, node: u64) -> anyhow::Result<()> {
-    let mut stream = connect(scene.replicas.place(node).address)?;
-    send(&mut stream, &super::tls::first_words()?);
+fn speaks_tls(
+    impostor: &Impostor<'_>,
+    _: &super::cases::LeaderState,
+    node: u64,
+) -> anyhow::Result<()> {
+    let mut stream = connect(impostor.replicas.place(node).address)?;
+    send(&mut stream, &super::tls::any_client_hello()?);
     wait_end(&mut stream).map(drop)
 }

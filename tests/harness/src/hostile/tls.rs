@@ -20,34 +20,34 @@ use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
 use rustls::server::WebPkiClientVerifier;
 use rustls::{ClientConfig, ClientConnection, RootCertStore, StreamOwned};
 
-use super::crowd::Crowd;
+use super::crowd::Flood;
 use super::forge::{Introduction, connect, kind, send, wait_end};
-use super::scene::{counted, refused, wait_counted};
-use super::{Leadership, PACE, TIMES, patience};
+use super::impostor::{refusal_metric, sum_metric, wait_for_metric};
+use super::{Leadership, PACE, REPEATS, timeout_args};
 use crate::replicas::cluster::{Network, Replicas};
 use crate::replicas::load::proposing;
 use crate::report::Report;
 
 const DAY: Duration = Duration::from_secs(24 * 60 * 60);
 
-/// A CA, and whatever it has signed.
+/// A certificate authority: its own certificate as PEM, and its signing key.
 struct Authority {
     cert: String,
     issuer: Issuer<'static, KeyPair>,
 }
 
 /// A certificate and its key, both as PEM.
-struct Shown {
+struct Credentials {
     cert: String,
     key: String,
 }
 
-/// From when to when, of now.
+/// The validity period of a certificate, relative to the current time.
 #[derive(Clone, Copy)]
-enum Valid {
-    Now,
-    Ended,
-    Later,
+enum Validity {
+    Current,
+    Expired,
+    Future,
 }
 
 impl Authority {
@@ -61,14 +61,14 @@ impl Authority {
         Ok(Self { cert, issuer })
     }
 
-    /// A certificate of node `id`.
-    fn node(&self, id: u64, valid: Valid) -> Result<Shown> {
+    /// Issues a certificate for node `id`.
+    fn node(&self, id: u64, valid: Validity) -> Result<Credentials> {
         let mut params = CertificateParams::new([format!("node-{id}")])?;
         let now = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH)?;
         let (from, to) = match valid {
-            Valid::Now => (now - DAY, now + DAY),
-            Valid::Ended => (now - 2 * DAY, now - DAY),
-            Valid::Later => (now + DAY, now + 2 * DAY),
+            Validity::Current => (now - DAY, now + DAY),
+            Validity::Expired => (now - 2 * DAY, now - DAY),
+            Validity::Future => (now + DAY, now + 2 * DAY),
         };
         params.not_before = date_time_ymd(1970, 1, 1) + from;
         params.not_after = date_time_ymd(1970, 1, 1) + to;
@@ -79,20 +79,20 @@ impl Authority {
         let key = KeyPair::generate()?;
         let cert = params.signed_by(&key, &self.issuer)?.pem();
         let key = key.serialize_pem();
-        Ok(Shown { cert, key })
+        Ok(Credentials { cert, key })
     }
 
-    /// Whoever shows `shown`, and trusts this CA's nodes.
-    fn client(&self, shown: Option<&Shown>) -> Result<Arc<ClientConfig>> {
+    /// Configures a client that trusts this CA and presents the given certificate, if any.
+    fn client(&self, credentials: Option<&Credentials>) -> Result<Arc<ClientConfig>> {
         let mut roots = RootCertStore::empty();
         roots.add(CertificateDer::from_pem_slice(self.cert.as_bytes())?)?;
         let provider = cryptography();
         let config = ClientConfig::builder_with_provider(provider)
             .with_safe_default_protocol_versions()?
             .with_root_certificates(roots);
-        let config = match shown {
+        let config = match credentials {
             None => config.with_no_client_auth(),
-            Some(Shown { cert, key }) => {
+            Some(Credentials { cert, key }) => {
                 let chain = vec![CertificateDer::from_pem_slice(cert.as_bytes())?];
                 let key = PrivateKeyDer::from_pem_slice(key.as_bytes())?;
                 config.with_client_auth_cert(chain, key)?
@@ -101,50 +101,50 @@ impl Authority {
         Ok(Arc::new(config))
     }
 
-    /// Gives three nodes their files.
-    fn give(&self, folder: &Path) -> Result<()> {
+    /// Writes the CA certificate, and a certificate and key for each of three nodes, into `folder`.
+    fn write_files(&self, folder: &Path) -> Result<()> {
         fs::create_dir_all(folder)?;
         fs::write(folder.join("ca.pem"), &self.cert)?;
         for id in 1..=3 {
-            let shown = self.node(id, Valid::Now)?;
-            fs::write(folder.join(format!("node-{id}.pem")), shown.cert)?;
+            let credentials = self.node(id, Validity::Current)?;
+            fs::write(folder.join(format!("node-{id}.pem")), credentials.cert)?;
             let mut key = OpenOptions::new();
             let key = key.create_new(true).write(true).mode(0o600);
             let path = folder.join(format!("node-{id}.key"));
-            key.open(path)?.write_all(shown.key.as_bytes())?;
+            key.open(path)?.write_all(credentials.key.as_bytes())?;
         }
         Ok(())
     }
 }
 
-/// What a stranger does, and the name under which it is refused.
+/// An unauthorized connection attempt, and the reason under which its refusal must be counted.
 struct Case {
     name: &'static str,
     reason: &'static str,
-    way: Way,
+    input: Input,
 }
 
-enum Way {
-    /// Bytes on a socket.
+enum Input {
+    /// Raw bytes without a TLS client.
     Bytes(Vec<u8>),
     /// A TLS client that introduces itself as node 3.
     Client(Arc<ClientConfig>),
 }
 
-/// Shows all of it. The nodes of `report`'s run without TLS are stopped by now.
+/// Runs the floods and all cases. The cluster without TLS must already be stopped.
 pub(super) fn run(report: &mut Report) -> Result<()> {
     let ca = Authority::new()?;
     let dir = report.dir().join("tls");
     let (certs, cluster) = (dir.join("certs"), dir.join("cluster"));
-    ca.give(&certs)?;
+    ca.write_files(&certs)?;
     let certs = certs.display().to_string();
-    let args = [&["--tls", &certs], patience(report)].concat();
+    let args = [&["--tls", &certs], timeout_args(report)].concat();
     let replicas = Replicas::three(&cluster, &args, Network::Loopback)?;
     let leader = replicas.start_all()?;
 
     let leadership = Leadership::of(&replicas)?;
     let hello = client_hello(&ca)?;
-    let crowd = Crowd {
+    let crowd = Flood {
         name: "hostile_tls",
         held: &hello,
         attempts: &|_| &hello,
@@ -158,85 +158,93 @@ pub(super) fn run(report: &mut Report) -> Result<()> {
         let tried = cases.iter().map(|case| case.run(&replicas, report));
         tried.sum::<Result<u64>>()
     });
-    let sent = TIMES * cases.len() as u64;
+    let sent = REPEATS * cases.len() as u64;
     let figures = &mut report.figures;
     figures.exactly("hostile_tls_failed_proposals", seen.failed, "count", 0);
     figures.exactly("hostile_tls_refused", tried?, "count", sent);
-    leadership.judge(report, &replicas, "hostile_tls_elections")?;
-    super::survivors(report, &replicas, &nodes, "hostile_tls_hurt")
+    leadership.check(report, &replicas, "hostile_tls_elections")?;
+    super::check_health(report, &replicas, &nodes, "hostile_tls_hurt")
 }
 
 fn cases(ca: &Authority) -> Result<[Case; 8]> {
     let other_ca = Authority::new()?;
-    let client = |shown: Result<Shown>| -> Result<Way> {
-        let config = ca.client(Some(&shown?))?;
-        Ok(Way::Client(config))
+    let client = |credentials: Result<Credentials>| -> Result<Input> {
+        let config = ca.client(Some(&credentials?))?;
+        Ok(Input::Client(config))
     };
-    let case = |name, reason, way| Case { name, reason, way };
-    let plaintext = Introduction::nobodys(3).frame(kind::HELLO);
+    let case = |name, reason, input| Case {
+        name,
+        reason,
+        input,
+    };
+    let plaintext = Introduction::made_up(3).frame(kind::HELLO);
     Ok([
-        case("plaintext", "tls_wanted", Way::Bytes(plaintext)),
+        case("plaintext", "tls_wanted", Input::Bytes(plaintext)),
         case(
             "a certificate of another CA",
             "certificate_chain",
-            client(other_ca.node(3, Valid::Now))?,
+            client(other_ca.node(3, Validity::Current))?,
         ),
         case(
             "an expired certificate",
             "certificate_expired",
-            client(ca.node(3, Valid::Ended))?,
+            client(ca.node(3, Validity::Expired))?,
         ),
         case(
             "a not yet valid certificate",
             "certificate_not_yet_valid",
-            client(ca.node(3, Valid::Later))?,
+            client(ca.node(3, Validity::Future))?,
         ),
         case(
             "another node's certificate",
             "certificate_name",
-            client(ca.node(2, Valid::Now))?,
+            client(ca.node(2, Validity::Current))?,
         ),
         case(
             "no certificate",
             "certificate_missing",
-            Way::Client(ca.client(None)?),
+            Input::Client(ca.client(None)?),
         ),
-        case("a recorded session", "malformed", Way::Bytes(recorded(ca)?)),
+        case(
+            "a recorded session",
+            "malformed",
+            Input::Bytes(record_session(ca)?),
+        ),
         case(
             "garbage that starts like TLS",
             "malformed",
-            Way::Bytes([&[0x16, 3, 1, 0, 64][..], &[7; 64]].concat()),
+            Input::Bytes([&[0x16, 3, 1, 0, 64][..], &[7; 64]].concat()),
         ),
     ])
 }
 
 impl Case {
-    /// Sends it [`TIMES`] times. Gives how many were counted as refused by their name.
+    /// Connects [`REPEATS`] times. Returns the number of refusals that were counted with the expected reason.
     fn run(&self, replicas: &Replicas, report: &mut Report) -> Result<u64> {
-        let counter = refused("connection", self.reason);
-        let before = counted(replicas, &counter)?;
-        for number in 0..TIMES {
+        let counter = refusal_metric("connection", self.reason);
+        let before = sum_metric(replicas, &counter)?;
+        for number in 0..REPEATS {
             let node = 1 + number % 3;
             let mut socket = connect(replicas.place(node).address)?;
-            match &self.way {
-                Way::Bytes(bytes) => send(&mut socket, bytes),
-                Way::Client(config) => {
+            match &self.input {
+                Input::Bytes(bytes) => send(&mut socket, bytes),
+                Input::Client(config) => {
                     let mut client = client(config, node, &mut socket)?;
-                    // Who is refused finds out here, or below.
-                    let hello = Introduction::nobodys(node).frame(kind::HELLO);
+                    // A refusal appears either as a write error here, or as the end of the connection below.
+                    let hello = Introduction::made_up(node).frame(kind::HELLO);
                     let _ = client.write_all(&hello).and_then(|()| client.flush());
                 }
             }
             wait_end(&mut socket)?;
         }
-        let counted = wait_counted(replicas, &counter, before + TIMES)? - before;
-        if counted != TIMES {
+        let counted = wait_for_metric(replicas, &counter, before + REPEATS)? - before;
+        if counted != REPEATS {
             report.fault(&format!(
-                "TLS, {}: sent {TIMES} times, {counted} counted as refused (reason {})",
+                "TLS, {}: sent {REPEATS} times, {counted} counted as refused (reason {})",
                 self.name, self.reason
             ));
         }
-        Ok(counted.min(TIMES))
+        Ok(counted.min(REPEATS))
     }
 }
 
@@ -250,8 +258,8 @@ fn client<S: Read + Write>(
     Ok(StreamOwned::new(connection, socket))
 }
 
-/// What a TLS client says first.
-pub(super) fn first_words() -> Result<Vec<u8>> {
+/// The `ClientHello` of a client that trusts a new CA.
+pub(super) fn any_client_hello() -> Result<Vec<u8>> {
     client_hello(&Authority::new()?)
 }
 
@@ -263,15 +271,15 @@ fn client_hello(ca: &Authority) -> Result<Vec<u8>> {
     Ok(bytes)
 }
 
-/// The provider that the nodes use, too.
+/// The cryptography provider that the nodes also use.
 #[allow(deprecated)]
 fn cryptography() -> Arc<rustls::crypto::CryptoProvider> {
     Arc::new(rustls::crypto::ring::default_provider())
 }
 
-/// All that node 3 would say to a node that trusts it, up to its introduction.
-fn recorded(ca: &Authority) -> Result<Vec<u8>> {
-    let server = ca.node(1, Valid::Now)?;
+/// Records the bytes that node 3 sends in a valid TLS session, up to and including its introduction.
+fn record_session(ca: &Authority) -> Result<Vec<u8>> {
+    let server = ca.node(1, Validity::Current)?;
     let chain = vec![CertificateDer::from_pem_slice(server.cert.as_bytes())?];
     let key = PrivateKeyDer::from_pem_slice(server.key.as_bytes())?;
     let provider = cryptography();
@@ -283,32 +291,32 @@ fn recorded(ca: &Authority) -> Result<Vec<u8>> {
         .with_client_cert_verifier(wants.build()?)
         .with_single_cert(chain, key)?;
     let mut server = rustls::ServerConnection::new(Arc::new(config))?;
-    let shown = ca.node(3, Valid::Now)?;
-    let wire = Wire {
+    let credentials = ca.node(3, Validity::Current)?;
+    let wire = RecordingStream {
         server: &mut server,
-        said: Vec::new(),
+        sent: Vec::new(),
     };
-    let mut client = client(&ca.client(Some(&shown))?, 1, wire)?;
-    client.write_all(&Introduction::nobodys(1).frame(kind::HELLO))?;
+    let mut client = client(&ca.client(Some(&credentials))?, 1, wire)?;
+    client.write_all(&Introduction::made_up(1).frame(kind::HELLO))?;
     client.flush().context("a session to record")?;
-    Ok(client.sock.said)
+    Ok(client.sock.sent)
 }
 
-/// A server in the same thread, and all that was said to it.
-struct Wire<'a> {
+/// An in-memory connection to a TLS server that records the bytes sent to it.
+struct RecordingStream<'a> {
     server: &'a mut rustls::ServerConnection,
-    said: Vec<u8>,
+    sent: Vec<u8>,
 }
 
-impl Read for Wire<'_> {
+impl Read for RecordingStream<'_> {
     fn read(&mut self, mut bytes: &mut [u8]) -> io::Result<usize> {
         self.server.write_tls(&mut bytes)
     }
 }
 
-impl Write for Wire<'_> {
+impl Write for RecordingStream<'_> {
     fn write(&mut self, mut bytes: &[u8]) -> io::Result<usize> {
-        self.said.extend(bytes);
+        self.sent.extend(bytes);
         let len = bytes.len();
         while !bytes.is_empty() {
             self.server.read_tls(&mut bytes)?;

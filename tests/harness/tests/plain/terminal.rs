@@ -1,4 +1,4 @@
-//! The chat's screen on a real terminal, which `script` provides: what is written to its input is what somebody types.
+//! Tests the chat's screen on a pseudo-terminal. `script` provides the terminal, and passes its input on as keystrokes.
 
 use std::io::Write as _;
 use std::process::{ChildStdin, Stdio};
@@ -11,11 +11,11 @@ use crate::{WAIT, demo_chat};
 /// The byte that a terminal sends for ctrl-\.
 const CTRL_BACKSLASH: &[u8] = b"\x1c";
 
-/// A chat on a terminal of its own. Dropped, both are killed.
+/// A chat on its own terminal. Both are killed on drop.
 struct Screen {
     terminal: Process,
     keys: ChildStdin,
-    drawn: Capture,
+    output: Capture,
 }
 
 impl Screen {
@@ -28,7 +28,7 @@ impl Screen {
             demo_chat().display(),
             data.display()
         );
-        let drawn = Capture::in_memory().unwrap();
+        let output = Capture::in_memory().unwrap();
         let mut command = command("script");
         command
             .args([
@@ -41,20 +41,20 @@ impl Screen {
             ])
             .env("TERM", "xterm-256color")
             .stdin(Stdio::piped())
-            .stdout(drawn.stdio().unwrap());
+            .stdout(output.stdio().unwrap());
         let terminal = Process::start("a terminal", command, None).unwrap();
         let keys = terminal.stdin().unwrap();
         Self {
             terminal,
             keys,
-            drawn,
+            output,
         }
     }
 
     /// Waits until `text` has been drawn.
-    fn shows(&self, text: &str) {
-        let shown = wait_for(WAIT, || self.drawn.text().contains(text).then_some(()));
-        shown.unwrap_or_else(|| panic!("no {text:?} in {:?}", self.drawn.text()));
+    fn wait_text(&self, text: &str) {
+        let shown = wait_for(WAIT, || self.output.text().contains(text).then_some(()));
+        shown.unwrap_or_else(|| panic!("no {text:?} in {:?}", self.output.text()));
     }
 
     fn press(&mut self, keys: &[u8]) {
@@ -62,21 +62,21 @@ impl Screen {
         self.keys.flush().unwrap();
     }
 
-    /// The chat's exit code.
-    fn ends(&self) -> Option<i32> {
+    /// Waits for the chat to exit, and returns its exit code.
+    fn wait_exit(&self) -> Option<i32> {
         self.terminal.wait(WAIT).unwrap().code()
     }
 }
 
 #[test]
-fn ctrl_backslash_ends_the_chat_at_once_and_ctrl_c_in_order() {
+fn ctrl_backslash_quits_immediately_and_ctrl_c_shuts_down_cleanly() {
     let mut screen = Screen::open("ctrl-backslash");
-    screen.shows("leader");
+    screen.wait_text("leader");
     screen.press(CTRL_BACKSLASH);
-    assert_eq!(screen.ends(), Some(131));
+    assert_eq!(screen.wait_exit(), Some(131));
     let mut screen = Screen::open("ctrl-c");
-    screen.shows("leader");
-    // A key that is held down repeats itself.
+    screen.wait_text("leader");
+    // Simulate the auto-repeat of a held key.
     screen.press(b"\x03\x03\x03");
-    assert_eq!(screen.ends(), Some(0));
+    assert_eq!(screen.wait_exit(), Some(0));
 }

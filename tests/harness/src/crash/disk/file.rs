@@ -8,7 +8,7 @@ use std::sync::Arc;
 use super::{Loss, PAGE};
 use crate::random::Random;
 
-/// The unit in which a disk writes.
+/// The number of bytes that a disk writes atomically.
 const SECTOR: usize = 512;
 
 type Page = Arc<[u8; PAGE]>;
@@ -20,7 +20,7 @@ pub(super) struct File {
     synced_pages: BTreeMap<u64, Page>,
     synced_size: u64,
     dirty: BTreeSet<u64>,
-    /// The sizes that it was given since the last sync, each with its place in the journal.
+    /// The resizes since the last sync: the position in the journal, and the new size.
     resized: Vec<(usize, u64)>,
 }
 
@@ -29,7 +29,7 @@ impl File {
         self.size
     }
 
-    /// How many pages are not synced.
+    /// The number of unsynced pages.
     pub(super) fn dirty(&self) -> usize {
         self.dirty.len()
     }
@@ -39,7 +39,7 @@ impl File {
         let mut bytes = vec![0; end.saturating_sub(offset) as usize];
         let mut done = 0;
         while done < bytes.len() {
-            let (page, at) = place(offset + done as u64);
+            let (page, at) = locate(offset + done as u64);
             let piece = (PAGE - at).min(bytes.len() - done);
             if let Some(page) = self.pages.get(&page) {
                 bytes[done..done + piece].copy_from_slice(&page[at..at + piece]);
@@ -52,7 +52,7 @@ impl File {
     pub(super) fn write(&mut self, offset: u64, bytes: &[u8]) {
         let mut done = 0;
         while done < bytes.len() {
-            let (number, at) = place(offset + done as u64);
+            let (number, at) = locate(offset + done as u64);
             let piece = (PAGE - at).min(bytes.len() - done);
             let page = self.pages.entry(number).or_insert_with(empty);
             Arc::make_mut(page)[at..at + piece].copy_from_slice(&bytes[done..done + piece]);
@@ -62,11 +62,11 @@ impl File {
         self.size = self.size.max(offset + bytes.len() as u64);
     }
 
-    /// Sets the length; the journal has it at place `at`.
+    /// Sets the length. `at` is the position of this change in the journal.
     pub(super) fn resize(&mut self, at: usize, size: u64) {
         if size < self.size {
-            clip(&mut self.pages, size);
-            let (last, _) = place(size);
+            truncate(&mut self.pages, size);
+            let (last, _) = locate(size);
             self.dirty.retain(|page| *page <= last);
             if self.pages.contains_key(&last) {
                 self.dirty.insert(last);
@@ -78,7 +78,7 @@ impl File {
 
     pub(super) fn sync(&mut self) {
         if self.size < self.synced_size {
-            clip(&mut self.synced_pages, self.size);
+            truncate(&mut self.synced_pages, self.size);
         }
         for number in std::mem::take(&mut self.dirty) {
             if let Some(page) = self.pages.get(&number) {
@@ -94,13 +94,13 @@ impl File {
         self.dirty.clear();
     }
 
-    /// Becomes what survives, with the journal kept up to `durable`. Returns how many pages are not as they were
-    /// written last.
+    /// Applies a power loss in which the first `durable` journal records survive. Returns the number of pages that
+    /// were lost or torn.
     pub(super) fn lose(&mut self, loss: Loss, durable: usize, random: &mut Random) -> usize {
         let mut pages = std::mem::take(&mut self.synced_pages);
         let mut size = self.synced_size;
         for (_, given) in self.resized.iter().filter(|(at, _)| *at < durable) {
-            clip(&mut pages, *given);
+            truncate(&mut pages, *given);
             size = *given;
         }
         let dirty = std::mem::take(&mut self.dirty);
@@ -109,7 +109,7 @@ impl File {
             Loss::Suffix => random.below(dirty.len() as u64 + 1) as usize,
             _ => 0,
         };
-        // Some losses take nearly all, some nearly nothing.
+        // The share of surviving pages or sectors varies from 10% to 90%.
         let of_ten = 1 + random.below(9);
         let mut lost = 0;
         for (nth, number) in dirty.into_iter().enumerate() {
@@ -137,7 +137,7 @@ impl File {
                 size = size.max(end.min(self.size));
             }
         }
-        // The new size may have got there without the bytes.
+        // The new size may have reached the disk without the data.
         let grown = match loss {
             Loss::All => false,
             Loss::Nothing => true,
@@ -146,7 +146,7 @@ impl File {
         if grown {
             size = size.max(self.size);
         }
-        clip(&mut pages, size);
+        truncate(&mut pages, size);
         *self = Self {
             pages: pages.clone(),
             size,
@@ -158,16 +158,16 @@ impl File {
     }
 }
 
-/// Takes away what lies behind `size`.
-fn clip(pages: &mut BTreeMap<u64, Page>, size: u64) {
-    let (last, at) = place(size);
+/// Discards all bytes from offset `size` on.
+fn truncate(pages: &mut BTreeMap<u64, Page>, size: u64) {
+    let (last, at) = locate(size);
     pages.split_off(&(last + u64::from(at > 0)));
     if let Some(page) = pages.get_mut(&last).filter(|_| at > 0) {
         Arc::make_mut(page)[at..].fill(0);
     }
 }
 
-fn place(offset: u64) -> (u64, usize) {
+fn locate(offset: u64) -> (u64, usize) {
     let page = PAGE as u64;
     (offset / page, (offset % page) as usize)
 }

@@ -13,7 +13,7 @@ fn text(disk: &mut Disk, name: &str) -> Option<Vec<u8>> {
     disk.read(number, 0, 1 << 20).ok()
 }
 
-fn losses(mut each: impl FnMut(&mut Disk, Loss, &mut Random)) {
+fn for_each_loss(mut each: impl FnMut(&mut Disk, Loss, &mut Random)) {
     for seed in 0..200 {
         for loss in Loss::KINDS {
             each(&mut Disk::default(), loss, &mut Random::new(seed));
@@ -23,7 +23,7 @@ fn losses(mut each: impl FnMut(&mut Disk, Loss, &mut Random)) {
 
 #[test]
 fn what_was_synced_survives_every_loss() {
-    losses(|disk, loss, random| {
+    for_each_loss(|disk, loss, random| {
         let number = file(disk, "a");
         disk.write(number, 0, &[1; 10_000]).expect("written");
         disk.sync(number).expect("synced");
@@ -36,10 +36,10 @@ fn what_was_synced_survives_every_loss() {
 }
 
 #[test]
-fn each_loss_takes_what_it_is_named_for() {
+fn each_kind_of_loss_discards_the_expected_data() {
     let mut sizes = BTreeSet::new();
     let mut holes = 0;
-    losses(|disk, loss, random| {
+    for_each_loss(|disk, loss, random| {
         let number = file(disk, "a");
         disk.sync(number).expect("synced");
         disk.write(number, 0, &[2; 20_000]).expect("written");
@@ -60,8 +60,8 @@ fn each_loss_takes_what_it_is_named_for() {
 }
 
 #[test]
-fn a_sync_counts_for_the_size_that_was_set_before_it() {
-    losses(|disk, loss, random| {
+fn a_sync_supersedes_an_earlier_resize() {
+    for_each_loss(|disk, loss, random| {
         let number = file(disk, "a");
         disk.resize(number, 100).expect("resized");
         disk.write(number, 0, &[3; 200]).expect("written");
@@ -72,16 +72,16 @@ fn a_sync_counts_for_the_size_that_was_set_before_it() {
 }
 
 #[test]
-fn a_cut_that_was_not_synced_is_kept_or_not() {
+fn an_unsynced_truncation_may_or_may_not_survive() {
     let mut found = BTreeSet::new();
-    losses(|disk, loss, random| {
+    for_each_loss(|disk, loss, random| {
         let number = file(disk, "a");
         disk.write(number, 0, &[3; 9000]).expect("written");
         disk.sync(number).expect("synced");
         disk.resize(number, 5000).expect("resized");
         disk.lose(loss, random);
         let bytes = text(disk, "a").expect("there");
-        // What was to go may be zeros already: the page of the new end is written before the journal.
+        // The truncated part may already be zeros: the last page can be written back before the journal.
         assert_eq!(bytes[..5000], [3; 5000]);
         assert!(bytes[5000..].iter().all(|byte| [0, 3].contains(byte)));
         found.insert(bytes.len());
@@ -90,19 +90,15 @@ fn a_cut_that_was_not_synced_is_kept_or_not() {
 }
 
 #[test]
-fn names_go_in_order_and_a_synced_one_brings_all_before_it() {
-    losses(|disk, loss, random| {
+fn name_changes_become_durable_in_order() {
+    for_each_loss(|disk, loss, random| {
         let first = file(disk, "first");
         let second = file(disk, "second");
         disk.sync(second).expect("synced");
         disk.rename(ROOT, "second", ROOT, "third").expect("renamed");
         disk.remove(ROOT, "first", false).expect("removed");
         disk.lose(loss, random);
-        let names = disk
-            .list(ROOT)
-            .expect("listed")
-            .into_iter()
-            .collect::<BTreeMap<_, _>>();
+        let names = BTreeMap::from_iter(disk.list(ROOT).expect("listed"));
         let renamed = names.contains_key("third");
         assert!(renamed || names.contains_key("second"), "{names:?}");
         assert!(names.get("first") == Some(&first) || renamed, "{names:?}");
@@ -111,7 +107,7 @@ fn names_go_in_order_and_a_synced_one_brings_all_before_it() {
 
 #[test]
 fn a_synced_folder_keeps_its_names() {
-    losses(|disk, loss, random| {
+    for_each_loss(|disk, loss, random| {
         file(disk, "new");
         disk.rename(ROOT, "new", ROOT, "name").expect("renamed");
         disk.sync(ROOT).expect("synced");
@@ -123,7 +119,7 @@ fn a_synced_folder_keeps_its_names() {
 #[test]
 fn unordered_names_are_durable_only_after_a_sync_of_their_folder() {
     let mut found = BTreeSet::new();
-    losses(|disk, loss, random| {
+    for_each_loss(|disk, loss, random| {
         *disk = Disk::with_unordered_names();
         file(disk, "synced");
         disk.sync(ROOT).expect("synced");
@@ -143,7 +139,7 @@ fn the_pages_of_a_failed_sync_are_readable_and_never_become_durable() {
     let number = file(&mut disk, "a");
     disk.write(number, 0, b"x").expect("written");
     disk.fail_sync(Some(1));
-    assert_eq!(disk.sync(number), Err(Refusal::Off));
+    assert_eq!(disk.sync(number), Err(Errno::IO));
     disk.sync(number).expect("synced");
     assert_eq!(text(&mut disk, "a"), Some(b"x".to_vec()));
     disk.lose(Loss::Nothing, &mut Random::new(1));
@@ -151,22 +147,22 @@ fn the_pages_of_a_failed_sync_are_readable_and_never_become_durable() {
 }
 
 #[test]
-fn the_power_fails_at_the_call_that_was_named() {
+fn the_power_fails_at_the_chosen_call() {
     let mut disk = Disk::default();
     let number = file(&mut disk, "a");
     disk.cut_after(3);
     assert_eq!(disk.write(number, 0, b"x"), Ok(()));
     assert_eq!(disk.sync(number), Ok(()));
-    assert_eq!(disk.write(number, 1, b"y"), Err(Refusal::Off));
+    assert_eq!(disk.write(number, 1, b"y"), Err(Errno::IO));
     assert!(disk.is_off() && disk.read(number, 0, 1).is_err());
     disk.lose(Loss::Nothing, &mut Random::new(1));
     assert_eq!(text(&mut disk, "a"), Some(b"x".to_vec()));
 }
 
 #[test]
-fn a_disk_that_lies_loses_what_was_synced() {
+fn a_disk_that_ignores_syncs_loses_synced_data() {
     let mut disk = Disk::default();
-    disk.lie();
+    disk.ignore_syncs();
     let number = file(&mut disk, "a");
     disk.sync(number).expect("it says so");
     disk.lose(Loss::All, &mut Random::new(1));

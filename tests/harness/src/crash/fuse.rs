@@ -20,13 +20,13 @@ use fuser::{
 };
 use processes::lock;
 
-use crate::crash::disk::{Attributes, Disk, PAGE, Refusal};
+use crate::crash::disk::{Attributes, Disk, PAGE};
 use crate::crash::mounts;
 
-/// How long the kernel may remember an answer. Nobody else changes anything.
+/// How long the kernel may cache names and attributes. All changes pass through the kernel, so the cache stays valid.
 const TTL: Duration = Duration::from_secs(600);
 
-/// A mounted disk. Dropped, it is unmounted.
+/// A mounted disk. It is unmounted on drop.
 pub struct Mounted {
     disk: Arc<Mutex<Disk>>,
     point: PathBuf,
@@ -38,7 +38,7 @@ impl Mounted {
     pub fn mount(disk: Arc<Mutex<Disk>>, point: &Path) -> Result<Self> {
         let mut config = Config::default();
         config.mount_options = vec![MountOption::FSName("forgetful".to_owned())];
-        let served = Served(Arc::clone(&disk));
+        let served = FuseDisk(Arc::clone(&disk));
         let session = fuser::spawn_mount(served, point, &config)
             .with_context(|| format!("mount a FUSE file system on {}", point.display()))?;
         Ok(Self {
@@ -48,12 +48,12 @@ impl Mounted {
         })
     }
 
-    /// The disk.
+    /// Locks the disk. File system calls block while the lock is held.
     pub fn disk(&self) -> MutexGuard<'_, Disk> {
         lock(&self.disk)
     }
 
-    /// Unmounts, and waits until nobody is served any more.
+    /// Unmounts the disk, and waits for the FUSE thread to exit.
     pub fn unmount(mut self) -> Result<()> {
         let session = self.session.take().context("mounted")?;
         match session.umount_and_join() {
@@ -67,71 +67,66 @@ impl Mounted {
 impl Drop for Mounted {
     fn drop(&mut self) {
         if let Some(session) = self.session.take() {
-            // Whoever still has a file open on it gets errors from now on.
+            // Processes that still have a file open get errors from now on.
             mounts::detach(&self.point);
             drop(session);
         }
     }
 }
 
-struct Served(Arc<Mutex<Disk>>);
+struct FuseDisk(Arc<Mutex<Disk>>);
 
-fn error(refusal: Refusal) -> Errno {
-    match refusal {
-        Refusal::Off => Errno::EIO,
-        Refusal::Missing => Errno::ENOENT,
-        Refusal::Exists => Errno::EEXIST,
-        Refusal::NotEmpty => Errno::ENOTEMPTY,
-        Refusal::WrongKind => Errno::EINVAL,
-    }
+type DiskError = rustix::io::Errno;
+
+fn to_fuse(errno: DiskError) -> Errno {
+    Errno::from_i32(errno.raw_os_error())
 }
 
-impl Served {
+impl FuseDisk {
     fn disk(&self) -> MutexGuard<'_, Disk> {
         lock(&self.0)
     }
 
-    /// A name's number and attributes, once `make` has answered with the number.
+    /// Calls `make`, and returns the attributes of the inode whose number it returns.
     fn entry(
         &self,
-        make: impl FnOnce(&mut Disk) -> Result<u64, Refusal>,
+        make: impl FnOnce(&mut Disk) -> Result<u64, DiskError>,
     ) -> Result<FileAttr, Errno> {
         let mut disk = self.disk();
-        let number = make(&mut disk).map_err(error)?;
+        let number = make(&mut disk).map_err(to_fuse)?;
         disk.attributes(number)
             .map(|found| attributes(number, found))
-            .map_err(error)
+            .map_err(to_fuse)
     }
 
-    fn empty(&self, reply: ReplyEmpty, call: impl FnOnce(&mut Disk) -> Result<(), Refusal>) {
+    fn reply_empty(
+        &self,
+        reply: ReplyEmpty,
+        call: impl FnOnce(&mut Disk) -> Result<(), DiskError>,
+    ) {
         let answer = call(&mut self.disk());
         match answer {
             Ok(()) => reply.ok(),
-            Err(refusal) => reply.error(error(refusal)),
+            Err(errno) => reply.error(to_fuse(errno)),
         }
     }
 }
 
-fn name(name: &OsStr) -> Result<&str, Refusal> {
-    name.to_str().ok_or(Refusal::Missing)
+fn name(name: &OsStr) -> Result<&str, DiskError> {
+    name.to_str().ok_or(DiskError::NOENT)
 }
 
 fn attributes(number: u64, found: Attributes) -> FileAttr {
-    let Attributes {
-        is_folder,
-        size,
-        mode,
-    } = found;
     FileAttr {
         ino: INodeNo(number),
-        size,
-        blocks: size.div_ceil(512),
+        size: found.size,
+        blocks: found.size.div_ceil(512),
         atime: UNIX_EPOCH,
         mtime: UNIX_EPOCH,
         ctime: UNIX_EPOCH,
         crtime: UNIX_EPOCH,
-        kind: kind(is_folder),
-        perm: mode,
+        kind: kind(found.is_folder),
+        perm: found.mode,
         nlink: 1,
         uid: 0,
         gid: 0,
@@ -156,7 +151,7 @@ fn reply_entry(reply: ReplyEntry, answer: Result<FileAttr, Errno>) {
     }
 }
 
-impl Filesystem for Served {
+impl Filesystem for FuseDisk {
     fn lookup(&self, _: &Request, parent: INodeNo, of: &OsStr, reply: ReplyEntry) {
         let answer = self.entry(|disk| disk.lookup(parent.0, name(of)?));
         reply_entry(reply, answer);
@@ -253,11 +248,11 @@ impl Filesystem for Served {
     }
 
     fn unlink(&self, _: &Request, parent: INodeNo, of: &OsStr, reply: ReplyEmpty) {
-        self.empty(reply, |disk| disk.remove(parent.0, name(of)?, false));
+        self.reply_empty(reply, |disk| disk.remove(parent.0, name(of)?, false));
     }
 
     fn rmdir(&self, _: &Request, parent: INodeNo, of: &OsStr, reply: ReplyEmpty) {
-        self.empty(reply, |disk| disk.remove(parent.0, name(of)?, true));
+        self.reply_empty(reply, |disk| disk.remove(parent.0, name(of)?, true));
     }
 
     fn rename(
@@ -273,7 +268,7 @@ impl Filesystem for Served {
         if !flags.is_empty() {
             return reply.error(Errno::EINVAL);
         }
-        self.empty(reply, |disk| {
+        self.reply_empty(reply, |disk| {
             disk.rename(parent.0, name(of)?, new_parent.0, name(new)?)
         });
     }
@@ -292,7 +287,7 @@ impl Filesystem for Served {
         let answer = self.disk().read(number.0, offset, size as usize);
         match answer {
             Ok(bytes) => reply.data(&bytes),
-            Err(refusal) => reply.error(error(refusal)),
+            Err(errno) => reply.error(to_fuse(errno)),
         }
     }
 
@@ -311,7 +306,7 @@ impl Filesystem for Served {
         let answer = self.disk().write(number.0, offset, data);
         match answer {
             Ok(()) => reply.written(data.len() as u32),
-            Err(refusal) => reply.error(error(refusal)),
+            Err(errno) => reply.error(to_fuse(errno)),
         }
     }
 
@@ -320,11 +315,11 @@ impl Filesystem for Served {
     }
 
     fn fsync(&self, _: &Request, number: INodeNo, _: FileHandle, _: bool, reply: ReplyEmpty) {
-        self.empty(reply, |disk| disk.sync(number.0));
+        self.reply_empty(reply, |disk| disk.sync(number.0));
     }
 
     fn fsyncdir(&self, _: &Request, number: INodeNo, _: FileHandle, _: bool, reply: ReplyEmpty) {
-        self.empty(reply, |disk| disk.sync(number.0));
+        self.reply_empty(reply, |disk| disk.sync(number.0));
     }
 
     fn readdir(
@@ -338,7 +333,7 @@ impl Filesystem for Served {
         let disk = self.disk();
         let names = match disk.list(number.0) {
             Ok(names) => names,
-            Err(refusal) => return reply.error(error(refusal)),
+            Err(errno) => return reply.error(to_fuse(errno)),
         };
         let dots = [".", ".."].map(|dots| (dots.to_owned(), number.0));
         let all = dots.into_iter().chain(names).zip(1..);
@@ -353,7 +348,7 @@ impl Filesystem for Served {
     }
 
     fn statfs(&self, _: &Request, _: INodeNo, reply: ReplyStatfs) {
-        // As large as memory, and nobody asks how much that is.
+        // An arbitrary large size: only memory limits this disk.
         let blocks = 1 << 22;
         reply.statfs(
             blocks,

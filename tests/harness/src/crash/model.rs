@@ -9,8 +9,7 @@ use std::collections::BTreeMap;
 
 use raft_core::membership::Configuration;
 use raft_core::{
-    ClusterId, Entry, EntryKind, HardState, Incarnation, LogId, LogIndex, NodeId, SnapshotMeta,
-    Term,
+    Entry, EntryKind, HardState, Incarnation, LogId, LogIndex, NodeId, SnapshotMeta, Term,
 };
 use raft_storage::OpenedStore;
 use serde::{Deserialize, Serialize};
@@ -20,76 +19,76 @@ use crate::random::Random;
 /// Consecutive entries of one term.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Run {
-    /// Their term.
+    /// The term of all entries in the run.
     pub term: u64,
-    /// The first one's index.
+    /// The index of the first entry.
     pub first: u64,
-    /// The last one's.
+    /// The index of the last entry.
     pub last: u64,
 }
 
 /// The term and the index of an entry.
 pub type Id = (u64, u64);
 
-/// All that a store holds, but for the bytes of its entries and of its snapshot.
+/// The contents of a store, without the bytes of its entries and its snapshot.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Held {
-    /// The term.
+pub struct Contents {
+    /// The current term.
     pub term: u64,
-    /// The vote in it.
+    /// The node that received the vote in the current term.
     pub vote: Option<u64>,
     /// The last entry that the snapshot covers, if there is one.
     pub snapshot: Option<Id>,
-    /// The last entry that the log does not hold any more.
+    /// The last entry that was removed from the start of the log.
     pub start: Id,
-    /// The log behind it.
+    /// The entries after `start`.
     pub runs: Vec<Run>,
-    /// Which of the writer's lists of members was recorded last.
+    /// The version of the last recorded member list: see [`members`].
     pub members: Option<u64>,
-    /// The cluster.
+    /// The cluster id, once it is recorded.
     pub cluster: Option<u64>,
-    /// The named readers.
+    /// The log position of each named subscriber.
     pub cursors: BTreeMap<String, u64>,
 }
 
 /// One call of a writer to its store.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Step {
-    /// One batch.
+    /// Writes a vote, a truncation and entries in one batch.
     Write {
         /// A new term and vote.
         hard_state: Option<(u64, Option<u64>)>,
-        /// The first entry that goes.
+        /// Truncates the log from this index on.
         cut: Option<u64>,
         /// How many entries of the (new) term are appended.
         append: u64,
     },
     /// Several writes in one batch.
     Writes(Vec<Step>),
-    /// What is known of the cluster.
+    /// Updates the metadata of the store.
     Record {
-        /// Another list of members.
+        /// The version of a new member list.
         members: Option<u64>,
-        /// The cluster, once.
+        /// The cluster id, which is recorded only once.
         cluster: Option<u64>,
-        /// How far one named reader is.
+        /// The new position of a named subscriber; `None` as the position deletes its cursor.
         cursor: Option<(String, Option<u64>)>,
     },
-    /// A snapshot of what the log holds, which begins later then.
+    /// Takes a snapshot, and removes entries from the start of the log.
     Compact {
-        /// The last entry that it covers.
+        /// The last entry that the snapshot covers.
         last: Id,
-        /// The last entry that goes.
+        /// The last entry to remove.
         start: Id,
     },
-    /// A snapshot in the place of the log, as from a leader.
+    /// Replaces the whole log with a snapshot, as when one arrives from the leader.
     Install {
-        /// The last entry that it covers.
+        /// The last entry that the snapshot covers.
         last: Id,
     },
 }
 
-impl Held {
+impl Contents {
     /// The last entry's index; 0 for an empty log.
     #[must_use]
     pub fn last(&self) -> u64 {
@@ -99,17 +98,14 @@ impl Held {
     /// The term of entry `index`, if there is one.
     #[must_use]
     pub fn term_at(&self, index: u64) -> Option<u64> {
-        let run = self
-            .runs
-            .iter()
-            .find(|run| (run.first..=run.last).contains(&index));
-        run.map(|run| run.term)
+        let contains = |run: &&Run| (run.first..=run.last).contains(&index);
+        self.runs.iter().find(contains).map(|run| run.term)
     }
 
-    /// What it is after `step`.
+    /// Returns the contents that result from `step`.
     #[must_use]
     pub fn after(&self, step: &Step) -> Self {
-        let mut held = self.clone();
+        let mut state = self.clone();
         match *step {
             Step::Write {
                 hard_state,
@@ -117,46 +113,46 @@ impl Held {
                 append,
             } => {
                 if let Some((term, vote)) = hard_state {
-                    (held.term, held.vote) = (term, vote);
+                    (state.term, state.vote) = (term, vote);
                 }
                 if let Some(from) = cut {
-                    held.cut(from);
+                    state.cut(from);
                 }
-                for index in held.last() + 1..=held.last() + append {
-                    held.push(held.term, index);
+                for index in state.last() + 1..=state.last() + append {
+                    state.push(state.term, index);
                 }
             }
             Step::Writes(ref steps) => {
-                return steps.iter().fold(held, |held, step| held.after(step));
+                return steps.iter().fold(state, |state, step| state.after(step));
             }
             Step::Record {
                 members,
                 cluster,
                 ref cursor,
             } => {
-                held.members = members.or(held.members);
-                held.cluster = cluster.or(held.cluster);
+                state.members = members.or(state.members);
+                state.cluster = cluster.or(state.cluster);
                 match cursor.clone() {
-                    Some((name, Some(at))) => held.cursors.insert(name, at),
-                    Some((name, None)) => held.cursors.remove(&name),
+                    Some((name, Some(at))) => state.cursors.insert(name, at),
+                    Some((name, None)) => state.cursors.remove(&name),
                     None => None,
                 };
             }
             Step::Compact { last, start } => {
-                held.snapshot = Some(last);
-                held.start = start;
-                held.runs.retain(|run| run.last > start.1);
-                if let Some(run) = held.runs.first_mut() {
+                state.snapshot = Some(last);
+                state.start = start;
+                state.runs.retain(|run| run.last > start.1);
+                if let Some(run) = state.runs.first_mut() {
                     run.first = run.first.max(start.1 + 1);
                 }
             }
             Step::Install { last } => {
-                held.snapshot = Some(last);
-                held.start = last;
-                held.runs.clear();
+                state.snapshot = Some(last);
+                state.start = last;
+                state.runs.clear();
             }
         }
-        held
+        state
     }
 
     fn cut(&mut self, from: u64) {
@@ -166,7 +162,7 @@ impl Held {
         }
     }
 
-    /// Adds one entry behind the last.
+    /// Appends one entry to the log.
     pub fn push(&mut self, term: u64, index: u64) {
         match self.runs.last_mut() {
             Some(run) if run.term == term && run.last + 1 == index => run.last = index,
@@ -178,9 +174,9 @@ impl Held {
         }
     }
 
-    /// What a store says of itself when it is opened: its outline of the log, not what can be read of it.
+    /// The contents that a store reports when it is opened. No entries are read.
     #[must_use]
-    pub fn claimed(opened: &OpenedStore) -> Self {
+    pub fn reported(opened: &OpenedStore) -> Self {
         let OpenedStore {
             recovered,
             identity,
@@ -210,7 +206,7 @@ impl Held {
     }
 }
 
-/// The snapshot through this entry, as a writer takes it.
+/// Generates the metadata and bytes of the snapshot that ends at entry `last`.
 #[must_use]
 pub fn snapshot(last: Id) -> (SnapshotMeta, Vec<u8>) {
     let mut random = Random::new(last.0 << 40 ^ last.1 ^ 1 << 63);
@@ -224,7 +220,7 @@ pub fn snapshot(last: Id) -> (SnapshotMeta, Vec<u8>) {
     (meta, bytes(&mut random, length))
 }
 
-/// What the writer knows of the members, number `version`.
+/// Generates the member list with number `version`.
 #[must_use]
 pub fn members(version: u64) -> Configuration {
     let others = (2..=1 + version % 5).map(|node| (NodeId(node), Incarnation(node.into())));
@@ -232,7 +228,7 @@ pub fn members(version: u64) -> Configuration {
     Configuration::of_folders([first].into_iter().chain(others))
 }
 
-/// The number of what [`members`] made; `u64::MAX` for anything else.
+/// The inverse of [`members`]. Returns `u64::MAX` for a list that it does not generate.
 fn version_of(found: &Configuration) -> u64 {
     let first = found.folders().get(&NodeId(1)).copied();
     let version = first.map(|incarnation| incarnation.0 as u64);
@@ -241,15 +237,9 @@ fn version_of(found: &Configuration) -> u64 {
         .unwrap_or(u64::MAX)
 }
 
-/// The cluster's id as the store knows it.
-#[must_use]
-pub fn cluster(number: u64) -> ClusterId {
-    ClusterId(number.into())
-}
-
-/// The entry that a writer puts there: of many sizes, mostly small, some a configuration or a no-op.
+/// Generates the entry for a term and index. Most are small commands; a few are large, configurations or no-ops.
 ///
-/// Its bytes look random and none is zero, so that zeros in a file are always damage.
+/// The bytes of a command look random and are never zero, so that zeros in a file are always damage.
 #[must_use]
 pub fn entry(term: u64, index: u64) -> Entry {
     let mut random = Random::new(term << 40 ^ index);
@@ -290,29 +280,29 @@ mod tests {
             cut,
             append,
         };
-        let held = Held::default().after(&write(Some((1, Some(1))), None, 5));
-        let held = held.after(&write(Some((3, None)), Some(4), 2));
+        let state = Contents::default().after(&write(Some((1, Some(1))), None, 5));
+        let state = state.after(&write(Some((3, None)), Some(4), 2));
         let run = |term, first, last| Run { term, first, last };
-        assert_eq!(held.runs, [run(1, 1, 3), run(3, 4, 5)]);
-        assert_eq!((held.term, held.vote, held.last()), (3, None, 5));
-        assert_eq!((held.term_at(3), held.term_at(6)), (Some(1), None));
+        assert_eq!(state.runs, [run(1, 1, 3), run(3, 4, 5)]);
+        assert_eq!((state.term, state.vote, state.last()), (3, None, 5));
+        assert_eq!((state.term_at(3), state.term_at(6)), (Some(1), None));
         let record = Step::Record {
             members: Some(7),
             cluster: None,
             cursor: None,
         };
-        assert_eq!(held.after(&record).members, Some(7));
-        let held = held.after(&Step::Compact {
+        assert_eq!(state.after(&record).members, Some(7));
+        let state = state.after(&Step::Compact {
             last: (3, 4),
             start: (1, 2),
         });
-        assert_eq!(held.runs, [run(1, 3, 3), run(3, 4, 5)]);
-        let held = held.after(&Step::Install { last: (3, 9) });
-        assert_eq!((held.last(), held.runs), (9, vec![]));
+        assert_eq!(state.runs, [run(1, 3, 3), run(3, 4, 5)]);
+        let state = state.after(&Step::Install { last: (3, 9) });
+        assert_eq!((state.last(), state.runs), (9, vec![]));
     }
 
     #[test]
-    fn a_list_of_members_has_a_number() {
+    fn the_version_of_a_member_list_can_be_recovered() {
         for version in 0..20 {
             assert_eq!(version_of(&members(version)), version);
         }

@@ -11,26 +11,26 @@ use processes::wait_for;
 use super::forge::{Introduction, connect, kind, read_frame, send};
 use crate::replicas::cluster::Replicas;
 
-/// The node whose identity is borrowed.
-pub(crate) const BORROWED: u64 = 3;
-/// A start counter that the borrowed node never had.
-const STARTS: u64 = 1_000_000;
-/// How long a number may take to come to where it is asked for.
-const COUNTED: Duration = Duration::from_secs(5);
+/// The id of the node that is stopped and impersonated.
+pub(crate) const IMPERSONATED: u64 = 3;
+/// A start counter above any that the real node had.
+const START_COUNTER: u64 = 1_000_000;
+/// How long to wait for a metric to reach the expected value.
+const METRIC_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// See the [module](self).
-pub(crate) struct Scene<'r> {
+/// Poses as the stopped node towards the other two.
+pub(crate) struct Impostor<'r> {
     pub(crate) replicas: &'r Replicas,
-    /// What each of the others said to the borrowed one.
-    said: BTreeMap<u64, Introduction>,
-    /// A number of this process, as a node would draw it.
+    /// The introduction that each other node sent to the impersonated one.
+    received: BTreeMap<u64, Introduction>,
+    /// The number that identifies this run of the process. A real node chooses it at random.
     run: u64,
-    /// A log that may be the borrowed node's.
-    held: [u64; 3],
+    /// A plausible term, last term and last index for the impersonated node.
+    durable: [u64; 3],
 }
 
-/// What all nodes that run have counted under one name.
-pub(crate) fn counted(replicas: &Replicas, name: &str) -> Result<u64> {
+/// Sums the metric `name` over all running nodes.
+pub(crate) fn sum_metric(replicas: &Replicas, name: &str) -> Result<u64> {
     let mut sum = 0;
     for id in replicas
         .ids()
@@ -43,98 +43,98 @@ pub(crate) fn counted(replicas: &Replicas, name: &str) -> Result<u64> {
     Ok(sum)
 }
 
-/// The name under which refusals of one sort are counted.
-pub(crate) fn refused(what: &str, reason: &str) -> String {
+/// The name and labels of the metric that counts one kind of refusal.
+pub(crate) fn refusal_metric(what: &str, reason: &str) -> String {
     format!("raft_refused_total{{reason={reason:?},what={what:?}}}")
 }
 
-/// Waits until `name` was counted up to `at_least`, or is not any more; gives how far it came.
-pub(crate) fn wait_counted(replicas: &Replicas, name: &str, at_least: u64) -> Result<u64> {
-    let counted = || counted(replicas, name);
-    let enough = wait_for(COUNTED, || match counted() {
+/// Waits until the sum of the metric `name` reaches `at_least` or the timeout expires. Returns the last sum.
+pub(crate) fn wait_for_metric(replicas: &Replicas, name: &str, at_least: u64) -> Result<u64> {
+    let sum = || sum_metric(replicas, name);
+    let enough = wait_for(METRIC_TIMEOUT, || match sum() {
         Ok(now) => (now >= at_least).then_some(Ok(now)),
         failed => Some(failed),
     });
-    enough.unwrap_or_else(counted)
+    enough.unwrap_or_else(sum)
 }
 
-impl<'r> Scene<'r> {
-    /// Stops node 3 and takes its place.
-    pub(crate) fn borrow(replicas: &'r Replicas) -> Result<Self> {
-        let status = replicas.place(BORROWED).status()?;
-        replicas.place(BORROWED).kill()?;
+impl<'r> Impostor<'r> {
+    /// Kills node 3, and listens on its address until both other nodes have introduced themselves.
+    pub(crate) fn replace_node(replicas: &'r Replicas) -> Result<Self> {
+        let status = replicas.place(IMPERSONATED).status()?;
+        replicas.place(IMPERSONATED).kill()?;
         let listener =
-            TcpListener::bind(replicas.place(BORROWED).address).context("its address")?;
+            TcpListener::bind(replicas.place(IMPERSONATED).address).context("its address")?;
         listener.set_nonblocking(true)?;
-        let mut said = BTreeMap::new();
+        let mut received = BTreeMap::new();
         let until = Instant::now() + Duration::from_secs(10);
-        while said.len() < 2 {
+        while received.len() < 2 {
             match listener.accept() {
                 Ok((mut stream, _)) => {
                     stream.set_nonblocking(false)?;
                     stream.set_read_timeout(Some(Duration::from_secs(2)))?;
                     if let Ok((kind::HELLO, body)) = read_frame(&mut stream) {
                         let hello = Introduction::read(&body)?;
-                        said.insert(hello.from, hello);
+                        received.insert(hello.from, hello);
                     }
                 }
                 Err(_) if Instant::now() < until => std::thread::sleep(Duration::from_millis(5)),
-                Err(_) => bail!("no node dialled node {BORROWED}"),
+                Err(_) => bail!("no node dialled node {IMPERSONATED}"),
             }
         }
         Ok(Self {
             replicas,
-            said,
+            received,
             run: 7,
-            held: [status.term, status.term, status.commit + (1 << 20)],
+            durable: [status.term, status.term, status.commit + (1 << 20)],
         })
     }
 
     /// The nodes that are attacked.
     pub(crate) fn nodes(&self) -> Vec<u64> {
-        self.said.keys().copied().collect()
+        self.received.keys().copied().collect()
     }
 
-    /// What the borrowed node would say of itself to `to`.
+    /// Builds a valid introduction from the impersonated node to `to`.
     pub(crate) fn introduction(&self, to: u64) -> Introduction {
-        let theirs = &self.said[&to];
+        let theirs = &self.received[&to];
         Introduction {
             versions: theirs.versions,
             cluster: theirs.cluster.clone(),
-            from: BORROWED,
+            from: IMPERSONATED,
             to,
             incarnation: theirs.known.clone(),
-            starts: STARTS,
+            starts: START_COUNTER,
             run: self.run,
             known: theirs.incarnation.clone(),
-            held: self.held,
+            durable: self.durable,
             members: theirs.members.clone(),
             address: String::new(),
             extra: Vec::new(),
         }
     }
 
-    /// What node `of` has said of itself.
-    pub(crate) fn said(&self, of: u64) -> &Introduction {
-        &self.said[&of]
+    /// The introduction that node `of` sent.
+    pub(crate) fn introduction_from(&self, of: u64) -> &Introduction {
+        &self.received[&of]
     }
 
-    /// A connection of the borrowed node to `to`, which takes it for what it says.
-    pub(crate) fn established(&self, to: u64, hello: u8) -> Result<TcpStream> {
+    /// Connects to `to` and completes the handshake as the impersonated node. `hello` is the kind of the first frame.
+    pub(crate) fn handshake(&self, to: u64, hello: u8) -> Result<TcpStream> {
         self.recorded(to, hello).map(|(stream, _)| stream)
     }
 
-    /// The same, with all that was said to establish it.
+    /// Like [`Self::handshake`], but also returns the bytes that were sent.
     pub(crate) fn recorded(&self, to: u64, hello: u8) -> Result<(TcpStream, Vec<u8>)> {
         let mut stream = connect(self.replicas.place(to).address)?;
-        let mut said = self.introduction(to).frame(hello);
-        send(&mut stream, &said);
+        let mut sent = self.introduction(to).frame(hello);
+        send(&mut stream, &sent);
         match read_frame(&mut stream)? {
             (kind::WELCOME, body) => {
                 let confirm = Introduction::read(&body)?.confirm()?;
                 send(&mut stream, &confirm);
-                said.extend(confirm);
-                Ok((stream, said))
+                sent.extend(confirm);
+                Ok((stream, sent))
             }
             (kind::REFUSE, body) => bail!("node {to} refuses: {}", String::from_utf8_lossy(&body)),
             (other, _) => bail!("node {to} answers with a frame of kind {other}"),
