@@ -19,20 +19,20 @@ use crate::replicas::memory;
 use crate::replicas::protocol::{Ask, Name};
 use crate::report::{self, Form, Report};
 
-/// Who is away. Its id is of no matter.
+/// The node that is offline. Any id would do.
 const AWAY: u64 = 3;
-/// Entries that the log keeps before a snapshot.
+/// The number of entries that the log keeps before a snapshot.
 const MARGIN: u64 = 100;
 const PACE: Pace = Pace::new(8, Duration::ZERO);
 const BREAKS: u64 = 3;
-/// For what takes as long as the disk does.
+/// The timeout of steps whose duration depends on the disk.
 const PATIENCE: Duration = Duration::from_secs(600);
-/// Of memory beside the state, and of the snapshot's bytes beside those that had to be sent.
+/// The limit on memory in addition to the state, and on snapshot data that is sent twice.
 const MIB_MAX: u64 = 64;
-/// The latency that one commit in a hundred exceeds, of the quiet one. The short form has a few seconds of each, in
-/// which anything else that the machine does weighs much.
+/// The limit on the p99 latency during the transfer, in percent of the p99 without it: (long form, short form). The
+/// short form measures for only a few seconds, so other activity on the machine affects it more.
 const P99_PERCENT_MAX: (u64, u64) = (200, 400);
-/// How often the connections are looked at.
+/// How often the byte counts of the connections are read.
 const GLANCE: Duration = Duration::from_millis(20);
 
 pub(crate) fn run(mib: Option<u64>, mib_per_s: Option<u64>, form: Form) -> Result<bool> {
@@ -62,12 +62,12 @@ fn measure(report: &mut Report, mib: u64, rate: Option<u64>) -> Result<()> {
     report.say(&format!("a state of {mib} MiB on two nodes"));
 
     let load = Load::start(&replicas, &[1, 2], &PACE);
-    // Caches fill, and the log goes on beyond its margin.
+    // Warm up, until the caches are filled and the log is longer than its margin.
     thread::sleep(Duration::from_secs(report.form(5, 2)));
     snapshot(&replicas, leader)?;
     let quiet = quietly(report, &replicas, &load, leader)?;
     let taken = with_snapshot(report, &replicas, &load, leader, mib, port)?;
-    // The machine may have been faster before than now, or slower.
+    // Measure the baseline again, because the speed of the machine may have changed.
     let behind = quietly(report, &replicas, &load, leader)?;
     let quiet_p99 = quiet.p99.max(behind.p99);
     drop(load);
@@ -98,7 +98,7 @@ fn measure(report: &mut Report, mib: u64, rate: Option<u64>) -> Result<()> {
     Ok(())
 }
 
-/// Gives the cluster its state.
+/// Commits a state of `mib` MiB, and waits until both running nodes have applied it.
 fn fill(replicas: &Replicas, leader: u64, mib: u64) -> Result<()> {
     let chunks = u32::try_from(mib).context("a size in MiB")?;
     let fill = Command::Fill { chunks, seed: 6 };
@@ -115,10 +115,10 @@ fn snapshot(replicas: &Replicas, id: u64) -> Result<()> {
     Ok(())
 }
 
-/// The load by itself.
+/// Measurements under load, without a transfer.
 struct Quiet {
     p99: Duration,
-    /// The most that the leader had.
+    /// The leader's peak resident memory.
     sender_kib: u64,
 }
 
@@ -133,7 +133,7 @@ fn quietly(report: &Report, replicas: &Replicas, load: &Load, leader: u64) -> Re
     Ok(Quiet { p99, sender_kib })
 }
 
-/// The load while the snapshot is sent.
+/// Measurements under load while the snapshot is sent.
 struct Taken {
     p99: Duration,
     elections: u64,
@@ -202,7 +202,7 @@ fn with_snapshot(
     })
 }
 
-/// Says what was committed since `started`; the latency that one in a hundred exceeds.
+/// Prints the throughput and the latencies since `started`, and returns the p99 latency.
 fn said(report: &Report, when: &str, seen: Seen, started: Instant) -> Duration {
     let (seconds, count) = (started.elapsed().as_secs_f64(), seen.committed.len());
     report.say(&format!(
@@ -215,7 +215,7 @@ fn said(report: &Report, when: &str, seen: Seen, started: Instant) -> Duration {
     seen.latency(990)
 }
 
-/// The connections of this host that were dialled to `port`, by their own addresses, with the bytes sent on each.
+/// Returns the bytes sent on each of this host's connections to `port`, by the connection's local address.
 fn connections(port: u16) -> Result<BTreeMap<String, u64>> {
     let said = ss(&["-tinOH"], port)?;
     let mut found = BTreeMap::new();
@@ -234,7 +234,7 @@ fn connections(port: u16) -> Result<BTreeMap<String, u64>> {
     Ok(found)
 }
 
-/// Resets all connections that were dialled to `port`.
+/// Resets all connections to `port`.
 fn break_off(port: u16) -> Result<()> {
     let broken = ss(&["-tnHK"], port)?;
     ensure!(!broken.trim().is_empty(), "ss did not reset any connection");

@@ -13,16 +13,16 @@ use crate::replicas::cluster::{Network, Replicas};
 use crate::replicas::load::{Load, Pace, percentile};
 use crate::report::{self, Form, Report};
 
-/// The shortest election timeout that nodes have unless told otherwise.
+/// The default minimum election timeout.
 const TIMEOUT_MS: u64 = 500;
-/// The median when the process dies. The short form runs beside other tests, on a machine that is busy: there it only has
-/// to be earlier than any timer.
+/// The limit on the median failover time after a kill: (long form, short form). The short form shares a busy machine
+/// with other tests, so it only has to be faster than the election timeout.
 const MEDIAN_MS_MAX: (u64, u64) = (100, 400);
-/// How long three nodes may take to be as one again.
+/// How long the three nodes may take to agree on a leader and catch up.
 const RECOVERY: Duration = Duration::from_secs(60);
-/// Between a node's return and the next fault: connections that have lived for a second are what a leader has.
+/// The pause between a repair and the next fault, so that connections are over a second old, as in normal operation.
 const CALM: Duration = Duration::from_millis(1200);
-/// The nodes are to be busy, not the machine at its limit.
+/// Keeps the nodes busy without saturating the machine.
 const PACE: Pace = Pace::new(6, Duration::from_millis(2));
 
 pub(crate) fn run(rounds: Option<u64>, form: Form) -> Result<bool> {
@@ -40,7 +40,7 @@ fn measure(report: &mut Report, rounds: u64) -> Result<()> {
     figures.exactly("failover_rounds", early.rounds(), "count", rounds);
     figures.at_most("failover_median_ms", early.median(), "ms", median_max);
     figures.at_most("failover_worst_ms", early.worst(), "ms", 4 * TIMEOUT_MS);
-    // Else the campaign would be early in name only.
+    // The early campaign must be clearly faster than waiting for the timeout.
     let least = early.median() + 100;
     figures.at_least(
         "failover_by_the_clock_median_ms",
@@ -112,7 +112,7 @@ fn time_failovers(
     Ok(Times { sorted })
 }
 
-/// Waits until all three follow one leader, and are not far behind it.
+/// Waits until all three nodes follow one leader and have nearly caught up. Returns the leader's id.
 fn settled(replicas: &Replicas) -> Result<u64> {
     const BEHIND_MAX: u64 = 100;
     replicas.wait_within(RECOVERY, "three up-to-date nodes", || {
@@ -130,7 +130,7 @@ fn settled(replicas: &Replicas) -> Result<u64> {
     })
 }
 
-/// How long it took, each time.
+/// The failover time of each round.
 #[derive(Debug)]
 struct Times {
     sorted: Vec<Duration>,
@@ -141,7 +141,7 @@ impl Times {
         self.sorted.len() as u64
     }
 
-    /// In milliseconds, rounded up, as all of these.
+    /// The given quantile in milliseconds, rounded up.
     fn at(&self, permille: usize) -> u64 {
         let time = percentile(&self.sorted, permille);
         u64::try_from(time.as_micros().div_ceil(1000)).unwrap_or(u64::MAX)

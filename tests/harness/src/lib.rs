@@ -37,7 +37,7 @@ pub mod report;
 pub mod upgrade;
 pub mod workers;
 
-/// The Rust code of the documents is compiled, and run unless they say otherwise.
+/// Compiles the Rust examples in the documents, and runs those that are not marked `no_run`.
 #[cfg(doctest)]
 mod documents {
     #[doc = include_str!("../../../README.md")]

@@ -7,15 +7,15 @@ use std::sync::OnceLock;
 
 use anyhow::{Context as _, Result, ensure};
 
-/// The folder with the programs of the profile in which this one was built.
+/// The folder that contains the programs of the current build profile.
 pub fn folder() -> Result<PathBuf> {
     let this = env::current_exe().context("locate this program")?;
-    // Tests are one folder deeper.
+    // Test binaries are in the subfolder `deps`.
     let folder = this.ancestors().skip(1).find(|at| !at.ends_with("deps"));
     Ok(folder.context("this program has no folder")?.to_path_buf())
 }
 
-/// The harness, which starts itself for replicas and for what is crashed.
+/// The path of the harness, whose subcommands also run the replicas and the processes of the crash tests.
 pub fn harness() -> Result<PathBuf> {
     Ok(folder()?.join("harness"))
 }
@@ -26,7 +26,7 @@ pub fn target() -> Result<PathBuf> {
     Ok(folder.parent().unwrap_or(&folder).to_path_buf())
 }
 
-/// The chat: what `DEMO_CHAT` names, or the one beside the harness.
+/// The path of demo-chat: the value of `DEMO_CHAT`, or else the program next to the harness.
 pub fn demo_chat() -> Result<PathBuf> {
     let program = match env::var_os("DEMO_CHAT") {
         Some(path) => PathBuf::from(path),
@@ -40,8 +40,8 @@ pub fn demo_chat() -> Result<PathBuf> {
     Ok(program)
 }
 
-/// The chat for integration tests: unless `DEMO_CHAT` names it, it is built now, once for all tests of the process, so that no
-/// test runs against yesterday's.
+/// The path of demo-chat for integration tests. Unless `DEMO_CHAT` is set, the first call builds it, so that no test
+/// runs an outdated binary.
 pub fn built_demo_chat() -> Result<PathBuf> {
     static BUILT: OnceLock<Result<(), String>> = OnceLock::new();
     if env::var_os("DEMO_CHAT").is_none() {
@@ -57,7 +57,7 @@ fn build() -> Result<()> {
         Some("debug") | None => "dev",
         Some(other) => other,
     };
-    // As `make programs` does it: a part of the workspace would unify other features, and compile them again.
+    // Build the whole workspace, like `make programs`. A subset would get other features and recompile dependencies.
     let output = Command::new(env::var_os("CARGO").unwrap_or_else(|| "cargo".into()))
         .args(["build", "--workspace", "--bins", "--profile", profile])
         .arg("--target-dir")

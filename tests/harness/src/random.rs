@@ -1,17 +1,17 @@
 //! Random numbers from a seed that is printed, so that a run can be repeated as far as processes allow.
 
-/// SplitMix64 (Steele, Lea, Flood 2014): small, and good enough to choose whom to kill.
+/// The SplitMix64 generator (Steele, Lea, Flood 2014): small, and good enough for choosing faults.
 #[derive(Clone, Debug)]
 pub struct Random(u64);
 
 impl Random {
-    /// The sequence of `seed`.
+    /// Creates a generator. The same seed yields the same numbers.
     #[must_use]
     pub fn new(seed: u64) -> Self {
         Self(seed)
     }
 
-    /// The next number.
+    /// Returns the next random number.
     pub fn number(&mut self) -> u64 {
         self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
         let mut z = self.0;
@@ -20,12 +20,13 @@ impl Random {
         z ^ (z >> 31)
     }
 
-    /// A number below `bound`, which must not be 0. The bias is of no matter here.
+    /// Returns a number below `bound`, which must not be 0. The modulo bias is too small to matter for tests.
     pub fn below(&mut self, bound: u64) -> u64 {
         self.number() % bound
     }
 
-    /// The numbers from 1 to `count`. If they are more than `max`, one from each of `max` equal parts of them.
+    /// Returns the numbers from 1 to `count`. If `count` exceeds `max`, splits them into `max` equal ranges and returns
+    /// a random number from each.
     pub fn spread(&mut self, count: u64, max: u64) -> Vec<u64> {
         let parts = count.min(max);
         let start = |part| part * count / parts;
@@ -39,6 +40,6 @@ impl Random {
 pub fn fresh_seed() -> u64 {
     let now = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH);
     let nanos = now.map_or(0, |d| d.subsec_nanos() as u64 ^ (d.as_secs() << 30));
-    // Short, because people type it.
+    // At most nine digits, so that it is easy to type.
     Random::new(nanos ^ u64::from(std::process::id())).number() % 1_000_000_000
 }

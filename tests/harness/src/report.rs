@@ -15,10 +15,10 @@ use crate::crash::{harm, mounts};
 use crate::programs;
 use crate::random::{Random, fresh_seed};
 
-/// How often a short form is run before its word counts that something is too slow.
+/// How many times a short form is run before it fails for being too slow.
 const TRIES: u32 = 3;
 
-/// How a subcommand is run.
+/// The options that all test subcommands have.
 #[derive(Clone, Copy, Debug, clap::Args)]
 pub(crate) struct Form {
     /// Runs the short form of the test.
@@ -29,32 +29,32 @@ pub(crate) struct Form {
     seed: Option<u64>,
 }
 
-/// See the [module](self).
+/// Collects the faults and figures of one run of a subcommand.
 #[derive(Debug)]
 pub(crate) struct Report {
-    /// Whether this is the short form.
+    /// Whether this is the short form (`--quick`).
     pub(crate) quick: bool,
     pub(crate) seed: u64,
-    /// How often something is repeated, if that was asked for.
+    /// The value of `--rounds`, if it was given.
     pub(crate) rounds: Option<u64>,
     pub(crate) figures: Figures,
-    /// The bytes of the figures that have been printed.
+    /// How many bytes of the figures' text have been printed.
     printed: usize,
-    /// What its lines begin with.
+    /// The prefix of each progress line.
     title: String,
-    /// What the names of its own figures begin with.
+    /// The prefix of the figures that count faults and skipped parts.
     prefix: String,
     dir: PathBuf,
-    /// How many there were of each kind, none of which may occur.
+    /// The number of faults of each kind. The run fails unless all are 0.
     faults: BTreeMap<&'static str, u64>,
     kept: u64,
     skipped: u64,
     started: Instant,
 }
 
-/// Runs a subcommand, and if it is a short form that was only too slow, again. True when all is as it must be.
+/// Runs a subcommand, and returns whether all checks passed. A short form that was only too slow is retried.
 ///
-/// The name is the area of its figures. Subcommands that share an area have a second word.
+/// The first word of `name` is the prefix of the figures. Subcommands that share a prefix add a second word.
 pub(crate) fn run(
     name: &str,
     form: Form,
@@ -82,7 +82,7 @@ impl Report {
             let pid = old_name.strip_prefix(&own).map(str::parse::<u32>);
             if matches!(pid, Some(Ok(pid)) if !Path::new(&format!("/proc/{pid}")).exists()) {
                 mounts::sweep(&old.path());
-                // What stays is only in the way of people who look.
+                // A leftover folder does not affect this run.
                 let _ = fs::remove_dir_all(old.path());
             }
         }
@@ -110,7 +110,7 @@ impl Report {
         })
     }
 
-    /// Runs parts one after the other, each in a folder and with random numbers of its own.
+    /// Runs the parts in order, each with its own folder and random number generator.
     pub(crate) fn parts<P: ValueEnum>(
         &mut self,
         parts: &[P],
@@ -142,43 +142,43 @@ impl Report {
         self.printed = self.figures.text().len();
     }
 
-    /// The folder to work in.
+    /// The folder for the data and logs of the current part.
     pub(crate) fn dir(&self) -> PathBuf {
         self.dir.clone()
     }
 
-    /// What the form has of something.
+    /// Returns `short` with `--quick`, and `long` otherwise.
     pub(crate) fn form<T>(&self, long: T, short: T) -> T {
         if self.quick { short } else { long }
     }
 
-    /// How many times: what was asked for, or what the form has.
+    /// The number of rounds: the value of `--rounds`, or else the default of the long or short form.
     pub(crate) fn rounds(&self, long: u64, short: u64) -> u64 {
         self.rounds.unwrap_or(self.form(long, short))
     }
 
-    /// Prints a line.
+    /// Prints a progress line, prefixed with the title.
     pub(crate) fn say(&self, words: &str) {
         println!("{}: {words}", self.title);
     }
 
-    /// This machine cannot do something. Only the short form passes without it.
+    /// Records a part that this machine cannot run. That fails the long form, but not the short one.
     pub(crate) fn skip(&mut self, what: &str) {
         self.say(&format!("SKIPPED: {what}"));
         self.skipped += 1;
     }
 
-    /// Something is wrong. The folder is kept.
+    /// Records a fault. The run then fails and keeps its folder.
     pub(crate) fn fault(&mut self, what: &str) {
         self.fault_of("faults", what, None);
     }
 
-    /// Adds so many faults of one kind, which has a figure of its own even if there are none.
+    /// Adds to the count of one kind of fault. The kind gets a figure even if its count is 0.
     pub(crate) fn count(&mut self, kind: &'static str, faults: u64) {
         *self.faults.entry(kind).or_default() += faults;
     }
 
-    /// A fault of one kind. `evidence`, a folder that the next round would overwrite, is moved aside.
+    /// Records a fault of one kind. `evidence`, a folder that the next round would overwrite, is moved aside.
     pub(crate) fn fault_of(&mut self, kind: &'static str, what: &str, evidence: Option<&Path>) {
         self.count(kind, 1);
         let kept = evidence.and_then(|dir| self.keep(dir));
@@ -189,7 +189,7 @@ impl Report {
 
     fn keep(&mut self, dir: &Path) -> Option<PathBuf> {
         self.kept += 1;
-        // Enough to see what is wrong.
+        // Twenty folders are enough for debugging.
         if self.kept > 20 {
             return None;
         }
@@ -223,7 +223,7 @@ impl Report {
     }
 }
 
-/// Makes `folder` an empty one.
+/// Creates `folder`, after removing it if it exists.
 pub(crate) fn empty(folder: &Path) -> Result<()> {
     if folder.exists() {
         fs::remove_dir_all(folder).with_context(|| format!("cannot empty {}", folder.display()))?;
@@ -231,8 +231,8 @@ pub(crate) fn empty(folder: &Path) -> Result<()> {
     fs::create_dir_all(folder).with_context(|| format!("cannot create {}", folder.display()))
 }
 
-/// Runs something, and if it is a short form again where it is only too slow: three times at the most. True when all is as
-/// it must be. What is always too slow is so each time.
+/// Calls `run`, and returns whether all checks passed. A short form that is only too slow gets up to [`TRIES`]
+/// attempts: a busy machine is slow temporarily, but a regression is slow every time.
 fn patiently(quick: bool, mut run: impl FnMut() -> Result<Verdict>) -> Result<bool> {
     for _ in 1..TRIES {
         match run()? {

@@ -18,16 +18,16 @@ use crate::chat::output::Status;
 use crate::programs;
 use crate::report::empty;
 
-/// How long a node may take for what it does at once.
+/// The timeout of operations that normally complete immediately.
 pub const SOON: Duration = Duration::from_secs(10);
 
-/// How long a cluster may take to find itself: elections, redials, replay.
+/// The timeout of a cluster's recovery, including elections, reconnections and replay.
 pub const RECOVERY: Duration = Duration::from_secs(20);
 
-/// Nodes that run, or did, or will.
+/// A set of demo-chat nodes, which can be started and stopped individually.
 #[derive(Debug)]
 pub struct Cluster {
-    /// The folder of all: `nodeN` is the data of node N, `nodeN.log` its standard error.
+    /// The cluster's folder: `nodeN` is the data of node N, and `nodeN.log` is its standard error.
     pub folder: PathBuf,
     specs: BTreeMap<u64, Spec>,
     nodes: BTreeMap<u64, Arc<Node>>,
@@ -35,7 +35,7 @@ pub struct Cluster {
 }
 
 impl Cluster {
-    /// A cluster with a node at each of `ports`, none of them started. Its folder stays.
+    /// Creates a cluster with one node for each of `ports`, without starting any. Its folder is never removed.
     pub fn new(demo_chat: &Path, folder: &Path, ports: &[u16]) -> Result<Self> {
         fs::create_dir_all(folder)
             .with_context(|| format!("cannot create {}", folder.display()))?;
@@ -62,7 +62,7 @@ impl Cluster {
         })
     }
 
-    /// A cluster of `count` nodes with free ports and a new folder in the target folder, which is removed when all went well.
+    /// Creates a cluster of `count` nodes with free ports and a temporary folder, which is kept only after a panic.
     pub fn temporary(demo_chat: &Path, name: &str, count: usize) -> Result<Self> {
         static NUMBER: AtomicU64 = AtomicU64::new(0);
         let number = NUMBER.fetch_add(1, Ordering::Relaxed);
@@ -74,7 +74,7 @@ impl Cluster {
         Ok(cluster)
     }
 
-    /// How node `id` is started; it can be changed until it is.
+    /// The arguments of node `id`. Changes take effect at its next start.
     pub fn spec(&mut self, id: u64) -> Result<&mut Spec> {
         self.specs
             .get_mut(&id)
@@ -95,7 +95,7 @@ impl Cluster {
         Ok(node)
     }
 
-    /// Starts all nodes and waits until one leads all of them.
+    /// Starts all nodes, waits until they agree on a leader, and returns its id.
     pub fn start_all(&mut self) -> Result<u64> {
         for id in self.ids() {
             self.start(id)?;
@@ -103,7 +103,7 @@ impl Cluster {
         self.wait_leader(RECOVERY)
     }
 
-    /// The running node `id`.
+    /// Returns node `id`, or an error if it is not running.
     pub fn node(&self, id: u64) -> Result<Arc<Node>> {
         self.nodes
             .get(&id)
@@ -111,14 +111,14 @@ impl Cluster {
             .with_context(|| format!("node {id} is not running"))
     }
 
-    /// The nodes that run, in the order of their ids.
+    /// The running nodes, ordered by id.
     #[must_use]
     pub fn running(&self) -> Vec<Arc<Node>> {
         self.nodes.values().cloned().collect()
     }
 
-    /// Kills nodes with -9, all at once, and returns them, ended: what is known of their lives can be had when
-    /// nobody feeds them any more.
+    /// Kills these nodes at once with SIGKILL, waits for their exit, and returns them. Stop sending to a node before
+    /// you read its [`Life`].
     pub fn kill(&mut self, ids: &[u64]) -> Result<Vec<Arc<Node>>> {
         let nodes: Vec<_> = ids.iter().map(|id| self.node(*id)).collect::<Result<_>>()?;
         for node in &nodes {
@@ -153,8 +153,7 @@ impl Cluster {
         Ok(lives)
     }
 
-    /// Waits until every running node takes part and knows one leader, the same, in one term, which says so
-    /// itself, and returns it.
+    /// Waits until all nodes are running and agree on the term and the leader, and returns the leader's id.
     pub fn wait_leader(&self, timeout: Duration) -> Result<u64> {
         let patience = timeout.max(Duration::from_secs(1));
         let mut statuses = Vec::new();
@@ -175,8 +174,8 @@ impl Cluster {
         })
     }
 
-    /// Waits until every running node has delivered as much as the one that delivered most, and nothing more has
-    /// come for a moment.
+    /// Waits until all running nodes have delivered the same number of messages, and none has delivered more for 300
+    /// ms.
     pub fn converge(&self, timeout: Duration) -> Result<()> {
         let counts = || -> Vec<usize> {
             let delivered = |node: &Arc<Node>| node.output.lock().deliveries.len();
@@ -196,7 +195,7 @@ impl Cluster {
         })
     }
 
-    /// Writes each node's status into the folder, for somebody to look at.
+    /// Writes each node's status into the cluster's folder, for debugging.
     pub fn write_statuses(&self) {
         for (id, node) in &self.nodes {
             let status = match node.status(Duration::from_secs(2)) {
@@ -223,7 +222,7 @@ impl Drop for Cluster {
     }
 }
 
-/// Waits for the end of a node that was sent SIGTERM.
+/// Waits for a node that was sent SIGTERM to exit, and expects exit code 0.
 fn ended_well(node: &Node) -> Result<()> {
     let status = node.wait_exit(RECOVERY)?;
     ensure!(
@@ -241,7 +240,7 @@ fn agreed(statuses: &[Status]) -> Option<u64> {
     let leader = first.leader?;
     let same =
         |s: &Status| s.leader == Some(leader) && s.term == first.term && s.phase == "running";
-    // With the leader's process dead, others may name it for a while.
+    // Followers keep naming a dead leader for a while, so the leader must confirm its role.
     let says_so = statuses
         .iter()
         .any(|s| s.id == leader && s.role == "leader");

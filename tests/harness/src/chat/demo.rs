@@ -36,7 +36,7 @@ const AFTER: [&str; 3] = [
     "good",
 ];
 
-/// True when the three histories are equal, and complete.
+/// Runs the demo, and returns whether all three histories are equal and complete.
 pub(crate) fn run(port: u16, data: Option<PathBuf>) -> Result<bool> {
     let folder = match data {
         Some(folder) => {
@@ -155,7 +155,7 @@ fn wait_for_all(cluster: &Cluster, count: usize) -> Result<()> {
             (printed.deliveries.len() >= count).then_some(())
         })?;
     }
-    // What should not come would come now.
+    // Leave time for unexpected extra deliveries to appear.
     std::thread::sleep(Duration::from_millis(100));
     Ok(())
 }
@@ -164,7 +164,7 @@ fn name(id: u64) -> &'static str {
     NAMES[id as usize - 1]
 }
 
-/// FNV-1a over all lines: for eyes; what decides is the comparison.
+/// An FNV-1a hash of the history. It is only displayed; the check compares the histories themselves.
 fn digest(history: &[Delivery]) -> u64 {
     let mut hash = 0xcbf2_9ce4_8422_2325_u64;
     for Delivery { index, from, text } in history {

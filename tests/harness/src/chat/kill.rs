@@ -50,7 +50,7 @@ fn kill(report: &mut Report, stores: &[StoreKind], rounds: u64) -> Result<()> {
     found.report(report);
     let figures = &mut report.figures;
     figures.at_least("rounds", done, "count", rounds);
-    // Load that nobody acknowledges would show nothing.
+    // Without enough acknowledged messages, the audit would prove nothing.
     figures.at_least("acks", found.acks, "count", 50 * rounds);
     Ok(())
 }
@@ -70,7 +70,7 @@ impl<'a> Run<'a> {
         thread::sleep(Duration::from_millis(self.load.random.below(below_ms)));
     }
 
-    /// Stops whoever leads, for up to 1.5 s.
+    /// Pauses the current leader for up to 1.5 s.
     fn stop_leader(&mut self) {
         let cluster = &self.load.cluster;
         let leader = cluster.wait_leader(Duration::from_millis(1)).ok();
@@ -85,8 +85,8 @@ impl<'a> Run<'a> {
         let started = Instant::now();
         for round in 1..=rounds {
             self.pause(600);
-            // On purpose early and often: a kill alone leaves what was sent in the sockets of those who live, and so
-            // hides an acknowledgement that came too soon.
+            // Isolate the leader early and often. After a plain kill, the survivors still receive what the leader had
+            // sent, which would hide a premature acknowledgement.
             let who = if round % 7 == 2 {
                 self.lonely_leader()?
             } else {
@@ -110,7 +110,7 @@ impl<'a> Run<'a> {
         Ok(self.load.end()?.finish())
     }
 
-    /// Kills somebody and starts them again; says whom.
+    /// Kills random nodes, restarts them, and returns a description for the progress line.
     fn kill_and_restart(&mut self) -> Result<String> {
         if self.load.random.below(6) == 0 {
             self.stop_leader();
@@ -124,8 +124,8 @@ impl<'a> Run<'a> {
         Ok(format!("{who} {victims:?}"))
     }
 
-    /// Stops all but the leader, and after a while kills all: what the leader sent them dies in their sockets. Then the
-    /// others come back first, and elect one of themselves. So whatever the leader acknowledged alone is lost.
+    /// Pauses the followers and then kills all nodes, so that the followers never read the leader's last messages. They
+    /// restart first and elect a new leader. Anything that the old leader acknowledged without a majority is then lost.
     fn lonely_leader(&mut self) -> Result<String> {
         let leader = self.load.cluster.wait_leader(RECOVERY)?;
         let ids = self.load.cluster.ids();
@@ -146,14 +146,14 @@ impl<'a> Run<'a> {
         ))
     }
 
-    /// Who is killed now, in words and by number.
+    /// Chooses the nodes to kill. Returns a description and their ids.
     fn victims(&mut self) -> Result<(&'static str, Vec<u64>)> {
         let ids = self.load.cluster.ids();
         let any = |random: &mut Random| random.below(ids.len() as u64) + 1;
         Ok(match self.load.random.below(20) {
             0..10 => ("a node", vec![any(&mut self.load.random)]),
             10..15 => {
-                // During a recovery nobody may lead; then it is a node like any other.
+                // During a recovery there may be no leader. A random node is then killed instead.
                 let leader = self.load.cluster.wait_leader(Duration::from_millis(1));
                 let other = any(&mut self.load.random);
                 ("the leader", vec![leader.unwrap_or(other)])

@@ -13,34 +13,34 @@ use processes::{Process, Signal, command, lock, tail};
 
 use crate::chat::output::{Delivery, Members, Outcome, Output, Printed, Status};
 
-/// How a node is started.
+/// The command line of a demo-chat node.
 #[derive(Clone, Debug)]
 pub struct Spec {
-    /// The program.
+    /// The path of the demo-chat program.
     pub demo_chat: PathBuf,
-    /// `--id`
+    /// The node's id (`--id`).
     pub id: u64,
-    /// `--name`
+    /// The sender name that appears in its messages (`--name`).
     pub name: String,
-    /// `--peers`
+    /// All nodes as comma-separated `id=address` pairs (`--peers`).
     pub peers: String,
-    /// Instead of `--id` and `--peers`: `--at` this address, to join these members ("": to wait for an invitation),
-    /// or to lead.
+    /// Replaces `--id` and `--peers`: the node's own address (`--at`), and the members to join. With `None` as the
+    /// members, the node creates a cluster; with an empty string, it waits for an invitation.
     pub at: Option<(String, Option<String>)>,
-    /// `--data`
+    /// The data folder (`--data`).
     pub data: PathBuf,
-    /// More arguments.
+    /// Additional command-line arguments.
     pub args: Vec<String>,
-    /// Where its standard error is kept, of one life after the other.
+    /// The file to which the standard error of each run is appended.
     pub log: PathBuf,
 }
 
-/// A running node. Dropped, it is killed.
+/// A demo-chat process, which is killed on drop.
 #[derive(Debug)]
 pub struct Node {
-    /// What it was started with.
+    /// The command line with which the process was started.
     pub spec: Spec,
-    /// What it prints.
+    /// The parsed output of the process.
     pub output: Arc<Output>,
     process: Process,
     input: Mutex<Input>,
@@ -49,9 +49,9 @@ pub struct Node {
 
 #[derive(Debug)]
 struct Input {
-    /// To the thread that writes: a node that reads slowly, or is stopped, holds up nobody.
+    /// The queue of the thread that writes to standard input, so that a slow or paused node does not block the caller.
     lines: Option<mpsc::Sender<String>>,
-    /// The messages, in the order of their numbers, which begin with 1.
+    /// The messages sent so far. Message number 1 is the first element.
     sent: Vec<String>,
 }
 
@@ -64,21 +64,21 @@ impl Input {
     }
 }
 
-/// What is known of a process that has ended.
+/// The input and output of a process that has exited.
 #[derive(Debug)]
 pub struct Life {
-    /// The node's name.
+    /// The sender name in this node's messages.
     pub name: String,
-    /// Its messages, with what it said of each.
+    /// The messages sent to the process, each with its outcome if one was printed.
     pub sent: Vec<(String, Option<Outcome>)>,
-    /// What it delivered.
+    /// The messages that the process delivered, in order.
     pub deliveries: Vec<Delivery>,
-    /// What it did that no node may do: other lines than deliveries, two answers to one message.
+    /// Descriptions of invalid output, such as a malformed delivery or two outcomes for one message.
     pub faults: Vec<String>,
 }
 
 impl Node {
-    /// Starts it. Whether it runs is for the caller to see.
+    /// Starts the process, without waiting for the node to become ready.
     pub fn start(spec: Spec) -> Result<Self> {
         let mut command = command(&spec.demo_chat);
         match &spec.at {
@@ -115,7 +115,7 @@ impl Node {
         let (lines, queue) = mpsc::channel::<String>();
         threads.push(thread::spawn(move || {
             for line in queue {
-                // The process is gone: what it did not read has no answer either.
+                // The process has exited. The remaining messages get no outcome.
                 if stdin.write_all(line.as_bytes()).is_err() {
                     break;
                 }
@@ -133,7 +133,7 @@ impl Node {
         })
     }
 
-    /// Its process id.
+    /// The id of the operating system process.
     #[must_use]
     pub fn pid(&self) -> u32 {
         self.process.pid()
@@ -149,12 +149,12 @@ impl Node {
         input.sent.len() as u64
     }
 
-    /// Writes a line that is a command, or anything else that gets no number.
+    /// Writes a line that is not counted as a message, such as a slash command.
     pub fn command(&self, line: &str) {
         lock(&self.input).write(line);
     }
 
-    /// Ends its standard input, when all that was sent is written.
+    /// Closes standard input after all queued lines are written.
     pub fn close_input(&self) {
         lock(&self.input).lines = None;
     }
@@ -164,7 +164,7 @@ impl Node {
         lock(&self.input).sent.len()
     }
 
-    /// Waits until `look` finds what it looks for in what the node prints; `what` says what that is.
+    /// Waits until `look` returns a value for the node's output. `what` describes the condition, for the error.
     pub fn wait<T>(
         &self,
         timeout: Duration,
@@ -185,7 +185,7 @@ impl Node {
         })
     }
 
-    /// Asks for its status and waits for the answer.
+    /// Sends `/status` and waits for the answer.
     pub fn status(&self, timeout: Duration) -> Result<Status> {
         let before = self.output.lock().statuses_count;
         self.command("/status");
@@ -195,7 +195,7 @@ impl Node {
         })
     }
 
-    /// Asks for the members and waits for the answer; what was answered instead is the error.
+    /// Sends `/members` and waits for the answer. After a timeout, the error shows what the node logged instead.
     pub fn members(&self, timeout: Duration) -> Result<Members> {
         self.output.lock().members = None;
         self.command("/members");
@@ -204,7 +204,8 @@ impl Node {
         })
     }
 
-    /// Types a command, and waits for the line that says what came of it: `done …` or `failed …`. Each is to be typed once.
+    /// Sends a slash command and waits for its result line, `done …` or `failed …`. Use each command only once per
+    /// process, because an earlier result would match too.
     pub fn wish(&self, command: &str, timeout: Duration) -> Result<String> {
         self.command(command);
         let (done, failed) = (format!("done {command}: "), format!("failed {command}: "));
@@ -214,7 +215,7 @@ impl Node {
         })
     }
 
-    /// Waits for what it says of message `number`.
+    /// Waits for the outcome of message `number`.
     pub fn outcome(&self, number: u64, timeout: Duration) -> Result<Outcome> {
         let what = format!("the outcome of message {number}");
         self.wait(timeout, &what, |printed| {
@@ -222,7 +223,7 @@ impl Node {
         })
     }
 
-    /// Sends a message and waits for its index.
+    /// Sends a message, waits until it is acknowledged, and returns its log index.
     pub fn say(&self, text: &str, timeout: Duration) -> Result<u64> {
         let number = self.send(text);
         match self.outcome(number, timeout)? {
@@ -235,7 +236,7 @@ impl Node {
         }
     }
 
-    /// Waits for a line of its log that contains every one of `words`, whatever their case, and returns it.
+    /// Waits for a log line that contains all `words`, ignoring case, and returns it.
     pub fn logged(&self, words: &[&str], timeout: Duration) -> Result<String> {
         let words: Vec<String> = words.iter().map(|w| w.to_lowercase()).collect();
         let matches = |line: &&String| words.iter().all(|w| line.to_lowercase().contains(w));
@@ -245,17 +246,17 @@ impl Node {
         })
     }
 
-    /// Sends it a signal. A process that has ended already is nobody's trouble.
+    /// Sends a signal to the process. Does nothing if it has already exited.
     pub fn signal(&self, signal: Signal) {
         self.process.signal(signal);
     }
 
-    /// `kill -9`.
+    /// Sends SIGKILL, without waiting for the exit.
     pub fn kill(&self) {
         self.signal(Signal::KILL);
     }
 
-    /// Waits for its end.
+    /// Waits until the process has exited and all its output is read.
     pub fn wait_exit(&self, timeout: Duration) -> Result<ExitStatus> {
         let ended = self.process.wait(timeout);
         let ended = ended.map_err(|error| anyhow!("{error}\n{}", self.tail(15)))?;
@@ -263,13 +264,13 @@ impl Node {
         Ok(ended)
     }
 
-    /// Whether the process has not ended yet.
+    /// Whether the process is still running.
     #[must_use]
     pub fn runs(&self) -> bool {
         self.process.ended().is_none()
     }
 
-    /// What is known of the process, which must have ended.
+    /// Takes the recorded input and output of the process, which must have exited.
     #[must_use]
     pub fn life(&self) -> Life {
         let sent = std::mem::take(&mut lock(&self.input).sent);
@@ -296,18 +297,18 @@ impl Node {
         }
     }
 
-    /// The last lines of its log.
+    /// The last lines of the node's log, indented for an error message.
     #[must_use]
     pub fn tail(&self, lines: usize) -> String {
         let printed = self.output.lock();
         tail(printed.log.iter().map(String::as_str), lines)
     }
 
-    /// Waits for the threads that read and write, which end with the process.
+    /// Joins the reader and writer threads, which end when the process exits.
     fn join(&self) {
         lock(&self.input).lines = None;
         for thread in lock(&self.threads).drain(..) {
-            // A reader that panicked has lost lines, and the checks will say so.
+            // If a reader panicked, its lines are missing, which the checks detect.
             let _ = thread.join();
         }
     }
@@ -320,7 +321,7 @@ impl Drop for Node {
     }
 }
 
-/// A program that is expected to end by itself: its exit code and what it wrote on standard error.
+/// Runs a node that is expected to exit by itself. Returns its exit code and its standard error.
 pub fn run_to_end(spec: Spec, timeout: Duration) -> Result<(Option<i32>, String)> {
     if let Some(folder) = spec.log.parent() {
         fs::create_dir_all(folder)

@@ -16,7 +16,7 @@ use crate::programs;
 use crate::random::Random;
 use crate::report::{self, Form, Report};
 
-/// So small a part of the messages is on its way at a time that a kill in the middle leaves most to be acknowledged.
+/// Keeps only a small share of the messages in flight, so that most are acknowledged despite a kill.
 fn pace(messages: u64) -> Pace {
     Pace {
         window: (messages / 30).clamp(10, 300) as usize,
@@ -24,7 +24,7 @@ fn pace(messages: u64) -> Pace {
     }
 }
 
-/// Who is killed in the middle.
+/// The nodes that are killed midway through the messages.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Victims {
     None,
@@ -51,8 +51,8 @@ fn order(report: &mut Report, messages: u64) -> Result<()> {
         let mut cluster = Cluster::new(&demo_chat, &folder, &free_ports(3)?)?;
         let found = part(&mut cluster, messages, victims).inspect_err(|_| cluster.write_statuses());
         let found = found?;
-        // Without a kill there is no excuse for anything but an acknowledgement. With one, what was on its way may
-        // be lost; were it more, the test would show little.
+        // Without a kill, every message must be acknowledged. A kill may lose the messages in flight, but most must
+        // still be acknowledged, or the audit would prove little.
         let wanted = match victims {
             Victims::None => messages,
             _ => messages * 4 / 5,
@@ -92,14 +92,14 @@ fn part(cluster: &mut Cluster, messages: u64, victims: Victims) -> Result<Findin
             load.restart(*id)?;
         }
     }
-    // A proposal has its outcome within 10 s, so a node that is stuck is found out in a multiple of that.
+    // Every proposal has an outcome within 10 s, so this much longer timeout only expires if a node is stuck.
     load.all_sent(limit(messages))?;
     let mut audit = load.end()?;
     replay(cluster, &mut audit)?;
     Ok(audit.finish())
 }
 
-/// How long `messages` may take: far more than they do.
+/// A generous timeout for sending this many messages.
 fn limit(messages: u64) -> Duration {
     Duration::from_secs(60 + messages / 100)
 }

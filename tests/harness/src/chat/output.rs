@@ -18,9 +18,9 @@ use serde::Deserialize;
 /// One line of standard output.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Delivery {
-    /// The message's place in the log.
+    /// The message's log index.
     pub index: u64,
-    /// Who sent it.
+    /// The name of the sender.
     pub from: String,
     /// The message, control characters escaped.
     pub text: String,
@@ -38,19 +38,19 @@ impl Delivery {
     }
 }
 
-/// What a node said of a message that it was given.
+/// The outcome that a node printed for a message.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Outcome {
     /// Committed, at this index.
     Ack(u64),
-    /// Certainly not in the log, and never will be.
+    /// Refused for this reason: the message is not in the log and never will be.
     Err(String),
-    /// Perhaps in the log, now or later.
+    /// The message may be in the log, or may still get there.
     Unknown(String),
 }
 
 impl Outcome {
-    /// `ack n index`, `err n REASON` or `unknown n REASON`.
+    /// Parses `ack n index`, `err n REASON` or `unknown n REASON` into the message number and the outcome.
     fn parse(line: &str) -> Option<(u64, Self)> {
         let mut words = line.splitn(3, ' ');
         let kind = words.next()?;
@@ -69,37 +69,37 @@ impl Outcome {
 /// The answer to `/status`.
 #[derive(Clone, Debug, Deserialize)]
 pub struct Status {
-    /// The node.
+    /// The id of the node that answered.
     pub id: u64,
     /// `leader`, `follower`, `candidate` or `pre-candidate`.
     pub role: String,
-    /// Who leads, where that is known.
+    /// The id of the leader, if the node knows it.
     pub leader: Option<u64>,
     /// The current term.
     pub term: u64,
-    /// How far the log is known to be committed.
+    /// The node's commit index.
     pub commit: u64,
-    /// How far it was applied here.
+    /// The index of the last entry that the node has applied.
     pub applied: u64,
     /// All nodes of the cluster.
     pub members: Vec<Member>,
-    /// `forming`, `running`, and perhaps more.
+    /// The phase of the node, such as `forming` or `running`.
     pub phase: String,
-    /// Whom a node that is forming waits for.
+    /// The members that the node is waiting for while the cluster is forming.
     #[serde(default)]
     pub waiting_for: serde_json::Value,
 }
 
-/// A node as another sees it.
+/// A member of the cluster, as the answering node sees it.
 #[derive(Clone, Debug, Deserialize)]
 pub struct Member {
-    /// Its id.
+    /// The member's node id.
     pub id: u64,
-    /// Where it is reached.
+    /// The address at which other nodes reach the member.
     pub address: String,
-    /// Whether there is a connection to it.
+    /// Whether the answering node is connected to the member.
     pub connected: bool,
-    /// `voter`, `learner`, `joining` or `leaving`, where it is known.
+    /// `voter`, `learner`, `joining` or `leaving`, if the role is known.
     #[serde(default)]
     pub role: Option<String>,
 }
@@ -107,41 +107,41 @@ pub struct Member {
 /// The answer to `/members`.
 #[derive(Clone, Debug, Deserialize)]
 pub struct Members {
-    /// The leader, whose word it is.
+    /// The id of the leader, which provided this list.
     pub leader: u64,
-    /// All of them.
+    /// All voters and learners.
     pub members: Vec<Member>,
-    /// How many voters may fail, unless the leader cannot know yet.
+    /// The failure tolerance, or `None` if the leader does not know it yet.
     pub tolerance: Option<Tolerance>,
 }
 
-/// How many voters may fail.
+/// The number of voters that may fail without the cluster losing its majority.
 #[derive(Clone, Debug, Deserialize)]
 pub struct Tolerance {
-    /// Now.
+    /// The tolerance with the voters that are healthy now.
     pub now: usize,
-    /// If all were healthy.
+    /// The tolerance if all voters were healthy.
     pub possible: usize,
 }
 
 /// Everything that a process has printed so far.
 #[derive(Debug, Default)]
 pub struct Printed {
-    /// What it delivered, in the order in which it did.
+    /// The delivered messages, in order.
     pub deliveries: Vec<Delivery>,
-    /// Lines on standard output that are no deliveries.
+    /// Lines on standard output that could not be parsed as deliveries.
     pub not_deliveries: Vec<String>,
-    /// What it said of its messages, by their numbers.
+    /// The outcome of each message, by message number.
     pub outcomes: BTreeMap<u64, Outcome>,
-    /// Messages of which it said two things.
+    /// The numbers of the messages for which more than one outcome was printed.
     pub answered_twice: Vec<u64>,
-    /// Its answers to `/status`, the last ones of them as they were.
+    /// The last 16 answers to `/status`, each parsed and as the original line.
     pub statuses: VecDeque<(Status, String)>,
-    /// How many answers to `/status` there were.
+    /// The total number of answers to `/status`.
     pub statuses_count: usize,
     /// The latest answer to `/members`.
     pub members: Option<Members>,
-    /// The last lines of its log.
+    /// The last lines of standard error that are neither outcomes nor answers.
     pub log: VecDeque<String>,
     /// How many of standard output and standard error have reached their end.
     closed_streams: u8,
@@ -197,7 +197,7 @@ impl Printed {
     }
 }
 
-/// [`Printed`], filled by two threads and waited for by others.
+/// A shared [`Printed`]. Two reader threads fill it, and other threads can wait for changes.
 #[derive(Debug, Default)]
 pub struct Output {
     printed: Mutex<Printed>,
@@ -217,7 +217,7 @@ impl Output {
             thread::spawn(move || first.lines(stdout, Printed::take_stdout)),
             thread::spawn(move || {
                 second.lines(stderr, |printed, line| {
-                    // A full disk shows elsewhere; the log file is for reading only.
+                    // The log file is only for debugging, so a write error is ignored.
                     let _ = writeln!(log, "{line}");
                     printed.take_stderr(line);
                 });
@@ -231,7 +231,7 @@ impl Output {
         let mut line = Vec::new();
         loop {
             line.clear();
-            // An error is the end: the process is gone.
+            // A read error means that the process has exited.
             let read = reader.read_until(b'\n', &mut line).unwrap_or(0);
             let whole = line.pop() == Some(b'\n');
             if read == 0 || !whole {
@@ -239,7 +239,7 @@ impl Output {
             }
             let text = String::from_utf8_lossy(&line);
             take(&mut self.lock(), &text);
-            // Waiters look again when there is nothing more to read at once, or they would slow the reader down.
+            // Wake the waiters only when the buffer is empty. Waking them for each line would slow down the reader.
             if reader.buffer().is_empty() {
                 self.changed.notify_all();
             }
@@ -248,13 +248,12 @@ impl Output {
         self.changed.notify_all();
     }
 
-    /// What was printed so far.
+    /// Locks the output printed so far. The reader threads wait while the guard is held.
     pub fn lock(&self) -> MutexGuard<'_, Printed> {
         lock(&self.printed)
     }
 
-    /// Waits until `look` finds what it looks for, or `None` when `timeout` is over, or both streams have ended
-    /// without it.
+    /// Waits until `look` returns a value. Returns `None` after `timeout`, or when both streams have ended.
     pub fn wait<T>(
         &self,
         timeout: Duration,
@@ -270,7 +269,7 @@ impl Output {
             if left.is_zero() || printed.is_closed() {
                 return None;
             }
-            // Not longer than this at once: see `lines` for when it notifies.
+            // Wake up regularly, because the reader does not notify while it has buffered input.
             let turn = left.min(Duration::from_millis(50));
             let woken = self.changed.wait_timeout(printed, turn);
             printed = woken.unwrap_or_else(PoisonError::into_inner).0;

@@ -30,12 +30,12 @@ pub(crate) struct Pace {
     pub(crate) per_second: u32,
 }
 
-/// See the [module](self).
+/// Sends messages to every node of a cluster, and audits the output of each process that exits.
 pub(crate) struct UnderLoad<'a> {
     pub(crate) cluster: &'a mut Cluster,
     pub(crate) random: Random,
     audit: Audit,
-    /// How hard each life of a node is driven; at random if that is not said.
+    /// The pace for all processes. With `None`, each process gets a random pace.
     pace: Option<Pace>,
     /// The number of messages to send to each node.
     count: u64,
@@ -45,12 +45,12 @@ pub(crate) struct UnderLoad<'a> {
 }
 
 impl<'a> UnderLoad<'a> {
-    /// Begins to send messages to every node, without end and each at a pace of its own. All of them run.
+    /// Starts sending an unlimited number of messages to every node, each at a random pace. All nodes must be running.
     pub(crate) fn start(cluster: &'a mut Cluster, random: Random) -> Result<Self> {
         Self::with(cluster, random, u64::MAX / 2, None)
     }
 
-    /// Begins to send `count` messages to every node.
+    /// Starts sending `count` messages to every node.
     pub(crate) fn with(
         cluster: &'a mut Cluster,
         random: Random,
@@ -79,7 +79,7 @@ impl<'a> UnderLoad<'a> {
         self.numbers.values().map(sent).sum()
     }
 
-    /// Sends messages to node `id`.
+    /// Starts a thread that sends messages to the current process of node `id`.
     fn feed(&mut self, id: u64) -> Result<()> {
         let (node, count) = (self.cluster.node(id)?, self.count);
         let last_number = Arc::clone(self.numbers.entry(id).or_default());
@@ -124,7 +124,7 @@ impl<'a> UnderLoad<'a> {
         Ok(())
     }
 
-    /// Ends node `id` with SIGTERM.
+    /// Stops node `id` with SIGTERM.
     pub(crate) fn stop(&mut self, id: u64) -> Result<()> {
         let node = self.cluster.stop(id)?;
         self.ended(&node);
@@ -136,13 +136,13 @@ impl<'a> UnderLoad<'a> {
         self.audit.add(node.life(), true);
     }
 
-    /// Starts node `id` again.
+    /// Restarts node `id`, and resumes sending to it.
     pub(crate) fn restart(&mut self, id: u64) -> Result<()> {
         self.cluster.start(id)?;
         self.feed(id)
     }
 
-    /// Waits until every running node has had a message acknowledged that it was sent after this was called.
+    /// Waits until every running node has acknowledged a message that was sent after this call began.
     pub(crate) fn recovered(&self) -> Result<()> {
         let deadline = Instant::now() + RECOVERY;
         for node in self.cluster.running() {
@@ -171,12 +171,12 @@ impl<'a> UnderLoad<'a> {
         })
     }
 
-    /// Ends the load and then all nodes, of which each must have delivered everything.
+    /// Stops the load, waits until the nodes have caught up, and shuts them down. Each must have the complete history.
     pub(crate) fn end(mut self) -> Result<Audit> {
         self.senders.clear();
         for node in self.cluster.running() {
             let sent = node.sent();
-            // A message that is never answered is a finding, not a failure of the run.
+            // A timeout is not an error here: the audit reports unanswered messages.
             let _ = node.output.wait(RECOVERY, |printed| {
                 (printed.outcomes.len() >= sent).then_some(())
             });
@@ -196,7 +196,7 @@ pub(crate) fn replay(cluster: &mut Cluster, audit: &mut Audit) -> Result<()> {
     let whole = audit.delivered();
     cluster.start_all()?;
     for node in cluster.running() {
-        // A replay that ends early is a finding, too.
+        // A timeout is not an error here: the audit reports an incomplete replay.
         let _ = node.output.wait(RECOVERY, |printed| {
             (printed.deliveries.len() >= whole).then_some(())
         });
@@ -204,7 +204,8 @@ pub(crate) fn replay(cluster: &mut Cluster, audit: &mut Audit) -> Result<()> {
     end_all(cluster, audit).map(drop)
 }
 
-/// Ends all nodes, which have answered everything and must have delivered the same. Returns how many there were.
+/// Shuts down all nodes, adds their output to the audit, and returns their number. Each must have answered every
+/// message and delivered the complete history.
 fn end_all(cluster: &mut Cluster, audit: &mut Audit) -> Result<usize> {
     let mut delivered = Vec::new();
     for life in cluster.terminate()? {

@@ -15,25 +15,25 @@ use std::time::{Duration, Instant};
 use super::search::{Found, Stuck, search};
 use super::{Answer, Operation};
 
-/// How long is spent on leaving operations out.
+/// The time limit for minimizing a history.
 const PATIENCE: Duration = Duration::from_secs(10);
 
 /// A history that is not linearizable.
 #[derive(Clone, Debug)]
 pub struct Violation {
-    /// The register.
+    /// The key of the register whose history is invalid.
     pub key: u64,
-    /// The operation that cannot have been answered as it was.
+    /// The operation whose response is impossible.
     pub operation: Operation,
-    /// What the register could hold until it was answered.
+    /// The values that the register could have had before that response.
     pub values: Vec<u64>,
-    /// As few operations as were found that cannot be brought into an order; by their calls.
+    /// The smallest set of operations found that has no valid order, sorted by call time.
     pub core: Vec<Operation>,
     /// How many operations the register's history has.
     pub of: usize,
 }
 
-/// Explains why `operations` of register `key`, at which the search was `stuck`, have no order.
+/// Minimizes the `operations` of register `key`, for which the search failed at `stuck`.
 #[must_use]
 pub fn explain(key: u64, operations: &[Operation], stuck: &Stuck, limit: usize) -> Violation {
     let deadline = Instant::now() + PATIENCE;
@@ -51,7 +51,7 @@ pub fn explain(key: u64, operations: &[Operation], stuck: &Stuck, limit: usize) 
         let before = core.len();
         core = leave_out(core, limit, deadline);
         rounds += 1;
-        // What one round left out may have been the last that saw a value.
+        // A round may remove the last reader of a value, so that the next round can remove its write.
         if core.len() == before || rounds == 20 {
             break;
         }
@@ -65,7 +65,7 @@ pub fn explain(key: u64, operations: &[Operation], stuck: &Stuck, limit: usize) 
     }
 }
 
-/// Leaves out runs of operations, long ones first.
+/// Removes ranges of operations, longest first, as long as the rest has no valid order.
 fn leave_out(mut core: Vec<Operation>, limit: usize, deadline: Instant) -> Vec<Operation> {
     let mut length = core.len().next_power_of_two();
     while length > 0 {
@@ -78,7 +78,7 @@ fn leave_out(mut core: Vec<Operation>, limit: usize, deadline: Instant) -> Vec<O
             let rest = without(&core, &run);
             let less = rest.len() < core.len();
             if less && matches!(search(&rest, limit, deadline), Found::None(_)) {
-                // What of the run had to stay is at its begin.
+                // Skip the operations of this range that could not be removed.
                 from += length - (core.len() - rest.len()).min(length);
                 core = rest;
             } else {
@@ -90,7 +90,7 @@ fn leave_out(mut core: Vec<Operation>, limit: usize, deadline: Instant) -> Vec<O
     core
 }
 
-/// `core` without what may be left out of a run of it.
+/// Returns `core` without those operations in `run` that can safely be removed.
 fn without(core: &[Operation], run: &std::ops::Range<usize>) -> Vec<Operation> {
     let is_failure = |o: &Operation| matches!(o.answer, Some((_, Answer::Swapped(false))));
     let mut rest: Vec<_> = (0..)
@@ -108,7 +108,7 @@ fn without(core: &[Operation], run: &std::ops::Range<usize>) -> Vec<Operation> {
     rest.into_iter().map(|(_, operation)| *operation).collect()
 }
 
-/// At most so many operations are printed.
+/// The maximum number of operations that are printed.
 const PRINTED_MAX: usize = 40;
 
 impl fmt::Display for Violation {

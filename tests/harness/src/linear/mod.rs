@@ -3,18 +3,18 @@
 //!
 //! Read in this order:
 //!
-//! - this file: what a history is, and the verdict;
+//! - this file defines histories and verdicts;
 //! - [`search`] checks one register: Wing and Gong's search, with Lowe's just-in-time linearization and
 //!   memoized configurations;
 //! - [`explain`] finds the smallest part of a history that is still not linearizable.
 //!
 //! Invariants:
 //!
-//! - an operation takes effect once, at one moment between its call and its answer; one without an answer at any
-//!   moment after its call, or never;
+//! - an operation takes effect once, at one moment between its call and its answer; an operation without an answer
+//!   takes effect at any moment after its call, or never;
 //! - an operation that certainly failed is not part of a history, and neither is a read without an answer;
 //! - calls and answers at the same nanosecond are concurrent: the checker never invents an order;
-//! - memory and time are bounded, and what is not decided within them is [`Verdict::Undecided`], which is a failure.
+//! - memory and time are limited; exceeding a limit yields [`Verdict::Undecided`], which is a failure.
 //!
 //! Registers are independent of each other, and linearizability is local: a history is linearizable if and only if
 //! each register's own part of it is. So each register is checked separately.
@@ -31,48 +31,48 @@ use std::time::{Duration, Instant};
 pub use explain::Violation;
 use search::Found;
 
-/// What a register holds before anybody wrote it.
+/// The value of a register before its first write.
 pub const INITIAL: u64 = 0;
 
-/// What a client asked of a register.
+/// An operation that a client requested on a register.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Call {
-    /// Its value.
+    /// Reads the value.
     Read,
-    /// A new value.
+    /// Writes this value.
     Write(u64),
-    /// A new value if it holds a certain one: `Cas(from, to)`.
+    /// Compare-and-swap, `Cas(from, to)`: writes `to` if the value is `from`.
     Cas(u64, u64),
 }
 
-/// What it was told.
+/// The response to a [`Call`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Answer {
-    /// To [`Call::Read`].
+    /// The value that a [`Call::Read`] returned.
     Value(u64),
-    /// To [`Call::Write`].
+    /// A [`Call::Write`] succeeded.
     Written,
-    /// To [`Call::Cas`]: whether it held the value.
+    /// Whether a [`Call::Cas`] found the expected value.
     Swapped(bool),
 }
 
 /// One operation of one client.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Operation {
-    /// Who asked.
+    /// The id of the calling client.
     pub client: u64,
-    /// Which register.
+    /// The key of the register.
     pub key: u64,
-    /// What it asked.
+    /// The requested operation.
     pub call: Call,
-    /// When it asked: nanoseconds on one clock of all clients.
+    /// The time of the call, in nanoseconds on a clock that all clients share.
     pub called: u64,
-    /// When it was told what, by the same clock. `None`: its outcome is unknown.
+    /// The time and content of the response, or `None` if the outcome is unknown.
     pub answer: Option<(u64, Answer)>,
 }
 
 impl Operation {
-    /// The value behind it if it takes effect on `value`; `None` if its answer says that it did not meet this value.
+    /// The register's value after applying this operation to `value`, or `None` if the response rules out `value`.
     #[must_use]
     pub fn effect(&self, value: u64) -> Option<u64> {
         let answer = self.answer.map(|(_, answer)| answer);
@@ -83,12 +83,12 @@ impl Operation {
                 (from == value).then_some(to)
             }
             (Call::Cas(from, _), Some(Answer::Swapped(false))) => (from != value).then_some(value),
-            // An answer to another question is no answer that a register gives.
+            // The response does not match the kind of call.
             _ => None,
         }
     }
 
-    /// Whether it leaves every value as it is: then it may take effect as soon as it can.
+    /// Whether the operation never changes the register. Such an operation can be linearized as early as possible.
     fn is_pure(&self) -> bool {
         matches!(
             (self.call, self.answer),
@@ -96,7 +96,7 @@ impl Operation {
         )
     }
 
-    /// The value that it saw, for certain.
+    /// The value that the register must have had when this operation took effect, if that is known.
     fn observed(&self) -> Option<u64> {
         match (self.call, self.answer) {
             (_, Some((_, Answer::Value(value)))) => Some(value),
@@ -105,7 +105,7 @@ impl Operation {
         }
     }
 
-    /// The value that it leaves, if it changes any.
+    /// The value that this operation writes, if it may write one.
     fn written(&self) -> Option<u64> {
         match self.call {
             Call::Write(value) | Call::Cas(_, value) if !self.is_pure() => Some(value),
@@ -129,12 +129,12 @@ impl fmt::Display for Operation {
     }
 }
 
-/// How much may be spent on a history.
+/// The limits on the memory and time for checking a history.
 #[derive(Clone, Copy, Debug)]
 pub struct Limits {
-    /// Configurations that are kept at a time; one takes less than 200 bytes.
+    /// The maximum number of configurations kept at a time. Each takes less than 200 bytes.
     pub configurations: usize,
-    /// Time for all keys together.
+    /// The time limit for all keys together.
     pub time: Duration,
 }
 
@@ -147,18 +147,18 @@ impl Default for Limits {
     }
 }
 
-/// What a history is.
+/// The result of checking a history.
 #[derive(Clone, Debug)]
 pub enum Verdict {
-    /// It could have happened one operation at a time.
+    /// The history has a valid sequential order.
     Linearizable,
-    /// It could not, and this is why.
+    /// The history has no valid order, for this reason.
     Violated(Box<Violation>),
-    /// It could not be found out within the limits, for this key and reason.
+    /// The check of the register with this key exceeded the named limit.
     Undecided(u64, &'static str),
 }
 
-/// Decides on all registers of a history, in the order of their keys, up to the first that is not linearizable.
+/// Checks the registers of a history in key order, and stops at the first that is not linearizable.
 #[must_use]
 pub fn check(history: &[Operation], limits: Limits) -> Verdict {
     let deadline = Instant::now() + limits.time;

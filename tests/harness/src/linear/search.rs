@@ -19,30 +19,30 @@ use std::time::Instant;
 
 use super::{INITIAL, Operation};
 
-/// What the search came to.
+/// The result of a search.
 #[derive(Clone, Debug)]
 pub enum Found {
-    /// There is an order.
+    /// A valid order exists.
     Order,
-    /// There is none.
+    /// No valid order exists.
     None(Stuck),
     /// A limit was reached first.
     Limit(&'static str),
 }
 
-/// Where there was no way on.
+/// The point at which the search ran out of configurations.
 #[derive(Clone, Debug)]
 pub struct Stuck {
-    /// The operation that cannot have been answered as it was: its place in the history.
+    /// The position in the history of the operation whose response is impossible.
     pub operation: usize,
-    /// What the register could hold from the answer before it until its own; sorted.
+    /// The values that the register could have had between the previous response and this one, sorted.
     pub values: Vec<u64>,
 }
 
-/// How many operations may be under way at once.
+/// The maximum number of operations in flight.
 const SLOTS: usize = 256;
 
-/// A set of operations under way, by their slots.
+/// A bit set of operations in flight. Each operation has one slot from its call to its response.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 struct Slots([u64; SLOTS / 64]);
 
@@ -74,34 +74,35 @@ impl Slots {
 #[derive(Clone, Copy, Debug)]
 struct Configuration {
     value: u64,
-    /// What has taken effect of what is under way.
+    /// The operations in flight that have already taken effect.
     done: Slots,
 }
 
-/// Configurations, none of which is as good as another of them.
+/// A set of configurations in which none dominates another (see the module's second rule).
 #[derive(Default)]
 struct Configurations {
-    /// By value and answered writes; of those, what else has taken effect.
+    /// Maps a value and the applied answered writes to the pairs of applied read-only and unknown operations.
     map: HashMap<(u64, Slots), Vec<(Slots, Slots)>>,
     count: usize,
 }
 
-/// The operations under way.
+/// The operations that have been called and not yet answered.
 #[derive(Default)]
 struct UnderWay<'h> {
     operations: Vec<(usize, &'h Operation)>,
     free: Vec<usize>,
     taken: usize,
-    /// Those that change nothing.
+    /// The operations that never change the value.
     pure: Slots,
-    /// Those of unknown outcome.
+    /// The operations whose outcome is unknown.
     unknown: Slots,
-    /// The others: answered, and they change the value.
+    /// The operations that change the value and will be answered.
     writes: Slots,
 }
 
 impl Configurations {
-    /// Adds one, unless there is one at least as good; drops those that it is at least as good as. True if added.
+    /// Adds a configuration unless an existing one dominates it, and drops those that it dominates. Returns whether it
+    /// was added.
     fn add(&mut self, new: Configuration, under_way: &UnderWay<'_>) -> bool {
         let key = (new.value, new.done.and(&under_way.writes));
         let pure = new.done.and(&under_way.pure);
@@ -161,7 +162,7 @@ impl<'h> UnderWay<'h> {
         self.free.push(slot);
     }
 
-    /// Lets everything take effect that changes nothing and can.
+    /// Applies every read-only operation that is consistent with the configuration's value.
     fn absorb(&self, mut configuration: Configuration) -> Configuration {
         for (slot, operation) in &self.operations {
             if self.pure.has(*slot) && operation.effect(configuration.value).is_some() {
@@ -171,7 +172,7 @@ impl<'h> UnderWay<'h> {
         configuration
     }
 
-    /// The configurations one step on.
+    /// The configurations that result from applying one more write.
     fn steps(&self, from: Configuration) -> impl Iterator<Item = Configuration> + '_ {
         self.operations.iter().filter_map(move |(slot, operation)| {
             if from.done.has(*slot) || self.pure.has(*slot) {
@@ -184,17 +185,17 @@ impl<'h> UnderWay<'h> {
     }
 }
 
-/// A call, or an answer: with its time, and the place of the operation in the history.
+/// A call or a response: its time, whether it is a response, and the operation's position in the history.
 type Event = (u64, bool, usize);
 
-/// Looks for an order of `operations`, which are all of one register, in any order. At most `limit` configurations
-/// are kept at a time, and it gives up at `deadline`.
+/// Searches for a valid order of one register's `operations`, which need not be sorted. Gives up at `deadline`, or when
+/// more than `limit` configurations are needed.
 #[must_use]
 pub fn search(operations: &[Operation], limit: usize, deadline: Instant) -> Found {
     let mut events: Vec<Event> = Vec::new();
     for (place, operation) in operations.iter().enumerate() {
         match operation.answer {
-            // Whatever it would have read says nothing.
+            // A read without a response constrains nothing.
             None if operation.is_pure() => {}
             None => events.push((operation.called, false, place)),
             Some((at, _)) => {
@@ -203,7 +204,7 @@ pub fn search(operations: &[Operation], limit: usize, deadline: Instant) -> Foun
             }
         }
     }
-    // Calls before answers: what happens at the same time is concurrent.
+    // At equal times, calls sort before responses, so the operations count as concurrent.
     events.sort_unstable();
 
     let mut under_way = UnderWay::default();
@@ -243,7 +244,7 @@ pub fn search(operations: &[Operation], limit: usize, deadline: Instant) -> Foun
                 under_way.end(slot);
                 let mut next = Configurations::default();
                 for configuration in ready {
-                    // What is not under way any more has no place in the sets that it is kept by.
+                    // Adding the configuration again clears the slot of the finished operation.
                     next.add(configuration, &under_way);
                 }
                 now = next.list();
@@ -253,8 +254,8 @@ pub fn search(operations: &[Operation], limit: usize, deadline: Instant) -> Foun
     Found::Order
 }
 
-/// Every configuration in which the operation of `slot` has taken effect; or if there is none, the values that the
-/// register could have without it.
+/// Returns all reachable configurations in which the operation in `slot` has taken effect. If there are none, the inner
+/// error lists the values that the register could have had.
 fn answered(
     now: &[Configuration],
     slot: usize,

@@ -67,9 +67,9 @@ fn a_read_sees_the_last_write_or_one_under_way() {
         read(2, 3, 5),
         read(4, 5, 0)
     ]));
-    // Read before it was called.
+    // The value is read before its write is called.
     assert!(!is_linearizable(&[read(1, 2, 5), write(3, 4, 5)]));
-    // At the same moment is at the same time.
+    // A response and a call with equal times are concurrent.
     assert!(is_linearizable(&[write(1, 3, 5), read(3, 4, 0)]));
 }
 
@@ -79,7 +79,7 @@ fn an_operation_without_an_answer_takes_effect_later_or_never() {
     assert!(is_linearizable(&[unknown, read(3, 4, 0), read(5, 6, 0)]));
     assert!(is_linearizable(&[unknown, read(3, 4, 0), read(5, 6, 5)]));
     assert!(!is_linearizable(&[unknown, read(3, 4, 5), read(5, 6, 0)]));
-    // Once, though: not again behind the next write.
+    // The unanswered write takes effect at most once, so not again after the next write.
     let once = [unknown, read(3, 4, 5), write(5, 6, 7), read(7, 8, 5)];
     assert!(!is_linearizable(&once));
     assert!(!is_linearizable(&[read(3, 4, 5), lost(write(5, 6, 5))]));
@@ -98,7 +98,7 @@ fn a_comparison_fails_only_beside_another_value() {
     assert!(is_linearizable(&[cas(1, 2, 0, 5, true), read(3, 4, 5)]));
     assert!(!is_linearizable(&[cas(1, 2, 0, 5, false)]));
     assert!(!is_linearizable(&[cas(1, 2, 4, 5, true)]));
-    // Two from the same value: one of them wins.
+    // Of two concurrent swaps from the same value, only one can succeed.
     assert!(!is_linearizable(&[
         cas(1, 4, 0, 5, true),
         cas(2, 3, 0, 6, true)
@@ -170,8 +170,8 @@ fn what_is_too_much_is_undecided() {
     assert!(matches!(verdict, Verdict::Undecided(1, _)), "{verdict:?}");
 }
 
-/// What clients see of a register that takes every operation at one moment. One answer in `lost_one_in` is lost; of
-/// those, half never took effect.
+/// Generates a linearizable history. One response in `lost_one_in` is lost, and half of those operations never take
+/// effect.
 fn lived(random: &mut Random, operations: u64, clients: u64, lost_one_in: u64) -> Vec<Operation> {
     let mut free_at = vec![0_u64; clients as usize];
     let mut plan = Vec::new();
@@ -181,7 +181,7 @@ fn lived(random: &mut Random, operations: u64, clients: u64, lost_one_in: u64) -
         let effect = called + random.below(8);
         let answered = effect + random.below(8);
         free_at[client as usize] = answered + 1;
-        // Values repeat in short histories: that is harder.
+        // Short histories repeat values, which makes them harder to check.
         let values = if operations > 100 { u64::MAX } else { 4 };
         let value = (n + 1) % values;
         let call = match random.below(3) {
@@ -228,7 +228,7 @@ fn lived(random: &mut Random, operations: u64, clients: u64, lost_one_in: u64) -
     history
 }
 
-/// Changes one thing, perhaps into something impossible.
+/// Changes one random operation, which may make the history non-linearizable.
 fn mutate(history: &mut [Operation], random: &mut Random) {
     let place = random.below(history.len() as u64) as usize;
     let operation = &mut history[place];
@@ -252,7 +252,7 @@ fn mutate(history: &mut [Operation], random: &mut Random) {
     }
 }
 
-/// Tries every order.
+/// Checks linearizability by trying every order.
 fn brute(rest: &[Operation], value: u64) -> bool {
     if rest.iter().all(|operation| operation.answer.is_none()) {
         return true;
@@ -260,7 +260,7 @@ fn brute(rest: &[Operation], value: u64) -> bool {
     let first_answer = rest.iter().filter_map(|o| o.answer).map(|(at, _)| at).min();
     (0..rest.len()).any(|place| {
         let operation = &rest[place];
-        // Whoever was called behind an answer comes behind it.
+        // An operation that was called after another's response cannot come before it.
         let may_be_next = first_answer.is_none_or(|answer| operation.called <= answer);
         let Some(value) = operation.effect(value).filter(|_| may_be_next) else {
             return false;
@@ -283,7 +283,7 @@ impl Model for Register {
         INITIAL
     }
 
-    /// In words of its own: what the checker itself believes of registers is under test too.
+    /// Deliberately does not use `Operation::effect`, so that the checker's model of a register is tested too.
     fn step(state: &u64, (call, answer): &Self::Op) -> (bool, u64) {
         let (right, next) = match *call {
             Call::Read => (Answer::Value(*state), *state),
@@ -310,7 +310,7 @@ fn porcupine(history: &[Operation]) -> bool {
     check_operations(&history)
 }
 
-/// `HISTORIES` says how many; the long form of `make api` asks for more.
+/// The variable `HISTORIES` sets the number of histories. The long form of `make api` raises it.
 #[test]
 fn three_checkers_agree() {
     let count = std::env::var("HISTORIES").map_or(4000, |n| n.parse().unwrap());
@@ -334,13 +334,13 @@ fn three_checkers_agree() {
         agreed += 1;
         if let Verdict::Violated(violation) = verdict {
             impossible += 1;
-            // The core is impossible for all of them too.
+            // The other two checkers must reject the minimized history too.
             let core = &violation.core;
             assert!(!brute(core, INITIAL) && !porcupine(core), "{violation}");
             explained += 1;
         }
     }
-    // Longer ones, of which not every order can be tried.
+    // Longer histories, for which trying every order is too slow.
     for number in 0..count / 20 {
         let mut random = Random::new(seed ^ (number << 40));
         let mut history = lived(&mut random, 60, 4, 15);

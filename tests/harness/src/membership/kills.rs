@@ -19,10 +19,10 @@ use crate::replicas::program::DEPARTED;
 use crate::replicas::protocol::Ask;
 use crate::report::Report;
 
-/// How long a node that is to die may take to answer before.
+/// The timeout of a request to a node that may be killed before it answers.
 const ANSWER: Duration = Duration::from_secs(15);
 
-/// Those of the short form: one for each who dies.
+/// The steps of the short form, which kill a joining node, a leaving node and the leader.
 const FEW: [Step; 4] = [
     Step::JoinTold,
     Step::HostAppended,
@@ -76,11 +76,11 @@ pub(crate) fn run(report: &mut Report) -> Result<()> {
 struct Cluster<'a> {
     members: &'a Replicas,
     timeline: &'a Timeline,
-    /// Where the three are.
+    /// The slots of the current members.
     present: Vec<Arc<Place>>,
-    /// The highest id that was seen.
+    /// The highest node id assigned so far.
     highest: u64,
-    /// Replicas that nobody is.
+    /// The number of members found that no process belongs to.
     phantoms: &'a mut usize,
 }
 
@@ -100,7 +100,7 @@ impl Cluster<'_> {
             Step::Promoting => {
                 let leader = self.members.wait_leader()?;
                 self.arm(&leader, step)?;
-                // Only with two of them may more fail than before.
+                // The leader promotes learners only if that raises the failure tolerance, which takes two of them.
                 let places = [self.members.join(&[])?, self.members.join(&[])?];
                 self.died(&leader)?;
                 self.members.start_and_wait(&leader)?;
@@ -137,14 +137,14 @@ impl Cluster<'_> {
         }
     }
 
-    /// Tells the node in `place` at which step to die.
+    /// Makes the node in `place` kill itself at `step`.
     fn arm(&self, place: &Place, step: Step) -> Result<()> {
         let step = step.name();
         let told = place.link.ask(Ask::DieAt { step }, ANSWER);
         told.map(drop).with_context(|| format!("arm {place}"))
     }
 
-    /// Waits until the node in `place` has died at its step.
+    /// Waits until the node in `place` has killed itself.
     fn died(&self, place: &Place) -> Result<()> {
         let status = place.wait_exit()?;
         let (killed, tail) = (status.signal() == Some(9), place.tail());
@@ -155,8 +155,8 @@ impl Cluster<'_> {
         Ok(())
     }
 
-    /// Who joins in `place` comes in, though `victim` dies of it, and is started again. What it had been is what it is
-    /// when it makes the call once more.
+    /// Waits until the join of `place` has killed `victim`, restarts the victim, and expects the join to complete. The
+    /// new member must keep its id when it restarts and joins again.
     fn comes_in(&mut self, place: Arc<Place>, victim: &Place) -> Result<()> {
         self.died(victim)?;
         self.members.start_and_wait(victim)?;
@@ -171,7 +171,7 @@ impl Cluster<'_> {
         self.one_goes()
     }
 
-    /// A fourth member, so that one may go. It is a spare, and votes then.
+    /// Adds a fourth member, so that a voter can leave. It stays a learner until then.
     fn fourth_comes(&mut self) -> Result<()> {
         let place = self.members.join(&[])?;
         let id = wait_member(self.members, &place)?;
@@ -180,7 +180,7 @@ impl Cluster<'_> {
         Ok(())
     }
 
-    /// One of the three voters, which may go because there is a fourth member. It does not lead.
+    /// Adds a fourth member, and returns one of the three voters that is not the leader.
     fn voter_who_follows(&mut self) -> Result<Arc<Place>> {
         self.fourth_comes()?;
         let leader = self.members.wait_leader()?;
@@ -189,10 +189,10 @@ impl Cluster<'_> {
         follower.cloned().context("no follower found")
     }
 
-    /// Who is in `leaver` leaves, though `victim` dies of it, and is started again.
+    /// Makes `leaver` leave, which kills `victim` at `step`. Restarts the victim, and expects the leave to complete.
     fn goes(&mut self, leaver: Arc<Place>, victim: Arc<Place>, step: Step) -> Result<()> {
         self.arm(&victim, step)?;
-        // Whether it is done the dead cannot say, nor who had to do with them.
+        // The kill may prevent a reply, so the result is ignored.
         let _ = leaver.link.ask(Ask::Leave, ANSWER);
         self.died(&victim)?;
         self.members.start(&victim, &[])?;
@@ -204,14 +204,14 @@ impl Cluster<'_> {
         self.are(&[])
     }
 
-    /// The last that came leaves, so that there are three.
+    /// Makes the newest member leave.
     fn one_goes(&mut self) -> Result<()> {
         let place = self.present.pop().context("no node is left")?;
         self.members.leave(&place)?;
         self.are(&[])
     }
 
-    /// Asks the node in `place` to leave until it has.
+    /// Repeats the request to leave until the node in `place` has left.
     fn is_gone(&self, place: &Place) -> Result<()> {
         let gone = self.members.wait(&format!("{place} to have left"), || {
             if let Some(status) = place.ended() {
@@ -220,7 +220,7 @@ impl Cluster<'_> {
             match place.link.status() {
                 Ok(status) if status.is_removed => Some(None),
                 Ok(status) if status.is_running => {
-                    // If not now, then the next time.
+                    // A failed attempt is repeated at the next poll.
                     let _ = place.link.ask(Ask::Leave, ANSWER);
                     None
                 }
@@ -228,7 +228,7 @@ impl Cluster<'_> {
             }
         })?;
         match gone {
-            // In order, or because it had left before.
+            // The process has shut down cleanly, or refused to start because it had already left.
             Some(status) => {
                 let well = status.success() || status.code() == Some(DEPARTED);
                 ensure!(well, "{place} exited with {status}: {}", place.tail());
@@ -240,7 +240,7 @@ impl Cluster<'_> {
         place.expect_exit(DEPARTED, "")
     }
 
-    /// Nobody had this id before.
+    /// Checks that `id` is higher than all ids assigned before.
     fn is_new(&mut self, id: u64) -> Result<()> {
         let highest = self.highest;
         ensure!(id > highest, "id {id} was assigned after id {highest}");
@@ -248,7 +248,7 @@ impl Cluster<'_> {
         Ok(())
     }
 
-    /// Exactly those who are present and `more` are members.
+    /// Waits until the members are exactly the nodes in `present` and `more`.
     fn are(&mut self, more: &[&Arc<Place>]) -> Result<()> {
         let mut ids = BTreeSet::new();
         for place in self.present.iter().chain(more.iter().copied()) {
@@ -266,8 +266,8 @@ impl Cluster<'_> {
         Ok(())
     }
 
-    /// Who joins dies at `step` and loses its folder; at the same address it comes in as another, and the one that it had
-    /// been is none any more.
+    /// A joining node dies at `step` and loses its folder. It must join again at the same address with a new id, and
+    /// its old id must no longer be a member.
     fn loses_its_folder(&mut self, step: Step) -> Result<()> {
         self.timeline.phase(&format!("{step:?}, folder lost"));
         let place = self.members.join(&["--die-at", &step.name()])?;
@@ -281,7 +281,7 @@ impl Cluster<'_> {
         self.one_goes()
     }
 
-    /// Who joins dies when it is a member, and stays away. It is removed as any other.
+    /// A joining node dies after it has become a member, and never restarts. It can be removed like any other member.
     fn never_comes_back(&mut self) -> Result<()> {
         self.timeline.phase("stays away");
         let step = Step::JoinTold;

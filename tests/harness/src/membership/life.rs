@@ -16,7 +16,7 @@ use crate::replicas::marks::{Seen, Timeline, under_load};
 use crate::replicas::place::Place;
 use crate::report::Report;
 
-/// Five of the shortest election timeouts.
+/// The limit on the gap between two responses: five times the minimum election timeout.
 pub(crate) const GAP_MAX: Duration = Duration::from_millis(5 * 500);
 
 pub(crate) fn run(report: &mut Report, runs: u64) -> Result<()> {
@@ -57,14 +57,14 @@ fn live(members: &Replicas, quick: bool, mut random: Random) -> Result<Seen> {
             return life.is_whole();
         }
         life.come(2)?;
-        // Each way at least once, and in any order.
+        // Use each kind of replacement at least once, in random order.
         let mut ways: Vec<_> = Way::ALL.into();
         ways.push(Way::ALL[random.below(Way::ALL.len() as u64) as usize]);
         for left in (1..=ways.len()).rev() {
             let way = ways.swap_remove(random.below(left as u64) as usize);
-            // The oldest goes, so that each of the five does.
+            // The oldest member is replaced, so that all five original members are replaced in the end.
             life.replace(way)?;
-            // Something should be under way between two changes, too.
+            // Let the clients make progress between two changes.
             thread::sleep(Duration::from_millis(random.below(500)));
         }
         life.leader_is_removed()?;
@@ -74,14 +74,14 @@ fn live(members: &Replicas, quick: bool, mut random: Random) -> Result<Seen> {
     })
 }
 
-/// How a node makes room for another.
+/// How a member is replaced by a new node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Way {
     Leaves,
     IsRemoved,
-    /// Its process is killed, and the other is told whose place it takes.
+    /// The process is killed, and the new node joins with `--replace`.
     IsReplaced,
-    /// Its process is killed and its folder lost, and the other is where it was.
+    /// The process is killed and its folder removed, and the new node joins at the same address.
     LosesItsFolder,
 }
 
@@ -97,7 +97,7 @@ impl Way {
 struct Life<'a> {
     members: &'a Replicas,
     timeline: &'a Timeline,
-    /// Who belongs to the cluster, and where, the oldest first.
+    /// The slot and id of each member, oldest first.
     present: Vec<(Arc<Place>, u64)>,
     highest: u64,
 }
@@ -107,7 +107,7 @@ impl Life<'_> {
         self.present.iter().map(|(_, id)| *id).collect()
     }
 
-    /// So many join at once.
+    /// Starts `many` joining nodes at once, and waits until all are voters.
     fn come(&mut self, many: u64) -> Result<()> {
         self.timeline.phase(&format!("{many} join"));
         let joined = (0..many).map(|_| self.members.join(&[]));
@@ -117,13 +117,13 @@ impl Life<'_> {
         self.is_settled()
     }
 
-    /// Waits until who has been started in `place` votes.
+    /// Waits until the new node in `place` is a voter, and records it as a member.
     fn joined(&mut self, place: Arc<Place>) -> Result<()> {
         self.members.wait_voter(&place)?;
         self.came(place)
     }
 
-    /// Waits until who has been started in `place` is a member, and need not vote.
+    /// Waits until the new node in `place` is a voter or learner, and records it as a member.
     fn came(&mut self, place: Arc<Place>) -> Result<()> {
         let id = wait_member(self.members, &place)?;
         let known = self.ids();
@@ -132,7 +132,7 @@ impl Life<'_> {
         Ok(())
     }
 
-    /// No other than those who are there belong to the cluster, and whoever came had an id that nobody had before.
+    /// Waits until exactly the recorded members are voters, and checks that new members got the next unused ids.
     fn is_settled(&mut self) -> Result<()> {
         let ids = self.ids();
         let what = format!("{ids:?} to be the members");
@@ -141,7 +141,7 @@ impl Life<'_> {
         })?;
         let first = self.highest + 1;
         let new: Vec<_> = ids.range(first..).copied().collect();
-        // Nobody's join was broken off, so that no id was left out.
+        // No join was interrupted, so no id may have been skipped.
         ensure!(
             new == (first..first + new.len() as u64).collect::<Vec<_>>(),
             "unexpected ids {ids:?}: the highest id so far was {}",
@@ -151,14 +151,14 @@ impl Life<'_> {
         Ok(())
     }
 
-    /// Another one takes the place of the oldest.
+    /// Replaces the oldest member with a new node.
     fn replace(&mut self, way: Way) -> Result<()> {
         let (old, id) = self.present[0].clone();
         self.timeline.phase(&format!("node {id} {way:?}"));
         let id_of_it = id.to_string();
         match way {
             Way::Leaves | Way::IsRemoved => {
-                // It is a spare, and votes when the old one does not any more.
+                // The new node stays a learner until the old voter is gone.
                 let place = self.members.join(&[])?;
                 self.came(place)?;
                 match way {
@@ -201,7 +201,7 @@ impl Life<'_> {
         self.is_settled()
     }
 
-    /// Where in the list the leader is.
+    /// The position of the leader in `present`.
     fn leader(&self) -> Result<usize> {
         let leader = self.members.wait_leader()?;
         let mut present = self.present.iter();
@@ -219,7 +219,7 @@ impl Life<'_> {
         self.one_is_removed(leader)
     }
 
-    /// All are killed at once, and started as they were.
+    /// Kills all nodes at once, and restarts them with the same arguments.
     fn all_restart(&mut self) -> Result<()> {
         self.timeline.phase("all are killed and started");
         self.timeline.outage();
@@ -240,7 +240,7 @@ impl Life<'_> {
         self.is_settled()
     }
 
-    /// All is as it must be at the end.
+    /// Waits until the cluster has the expected members and its full failure tolerance.
     fn is_whole(&self) -> Result<()> {
         self.timeline.phase("end");
         let ids = self.ids();

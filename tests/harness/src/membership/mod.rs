@@ -14,7 +14,7 @@ use crate::replicas::place::Place;
 use crate::replicas::protocol::Membership;
 use crate::report::{self, Form, Report};
 
-/// A part of the test.
+/// The parts of `harness cluster`, which can be run separately.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub(crate) enum Part {
     /// Nodes join, leave, are removed and replaced, and all restart, under load.
@@ -36,14 +36,14 @@ pub(crate) fn run(part: Option<Part>, runs: Option<u64>, form: Form) -> Result<b
     })
 }
 
-/// A cluster without members in a folder of this name.
+/// Creates a cluster without members in the subfolder `name`.
 fn new_cluster(report: &Report, name: &str) -> Result<Replicas> {
-    // So that a node that joins late is sent a snapshot.
+    // Snapshot often, so that a node that joins late needs a snapshot.
     let args = ["--every-entries", "1000", "--margin", "100"];
     Replicas::new(&report.dir().join(name), &args)
 }
 
-/// Two more, which vote when this ends.
+/// Joins two more nodes, and waits until both are voters.
 fn two_come(members: &Replicas) -> Result<[Arc<Place>; 2]> {
     let places = [members.join(&[])?, members.join(&[])?];
     for place in &places {
@@ -52,7 +52,7 @@ fn two_come(members: &Replicas) -> Result<[Arc<Place>; 2]> {
     Ok(places)
 }
 
-/// Waits until the node in `place` is a member that has caught up, whether it votes or not; gives its id.
+/// Waits until the node in `place` is a voter or learner that has caught up, and returns its id.
 fn wait_member(members: &Replicas, place: &Place) -> Result<u64> {
     let id = members.wait_running(place)?;
     let is_healthy = |all: &Membership| all.members.iter().any(|m| m.id == id && m.healthy);

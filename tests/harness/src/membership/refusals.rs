@@ -19,7 +19,7 @@ pub(crate) fn run(report: &mut Report) -> Result<()> {
     let founder = members.lead()?;
     let followers = two_come(&members)?;
     other.lead()?;
-    // The founder is not always the one that leads.
+    // The founder is not necessarily the current leader.
     let ours = Ours {
         members: &members,
         founder,
@@ -60,7 +60,7 @@ struct Ours<'a> {
     followers: [Arc<Place>; 2],
 }
 
-/// The leader, its term, and the entry that says who the members are.
+/// The leader, its term, and the log index of the current membership.
 type Course = (u64, u64, u64);
 
 impl Ours<'_> {
@@ -70,7 +70,7 @@ impl Ours<'_> {
         Ok((all.leader, all.term, all.index))
     }
 
-    /// While `does` is done, nothing changes for the cluster.
+    /// Runs `does`, and checks that the leader, the term and the membership stay the same.
     fn undisturbed<T>(&self, does: impl FnOnce() -> Result<T>) -> Result<T> {
         let before = self.course()?;
         let done = does()?;
@@ -82,7 +82,7 @@ impl Ours<'_> {
         Ok(done)
     }
 
-    /// A replica is started, does not come in, and says why.
+    /// Starts a replica, and expects it to exit with `why` in its log without affecting the cluster.
     fn refused(&self, place: &Place, comes_by: &[&str], why: &str) -> Result<()> {
         self.undisturbed(|| {
             self.members.start_by(place, comes_by)?;
@@ -93,7 +93,7 @@ impl Ours<'_> {
     fn unreachable(&self) -> Result<()> {
         let place = self.members.add(&[])?;
         let to = self.members.addresses();
-        // Nobody listens there.
+        // Nothing listens on the advertised address.
         let line = ["--join", &to, "--advertise", "127.0.0.1:1"];
         self.refused(&place, &line, "does not answer at 127.0.0.1:1")
     }
@@ -107,7 +107,7 @@ impl Ours<'_> {
         self.refused(&place, &line, "while it is running")
     }
 
-    /// A member's folder, with the address of another cluster; and the other way round.
+    /// A member of each cluster is restarted with the addresses of the other cluster.
     fn of_another_cluster(&self, other: &Replicas) -> Result<()> {
         let place = self.members.follower()?;
         let theirs = other.addresses();
@@ -138,7 +138,7 @@ impl Ours<'_> {
             self.members.start_by(&place, &["--join", &to])?;
             place.expect_exit(DEPARTED, "was removed")
         })?;
-        // A fresh folder with its id.
+        // A new, empty folder must not be able to reuse the removed id.
         place.wipe()?;
         let mut peers = format!("{id}={}", place.address);
         for at in self.members.running() {
@@ -164,7 +164,7 @@ impl Ours<'_> {
         let lost = place.data.with_extension("lost");
         place.kill()?;
         fs::rename(&place.data, &lost).context("move a folder away")?;
-        // So that it is not the leader that is missed.
+        // The founder may have been the leader. Wait for the election, which would otherwise count as a disturbance.
         self.members.wait_leader()?;
         self.refused(place, &["--lead"], "expects node 1 at this address")?;
         place.wipe()?;
@@ -177,7 +177,7 @@ impl Ours<'_> {
         let [old, new] = ["old", "new"].map(|extension| place.data.with_extension(extension));
         place.kill()?;
         copy(&place.data, &old)?;
-        // Two starts that the copy knows nothing of: what it shows as its next was seen.
+        // Start the node twice, so that the peers have already seen the start number that the copy would use next.
         for _ in 0..2 {
             self.members.start(&place, &[])?;
             self.members.wait("both peers to be connected", || {
@@ -207,7 +207,8 @@ impl Ours<'_> {
         refused
     }
 
-    /// The folder is the node: each is found at its new address.
+    /// A node's identity is in its folder. After two folders are swapped, the cluster finds both nodes at their new
+    /// addresses.
     fn swapped(&self) -> Result<()> {
         let [one, two] = &self.followers;
         let id = |place: &Place| self.members.wait_running(place);
@@ -240,7 +241,7 @@ impl Ours<'_> {
     }
 }
 
-/// A cluster that was told to let nobody join.
+/// A cluster that was started with `--no-joins` refuses a joining node.
 fn closed(report: &Report) -> Result<()> {
     let members = new_cluster(report, "closed")?;
     let place = members.add(&["--lead", "--no-joins"])?;

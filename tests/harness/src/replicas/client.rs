@@ -15,14 +15,14 @@ use processes::{lock, wait_for};
 use super::machine::{Command, Response};
 use super::protocol::{Ask, Name, Refused, Reply, Request, Status, Told};
 
-/// Why there was no answer, or none that helps.
+/// Why a request to a replica failed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Trouble {
-    /// The replica is not there, or went away before it answered.
+    /// The replica is not running, or closed the connection before it answered.
     Gone,
-    /// It did not answer in time.
+    /// The replica did not answer within the timeout.
     Late,
-    /// It answered that it cannot.
+    /// The replica answered with an error.
     Refused(Refused),
 }
 
@@ -40,7 +40,7 @@ impl std::error::Error for Trouble {}
 
 type Waiting = Arc<Mutex<HashMap<u64, SyncSender<Result<Told, Refused>>>>>;
 
-/// To one replica, whatever process of it runs. Any number of threads may ask at once.
+/// The control connection to one replica. It reconnects after a restart, and many threads may use it at once.
 #[derive(Debug)]
 pub struct Link {
     address: SocketAddr,
@@ -56,7 +56,7 @@ struct Open {
 }
 
 impl Link {
-    /// To the replica whose control connection is at `address`.
+    /// Creates a link to the control port at `address`. The first request connects.
     #[must_use]
     pub fn new(address: SocketAddr) -> Self {
         Self {
@@ -66,7 +66,7 @@ impl Link {
         }
     }
 
-    /// Asks, and waits for the answer for so long.
+    /// Sends a request, and waits up to `timeout` for the reply.
     pub fn ask(&self, ask: Ask, timeout: Duration) -> Result<Told, Trouble> {
         let number = self.number.fetch_add(1, Ordering::Relaxed);
         let line = serde_json::to_string(&Request { number, ask }).map_err(|_| Trouble::Gone)?;
@@ -94,7 +94,7 @@ impl Link {
         }
     }
 
-    /// How the node sees itself.
+    /// Requests the node's status.
     pub fn status(&self) -> Result<Status, Trouble> {
         match self.ask(Ask::Status, Duration::from_secs(2))? {
             Told::Status(status) => Ok(status),
@@ -102,7 +102,7 @@ impl Link {
         }
     }
 
-    /// What the node's process has counted and measured.
+    /// Requests the node's metrics, keyed by name and labels.
     pub fn metrics(&self) -> Result<BTreeMap<String, u64>, Trouble> {
         match self.ask(Ask::Metrics, Duration::from_secs(2))? {
             Told::Metrics(metrics) => Ok(metrics),
@@ -110,7 +110,7 @@ impl Link {
         }
     }
 
-    /// A value that was asked for.
+    /// Sends a request whose reply is a number.
     pub fn value(&self, ask: Ask, timeout: Duration) -> Result<u64, Trouble> {
         match self.ask(ask, timeout)? {
             Told::Value(value) => Ok(value),
@@ -127,7 +127,7 @@ impl Drop for Open {
 
 fn connect(address: SocketAddr) -> Option<Open> {
     let stream = TcpStream::connect_timeout(&address, Duration::from_millis(500)).ok()?;
-    // A replica that is stopped must not stop who asks it.
+    // A paused replica must not block its clients.
     let _ = stream.set_write_timeout(Some(Duration::from_millis(500)));
     let _ = stream.set_nodelay(true);
     let reader = BufReader::new(stream.try_clone().ok()?);
@@ -140,7 +140,7 @@ fn connect(address: SocketAddr) -> Option<Open> {
                 break;
             };
             if let Some(answer) = lock(&answers).remove(&reply.number) {
-                // Who asked may have given up.
+                // The caller may have timed out.
                 let _ = answer.try_send(reply.told);
             }
         }
@@ -167,7 +167,7 @@ struct Sequences {
     outstanding: BTreeSet<u64>,
 }
 
-/// A proposal's name, from its first attempt to its outcome.
+/// A sequence number that is reserved for one proposal. All attempts of that proposal use it.
 #[derive(Debug)]
 pub struct Named<'s> {
     session: &'s Session,
@@ -175,7 +175,7 @@ pub struct Named<'s> {
 }
 
 impl Session {
-    /// Opens one, at whichever replica takes it.
+    /// Opens a session, trying each replica in turn until `timeout`.
     pub fn open(links: &[Arc<Link>], timeout: Duration) -> Result<Self> {
         let mut last = Trouble::Gone;
         let mut open = |link: &Arc<Link>| Self::open_at(link).map_err(|error| last = error).ok();
@@ -183,7 +183,7 @@ impl Session {
         session.with_context(|| format!("no session could be opened: {last}"))
     }
 
-    /// Opens one at this replica.
+    /// Opens a session at this replica, with a single attempt.
     pub fn open_at(link: &Link) -> Result<Self, Trouble> {
         match link.ask(Ask::OpenSession, Duration::from_secs(2))? {
             Told::Session(id) => Ok(Self {
@@ -197,7 +197,7 @@ impl Session {
         }
     }
 
-    /// The next name.
+    /// Reserves the next sequence number.
     pub fn name(&self) -> Named<'_> {
         let mut sequences = lock(&self.sequences);
         let sequence = sequences.next;
@@ -211,7 +211,7 @@ impl Session {
 }
 
 impl Named<'_> {
-    /// As it is proposed now.
+    /// The name to send with an attempt, including the session's current `done_below`.
     #[must_use]
     pub fn now(&self) -> Name {
         let sequences = lock(&self.session.sequences);
@@ -224,7 +224,7 @@ impl Named<'_> {
     }
 }
 
-/// Its outcome is known, or nobody will ask for it any more.
+/// Releases the sequence number, which allows the cluster to forget the proposal's response.
 impl Drop for Named<'_> {
     fn drop(&mut self) {
         lock(&self.session.sequences)
@@ -233,7 +233,7 @@ impl Drop for Named<'_> {
     }
 }
 
-/// One attempt: proposes `command` at `link`.
+/// Proposes `command` at `link` once, and returns its log index and response.
 pub fn propose(
     link: &Link,
     command: &Command,
@@ -245,7 +245,7 @@ pub fn propose(
         name,
         timeout_ms: timeout.as_millis() as u64,
     };
-    // The node's own answer, that it is late, is worth a moment.
+    // Wait a little longer than the node does, so that its own timeout error can arrive.
     match link.ask(ask, timeout + Duration::from_millis(50))? {
         Told::Applied { index, response } => Ok((index, response)),
         _ => Err(Trouble::Gone),

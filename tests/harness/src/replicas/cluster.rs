@@ -12,13 +12,13 @@ use super::place::Place;
 use super::protocol::{Ask, Membership, Status, Told};
 use crate::report::empty;
 
-/// How long anything may take that must happen.
+/// The default timeout when waiting for something that must happen.
 pub const PATIENCE: Duration = Duration::from_secs(60);
 /// How long a cluster may take to elect a leader and to catch up.
 pub const RECOVERY: Duration = Duration::from_secs(30);
-/// How long a node may take to answer what the leader must be asked.
+/// The timeout of one request that the node may have to forward to the leader.
 const ANSWER: Duration = Duration::from_secs(15);
-/// Nobody listens there.
+/// An address on which nothing listens.
 const NOWHERE: &str = "127.0.0.1:1";
 
 /// How three replicas reach each other.
@@ -28,25 +28,25 @@ pub enum Network<'a> {
     Loopback,
     /// On loopback, through proxies that can be cut.
     Proxies,
-    /// Each is on a host of its own.
+    /// Each in its own network namespace.
     Hosts(&'a Hosts),
 }
 
-/// See the [module](self). Dropped, all its processes are killed.
+/// A cluster of replica processes, which are all killed on drop.
 #[derive(Debug)]
 pub struct Replicas {
-    /// Of all: `nodeN` is the data in place N, `nodeN.log` the log.
+    /// The cluster's folder: `nodeN` is the data of slot N, and `nodeN.log` is its log.
     pub folder: PathBuf,
     args: Vec<String>,
     places: RwLock<Vec<Arc<Place>>>,
-    /// How many nodes the cluster began with, if they were listed.
+    /// The number of initial nodes in `--peers`, or 0 if the cluster grows by joins.
     listed: usize,
-    /// From each of them to each other, if there are proxies.
+    /// The proxy for each ordered pair of nodes, as `(from, to, proxy)`. Empty unless the network has proxies.
     proxies: Vec<(u64, u64, Proxy)>,
 }
 
 impl Replicas {
-    /// No places yet, and an empty `folder`. Each replica will be started with `args`.
+    /// Creates a cluster without slots, in an emptied `folder`. Each replica will be started with `args`.
     pub fn new(folder: &Path, args: &[&str]) -> Result<Self> {
         empty(folder)?;
         Ok(Self {
@@ -58,7 +58,7 @@ impl Replicas {
         })
     }
 
-    /// Three places, whose nodes have the ids 1, 2 and 3 and know each other's addresses. None is started.
+    /// Creates a cluster of nodes 1, 2 and 3, which know each other's addresses, without starting them.
     pub fn three(folder: &Path, args: &[&str], network: Network<'_>) -> Result<Self> {
         let mut replicas = Self::new(folder, args)?;
         replicas.listed = 3;
@@ -74,8 +74,8 @@ impl Replicas {
             for (to, address) in (1..).zip(&addresses) {
                 peers.push(match network {
                     Network::Proxies if to == id => {
-                        // Its own address, which it tells the others: they would dial that, around a proxy that is cut. And a node
-                        // that tells another address than the one on its list is soon told all addresses on the others' lists.
+                        // A node advertises its own entry in `--peers`. With its real address there, the others would
+                        // dial it directly and bypass a proxy that is cut.
                         format!("{to}={NOWHERE}")
                     }
                     Network::Proxies => {
@@ -102,7 +102,7 @@ impl Replicas {
         Ok(replicas)
     }
 
-    /// The numbers of all places. They are the nodes' ids if the cluster began with three.
+    /// The numbers of all slots. In a cluster created by [`three`](Self::three), they are the node ids.
     #[must_use]
     pub fn ids(&self) -> std::ops::RangeInclusive<u64> {
         1..=self.places().len() as u64
@@ -113,25 +113,25 @@ impl Replicas {
         places.clone()
     }
 
-    /// The place of node `id`.
+    /// The slot with number `id`.
     #[must_use]
     pub fn place(&self, id: u64) -> Arc<Place> {
         Arc::clone(&self.places()[id as usize - 1])
     }
 
-    /// To node `id`.
+    /// The control connection to node `id`.
     #[must_use]
     pub fn link(&self, id: u64) -> Arc<Link> {
         Arc::clone(&self.place(id).link)
     }
 
-    /// To all nodes.
+    /// The control connections to all nodes.
     #[must_use]
     pub fn links(&self) -> Vec<Arc<Link>> {
         self.ids().map(|id| self.link(id)).collect()
     }
 
-    /// Starts all and waits until one leads; its id.
+    /// Starts all nodes, waits for a leader, and returns its id.
     pub fn start_all(&self) -> Result<u64> {
         for place in self.places() {
             self.start(&place, &[])?;
@@ -144,13 +144,13 @@ impl Replicas {
         self.start(&self.place(id), &[])
     }
 
-    /// Starts a replica in `place`, the same way each time but for `more`.
+    /// Starts a replica in `place` with the slot's usual arguments, followed by `more`.
     pub fn start(&self, place: &Place, more: &[&str]) -> Result<()> {
         let line: Vec<_> = place.comes_by.iter().map(String::as_str).collect();
         self.start_by(place, &[&line, more].concat())
     }
 
-    /// Starts a replica in `place` that comes to its cluster by something else.
+    /// Starts a replica in `place` with `comes_by` instead of the slot's usual arguments.
     pub fn start_by(&self, place: &Place, comes_by: &[&str]) -> Result<()> {
         let address = place.address.to_string();
         let at = match comes_by.contains(&"--peers") {
@@ -174,12 +174,12 @@ impl Replicas {
         proxies.for_each(|(.., proxy)| proxy.cut());
     }
 
-    /// Connects all nodes again.
+    /// Restores all proxies that were cut.
     pub fn reconnect(&self) {
         self.proxies.iter().for_each(|(.., proxy)| proxy.restore());
     }
 
-    /// One more place, for a node that comes by `comes_by`. Nobody is there yet.
+    /// Adds a slot whose replica will be started with `comes_by`, such as `--lead`. Does not start it.
     pub fn add(&self, comes_by: &[&str]) -> Result<Arc<Place>> {
         let mut places = self.places.write().unwrap_or_else(PoisonError::into_inner);
         let mut place = Place::new(&self.folder, places.len() as u64 + 1, None)?;
@@ -189,21 +189,21 @@ impl Replicas {
         Ok(place)
     }
 
-    /// The first member of a cluster.
+    /// Starts the node that creates the cluster, and waits until it is running.
     pub fn lead(&self) -> Result<Arc<Place>> {
         let place = self.add(&["--lead"])?;
         self.start_and_wait(&place)?;
         Ok(place)
     }
 
-    /// One more is started, and joins by those that run. It may take a while until it is a member.
+    /// Starts a new node that joins through the running nodes. Does not wait until it is a member.
     pub fn join(&self, more: &[&str]) -> Result<Arc<Place>> {
         let place = self.add(&["--join", &self.addresses()])?;
         self.start(&place, more)?;
         Ok(place)
     }
 
-    /// The addresses of those that run, with commas between.
+    /// The comma-separated addresses of the running nodes.
     #[must_use]
     pub fn addresses(&self) -> String {
         let running = self.running();
@@ -211,14 +211,14 @@ impl Replicas {
         addresses.join(",")
     }
 
-    /// Those in which a process runs, in the order of their numbers.
+    /// The slots that have a process, ordered by number.
     #[must_use]
     pub fn running(&self) -> Vec<Arc<Place>> {
         let places = self.places().into_iter();
         places.filter(|place| place.runs()).collect()
     }
 
-    /// The leader, if most nodes agree who that is. The node `but` is not asked.
+    /// The leader, if a majority of the nodes agree on one. The node `but` is not queried.
     #[must_use]
     pub fn leader(&self, but: Option<u64>) -> Option<Arc<Place>> {
         let mut running = self.running();
@@ -228,7 +228,8 @@ impl Replicas {
         let leads = known.clone().filter(|status| status.is_leader);
         let leads = leads.max_by_key(|status| status.term)?;
         let same = |status: &&Status| (status.term, status.leader) == (leads.term, Some(leads.id));
-        // An old leader does not know that it is none. Who is about to join does not answer yet.
+        // Require a majority, because a deposed leader may still report itself as the leader. Nodes that are still
+        // joining do not answer, and are not counted.
         let all = known.clone().count().max(self.listed);
         if known.filter(same).count() * 2 <= all {
             return None;
@@ -237,12 +238,12 @@ impl Replicas {
         Some(Arc::clone(&running[statuses.iter().position(is_it)?]))
     }
 
-    /// Waits until one leads.
+    /// Waits until a majority agrees on a leader, and returns its slot.
     pub fn wait_leader(&self) -> Result<Arc<Place>> {
         self.wait("a leader with a majority", || self.leader(None))
     }
 
-    /// One that runs and does not lead.
+    /// Waits for a leader, and returns another running node.
     pub fn follower(&self) -> Result<Arc<Place>> {
         let leader = self.wait_leader()?;
         let mut others = self.running().into_iter();
@@ -250,7 +251,7 @@ impl Replicas {
         other.context("only the leader is running")
     }
 
-    /// Waits until the node in `place` takes part; gives its id.
+    /// Waits until the node in `place` is in the phase `Running`, and returns its id.
     pub fn wait_running(&self, place: &Place) -> Result<u64> {
         let status = self.wait_status(place, "to take part", |status| status.is_running)?;
         Ok(status.id)
@@ -268,7 +269,7 @@ impl Replicas {
         })
     }
 
-    /// Waits until the node in `place` votes, and no change is under way; gives its id.
+    /// Waits until the node in `place` is a voter and no membership change is in progress. Returns its id.
     pub fn wait_voter(&self, place: &Place) -> Result<u64> {
         let id = self.wait_running(place)?;
         let votes = |all: &Membership| all.members.iter().any(|m| m.id == id && m.votes);
@@ -276,7 +277,7 @@ impl Replicas {
         Ok(id)
     }
 
-    /// Who belongs to the cluster, as the leader tells it.
+    /// Requests the list of members from the leader.
     pub fn membership(&self) -> Result<Membership, Trouble> {
         let leader = self.leader(None).ok_or(Trouble::Gone)?;
         match leader.link.ask(Ask::Members, ANSWER)? {
@@ -307,7 +308,7 @@ impl Replicas {
         self.insist(via, &Ask::Change { remove, forced }).map(drop)
     }
 
-    /// Asks the node in `place` until it does not answer that it cannot.
+    /// Repeats a request to the node in `place` until it succeeds, for up to [`PATIENCE`].
     pub fn insist(&self, place: &Place, ask: &Ask) -> Result<Told> {
         let mut last = None;
         let told = wait_for(PATIENCE, || {
@@ -317,7 +318,7 @@ impl Replicas {
         told.with_context(|| format!("{place}: {ask:?}: {last:?}\n{}", self.seen()))
     }
 
-    /// Waits until all that run have applied as much as the one that has committed most; up to which entry that is.
+    /// Waits until all running nodes have applied the highest commit index among them, and returns that index.
     pub fn converge(&self, timeout: Duration) -> Result<u64> {
         self.wait_within(timeout, "equal applied indexes", || {
             let statuses = self.running().into_iter().map(|at| at.link.status().ok());
@@ -328,12 +329,12 @@ impl Replicas {
         })
     }
 
-    /// Waits until `look` finds something; `what` says what that is.
+    /// Polls `look` until it returns a value. `what` describes the condition, for the error.
     pub fn wait<T>(&self, what: &str, look: impl FnMut() -> Option<T>) -> Result<T> {
         self.wait_within(PATIENCE, what, look)
     }
 
-    /// The same with another timeout.
+    /// Like [`wait`](Self::wait), with a custom timeout.
     pub fn wait_within<T>(
         &self,
         timeout: Duration,
@@ -346,7 +347,7 @@ impl Replicas {
         })
     }
 
-    /// What all that run say of themselves, for an error message.
+    /// The members, and the status and last log lines of each running node, for an error message.
     fn seen(&self) -> String {
         let mut seen = format!("  {:?}\n", self.membership());
         for at in self.running() {
@@ -359,7 +360,7 @@ impl Replicas {
 impl Drop for Replicas {
     fn drop(&mut self) {
         for place in self.running() {
-            // It may have ended by itself.
+            // The process may already have exited.
             let _ = place.kill();
         }
     }

@@ -9,10 +9,10 @@ use processes::Signal;
 use super::cluster::Replicas;
 use crate::random::Random;
 
-/// What happens to a node.
+/// A way to make a node fail, and to repair it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Fault {
-    /// SIGKILL, and a start.
+    /// SIGKILL, and a restart when another node leads.
     Kill,
     /// SIGSTOP, and SIGCONT when another node leads.
     Pause,
@@ -21,7 +21,7 @@ pub enum Fault {
 }
 
 impl Fault {
-    /// One after the other.
+    /// The fault for round `n`. Consecutive rounds cycle through all faults.
     #[must_use]
     pub fn number(n: u64) -> Self {
         match n % 3 {
@@ -32,10 +32,11 @@ impl Fault {
     }
 }
 
-/// Injects a fault into the leader, waits until another node leads, and repairs it. Returns how long the cluster had no leader.
+/// Injects a fault into the leader, waits until another node leads, and repairs the fault. Returns how long the cluster
+/// had no leader.
 pub fn fail_leader(replicas: &Replicas, fault: Fault, random: &mut Random) -> Result<Duration> {
     let leader = replicas.wait_leader()?;
-    // Not always right behind an election.
+    // Vary the time between the election and the fault.
     thread::sleep(Duration::from_millis(random.below(150)));
     let failed = Instant::now();
     match fault {
@@ -48,7 +49,7 @@ pub fn fail_leader(replicas: &Replicas, fault: Fault, random: &mut Random) -> Re
         (next.number != leader.number).then_some(())
     });
     let without = failed.elapsed();
-    // What the old leader does when it is back, while clients go on, is of interest too.
+    // Let clients use the new leader for a while, so that the old one returns with outdated state.
     thread::sleep(Duration::from_millis(random.below(300)));
     match fault {
         Fault::Kill => replicas.start(&leader, &[])?,

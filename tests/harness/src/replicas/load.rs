@@ -15,28 +15,28 @@ use crate::workers::Workers;
 
 /// How long a client waits for the outcome of one proposal.
 const TIMEOUT: Duration = Duration::from_secs(5);
-/// How long a cluster may commit nothing.
+/// The longest time that a cluster may go without a commit.
 const GAP_MAX: Duration = Duration::from_secs(10);
-/// An attempt whose outcome nobody waits for.
+/// The timeout of a duplicate attempt, whose outcome is ignored.
 const NO_PATIENCE: Duration = Duration::from_millis(2);
-/// After a failure.
+/// The pause after a failed proposal.
 const PAUSE: Duration = Duration::from_millis(5);
 
-/// How clients propose: each has one proposal under way.
+/// The load to generate. Each client has one proposal in flight.
 #[derive(Clone, Debug)]
 pub struct Pace {
-    /// How many they are.
+    /// The number of concurrent clients.
     pub clients: usize,
-    /// Between an answer and the next proposal of a client.
+    /// The pause between a response and the client's next proposal.
     pub pause: Duration,
-    /// The bytes of a note that each command carries; 0: it adds one to the counter.
+    /// The payload size of each command. With 0, each command increments the counter instead.
     pub bytes: usize,
-    /// Every command is proposed twice in this session, by two nodes, so that most of them are in the log twice.
+    /// If set, each command is proposed in this session at two nodes, so that most commands are in the log twice.
     pub twice: Option<Arc<Session>>,
 }
 
 impl Pace {
-    /// So many clients with this pause, who add to the counter.
+    /// A load of `clients` clients that increment the counter, with `pause` between proposals.
     #[must_use]
     pub const fn new(clients: usize, pause: Duration) -> Self {
         Self {
@@ -47,7 +47,7 @@ impl Pace {
         }
     }
 
-    /// With commands of so many bytes.
+    /// Sets the payload size of each command.
     #[must_use]
     pub const fn bytes(mut self, bytes: usize) -> Self {
         self.bytes = bytes;
@@ -58,25 +58,25 @@ impl Pace {
 /// A proposal that was committed.
 #[derive(Clone, Copy, Debug)]
 pub struct Committed {
-    /// When it was made.
+    /// When the client sent the proposal.
     pub begun: Instant,
-    /// When the answer came.
+    /// When the client received the response.
     pub answered: Instant,
-    /// Its place in the log.
+    /// The log index of the command.
     pub index: u64,
 }
 
-/// What clients have seen.
+/// The results of the clients' proposals.
 #[derive(Debug, Default)]
 pub struct Seen {
     /// All proposals that were committed.
     pub committed: Vec<Committed>,
-    /// How many were not answered, or refused.
+    /// The number of proposals that were refused or not answered.
     pub failed: u64,
 }
 
 impl Seen {
-    /// The latency that so many of a thousand proposals do not exceed. A failed one counts as the slowest.
+    /// The latency quantile, such as 990 for p99. Failed proposals count as infinitely slow.
     #[must_use]
     pub fn latency(&self, permille: usize) -> Duration {
         let took = self.committed.iter().map(|one| one.answered - one.begun);
@@ -92,7 +92,7 @@ impl Seen {
         u64::try_from(self.latency(500).as_micros()).unwrap_or(u64::MAX)
     }
 
-    /// The longest time without an answer to anybody.
+    /// The longest time in which no client received a response.
     #[must_use]
     pub fn longest_gap(&self) -> Duration {
         let mut at: Vec<_> = self.committed.iter().map(|one| one.answered).collect();
@@ -101,21 +101,21 @@ impl Seen {
         gaps.max().unwrap_or(Duration::MAX)
     }
 
-    /// Adds what was seen at another time.
+    /// Adds the results of another period.
     pub fn extend(&mut self, other: Self) {
         self.committed.extend(other.committed);
         self.failed += other.failed;
     }
 }
 
-/// The time that so many of a thousand do not exceed.
+/// The quantile of `sorted`, such as 990 for p99, or `Duration::MAX` if it is empty.
 #[must_use]
 pub fn percentile(sorted: &[Duration], permille: usize) -> Duration {
     let place = (sorted.len() * permille / 1000).min(sorted.len().saturating_sub(1));
     sorted.get(place).copied().unwrap_or(Duration::MAX)
 }
 
-/// Clients at work. Dropped, they end.
+/// Running clients, which stop on drop.
 #[derive(Debug)]
 pub struct Load {
     seen: Arc<Mutex<Seen>>,
@@ -123,7 +123,7 @@ pub struct Load {
 }
 
 impl Load {
-    /// Starts clients at `nodes`. Each begins with one of them, and goes to the next after a failure.
+    /// Starts clients that are spread over `nodes`. After a failure, a client moves to the next node.
     #[must_use]
     pub fn start(replicas: &Replicas, nodes: &[u64], pace: &Pace) -> Self {
         let seen = Arc::<Mutex<Seen>>::default();
@@ -145,8 +145,8 @@ impl Load {
         Self { seen, clients }
     }
 
-    /// When the first proposal was answered of those that began at `since` or later. For this, a few more begin now at
-    /// `nodes`: every client may be waiting for an outcome.
+    /// Returns the time of the first response to a proposal that was sent at or after `since`. Sends a few extra
+    /// proposals to `nodes`, because all regular clients may still be waiting for older proposals.
     pub fn first_since(
         &self,
         since: Instant,
@@ -174,14 +174,14 @@ impl Load {
         bail!("nothing was committed within {GAP_MAX:?}")
     }
 
-    /// What was seen since the last call.
+    /// Takes the results since the last call.
     #[must_use]
     pub fn take(&self) -> Seen {
         std::mem::take(&mut lock(&self.seen))
     }
 }
 
-/// Has clients propose at `nodes` while `work` is done.
+/// Runs `work` while clients propose at `nodes`, and returns its result and theirs.
 pub fn proposing<T>(
     replicas: &Replicas,
     nodes: &[u64],
@@ -194,7 +194,8 @@ pub fn proposing<T>(
     (done, std::mem::take(&mut lock(&seen)))
 }
 
-/// Whether a proposal at the first link was committed. If there are to be two attempts, the other one is made at the second.
+/// Proposes one command at `link`, and returns whether it was committed. With [`Pace::twice`], a duplicate goes to
+/// `other` first.
 fn once([link, other]: [&Link; 2], pace: &Pace, seen: &Mutex<Seen>) -> bool {
     let command = match pace.bytes {
         0 => Command::Add(1),
@@ -204,7 +205,7 @@ fn once([link, other]: [&Link; 2], pace: &Pace, seen: &Mutex<Seen>) -> bool {
     let name = pace.twice.as_ref().map(|session| session.name());
     let name = || name.as_ref().map_or(Name::Node, |name| name.now());
     if pace.twice.is_some() {
-        // Whatever comes of it.
+        // The duplicate's outcome does not matter.
         let _ = propose(other, &command, name(), NO_PATIENCE);
     }
     let proposed = propose(link, &command, name(), TIMEOUT);

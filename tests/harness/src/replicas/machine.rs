@@ -14,62 +14,62 @@ use serde::{Deserialize, Serialize};
 use crate::linear::INITIAL;
 use crate::random::Random;
 
-/// The bytes of a chunk of the bulk.
+/// The size in bytes of one chunk of the bulk data.
 pub const CHUNK: usize = 1 << 20;
 
-/// What changes the state.
+/// A command of the state machine.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Command {
-    /// A register gets a value.
+    /// Sets a register.
     Write {
-        /// Which.
+        /// The register to set.
         key: u64,
-        /// The value.
+        /// The register's new value.
         value: u64,
     },
-    /// A register gets a value if it holds another.
+    /// Compare-and-swap: sets a register if it has the expected value.
     Cas {
-        /// Which.
+        /// The register to compare and set.
         key: u64,
-        /// What it must hold.
+        /// The expected value.
         from: u64,
-        /// What it then holds.
+        /// The new value.
         to: u64,
     },
-    /// The counter grows.
+    /// Adds this amount to the counter.
     Add(u64),
-    /// The bulk becomes so many chunks, which follow from the seed.
+    /// Replaces the bulk data with pseudo-random chunks.
     Fill {
-        /// How many.
+        /// The number of chunks.
         chunks: u32,
-        /// What they are made of.
+        /// The seed from which the chunks are generated.
         seed: u64,
     },
-    /// Nothing changes; the log grows by this text.
+    /// Changes nothing. The text only adds to the size of the log.
     Note(String),
-    /// This number is counted once more.
+    /// Marks this number. The machine counts how often each number was marked.
     Mark(u64),
 }
 
-/// What a command is answered with.
+/// The state machine's response to a command.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Response {
-    /// It is done.
+    /// The command has no result.
     Done,
-    /// Whether the register held the value.
+    /// Whether the compare-and-swap found the expected value.
     Swapped(bool),
-    /// The counter, with what was added.
+    /// The value of the counter after the addition.
     Sum(u64),
 }
 
-/// See the [module](self).
+/// The state that the replicas replicate.
 #[derive(Debug, Default)]
 pub struct Machine {
     registers: BTreeMap<u64, u64>,
     counter: u64,
     bulk: Vec<Arc<[u8]>>,
     marks: BTreeMap<u64, u64>,
-    /// The next answer is another than it should be.
+    /// If set, the next response is deliberately wrong, to simulate divergence.
     flip: Arc<AtomicBool>,
 }
 
@@ -81,19 +81,19 @@ struct Head {
     marks: BTreeMap<u64, u64>,
 }
 
-/// Which numbers were marked, of those below a bound that all should be once.
+/// The result of checking that each number below a bound was marked exactly once.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Marks {
-    /// Below the bound, and not marked.
+    /// The numbers below the bound that were never marked.
     pub missing: Vec<u64>,
-    /// Marked more than once.
+    /// The numbers that were marked more than once.
     pub twice: Vec<u64>,
-    /// How many were marked, below the bound or not.
+    /// How many different numbers were marked, including those above the bound.
     pub all: u64,
 }
 
 impl Machine {
-    /// An empty one. While `flip` is set, the next answer is falsified and `flip` is cleared.
+    /// Creates an empty state. Setting `flip` makes the next response wrong, after which `flip` is cleared.
     #[must_use]
     pub fn new(flip: Arc<AtomicBool>) -> Self {
         Self {
@@ -102,19 +102,19 @@ impl Machine {
         }
     }
 
-    /// What a register holds.
+    /// The value of register `key`.
     #[must_use]
     pub fn register(&self, key: u64) -> u64 {
         self.registers.get(&key).copied().unwrap_or(INITIAL)
     }
 
-    /// What was added so far.
+    /// The sum of all [`Command::Add`] amounts.
     #[must_use]
     pub fn counter(&self) -> u64 {
         self.counter
     }
 
-    /// What became of the numbers below `bound`, and of others.
+    /// Checks that each number below `bound` was marked, and that no number was marked twice.
     #[must_use]
     pub fn marks(&self, bound: u64) -> Marks {
         let is_missing = |number: &u64| !self.marks.contains_key(number);
@@ -126,7 +126,7 @@ impl Machine {
         }
     }
 
-    /// A hash over the bulk.
+    /// A hash of the bulk data, for comparing nodes.
     #[must_use]
     pub fn bulk_hash(&self) -> u64 {
         let mut hash = Hash::default();
@@ -209,7 +209,7 @@ impl StateMachine for Machine {
     }
 }
 
-/// What a snapshot holds beside its bulk is at most so long.
+/// The size limit of a snapshot's header, which holds everything but the bulk data.
 const HEAD_BYTES_MAX: u64 = 64 << 20;
 
 fn read_head(from: &mut dyn Read) -> io::Result<Head> {
@@ -224,7 +224,7 @@ fn read_head(from: &mut dyn Read) -> io::Result<Head> {
     Ok(serde_json::from_slice(&head)?)
 }
 
-/// Reads what a snapshot wrote, and keeps nothing of it: how many chunks, their hash, and the counter.
+/// Reads a snapshot in constant memory, and returns its number of chunks, their hash, and the counter.
 pub fn survey(from: &mut dyn Read) -> io::Result<(usize, u64, u64)> {
     let head = read_head(from)?;
     let mut hash = Hash::default();
@@ -239,7 +239,7 @@ pub fn survey(from: &mut dyn Read) -> io::Result<(usize, u64, u64)> {
     }
 }
 
-/// Chunk `n` of what follows from `seed`.
+/// Generates chunk `n` of the bulk data for `seed`.
 fn chunk(seed: u64, n: u32) -> Arc<[u8]> {
     let mut random = Random::new(seed ^ u64::from(n) << 32);
     let mut bytes = Vec::with_capacity(CHUNK);
@@ -249,7 +249,7 @@ fn chunk(seed: u64, n: u32) -> Arc<[u8]> {
     bytes.into()
 }
 
-/// FNV-1a, eight bytes at a time: to tell contents apart that nobody made alike on purpose.
+/// A fast, non-cryptographic hash, based on FNV-1a with eight bytes at a time.
 #[derive(Debug)]
 pub struct Hash(pub u64);
 
@@ -260,7 +260,7 @@ impl Default for Hash {
 }
 
 impl Hash {
-    /// Adds bytes; what comes in other pieces has another hash, unless all but the last are multiples of 8.
+    /// Adds bytes. The hash depends on how the input is split, unless all pieces but the last are multiples of 8 bytes.
     pub fn add(&mut self, bytes: &[u8]) {
         for piece in bytes.chunks(8) {
             let mut word = [0; 8];
@@ -271,7 +271,7 @@ impl Hash {
         }
     }
 
-    /// Of these bytes.
+    /// Hashes `bytes` in one call.
     #[must_use]
     pub fn of(bytes: &[u8]) -> u64 {
         let mut hash = Self::default();
@@ -311,7 +311,7 @@ mod tests {
         }
         let captured = StateMachine::snapshot(&machine);
         let hash = machine.bulk_hash();
-        // What comes later is not in it.
+        // A command applied after the capture must not appear in the snapshot.
         StateMachine::apply(&mut machine, AT, Command::Add(1)).unwrap();
         let mut written = Vec::new();
         captured(&mut written).unwrap();

@@ -19,34 +19,34 @@ use super::protocol::{Ask, Told};
 use crate::random::Random;
 
 const CLIENTS: usize = 8;
-/// Between a client's marks.
+/// The pause between a response and the client's next mark.
 const PAUSE: Duration = Duration::from_millis(10);
-/// Then it asks another node. A leader may be gone for longer.
+/// The timeout of one attempt, after which the client picks a node again. A failover may take several attempts.
 const ATTEMPT: Duration = Duration::from_millis(500);
 
-/// What the clients saw, and what was done meanwhile.
+/// The times of the clients' responses and of the test's phases.
 #[derive(Debug, Default)]
 pub struct Timeline {
     next: AtomicU64,
     stop: AtomicBool,
     answers: Mutex<Vec<Instant>>,
     phases: Mutex<Vec<(Instant, String)>>,
-    /// When all nodes were ended.
+    /// The times at which all nodes were killed.
     outages: Mutex<Vec<Instant>>,
 }
 
 impl Timeline {
-    /// Names what is done from now on.
+    /// Starts a new phase, named `what`.
     pub fn phase(&self, what: &str) {
         lock(&self.phases).push((Instant::now(), what.to_owned()));
     }
 
-    /// All nodes were ended. The time until the next answer does not count.
+    /// Records that all nodes are being killed. The gap until the next response is not counted.
     pub fn outage(&self) {
         lock(&self.outages).push(Instant::now());
     }
 
-    /// Each phase, and the longest time without an answer that began in it.
+    /// For each phase, the longest gap between two responses that began in that phase.
     fn gaps(&self) -> Vec<(String, Duration)> {
         let (phases, outages) = (lock(&self.phases), lock(&self.outages));
         let mut gaps: Vec<_> = phases
@@ -68,21 +68,21 @@ impl Timeline {
     }
 }
 
-/// What became of the numbers.
+/// The result of comparing the proposed marks with the nodes' states.
 #[derive(Debug)]
 pub struct Seen {
-    /// How many were proposed.
+    /// The number of marks that were proposed.
     pub marks: u64,
-    /// How many a node does not have.
+    /// The highest number of marks that any node is missing.
     pub lost: u64,
-    /// How many a node applied more than once.
+    /// The highest number of marks that any node applied more than once.
     pub twice: u64,
-    /// The longest time without an answer, by phase.
+    /// The longest gap between two responses, by phase.
     pub gaps: Vec<(String, Duration)>,
 }
 
 impl Seen {
-    /// The longest time without an answer.
+    /// The longest gap between two responses in any phase.
     #[must_use]
     pub fn longest_gap(&self) -> Duration {
         let gaps = self.gaps.iter().map(|(_, gap)| *gap);
@@ -102,7 +102,7 @@ impl std::fmt::Display for Seen {
     }
 }
 
-/// Runs the clients while `work` is done, and then compares what all nodes have.
+/// Runs `work` while the clients mark numbers, and then compares the marks of all nodes.
 pub fn under_load(
     replicas: &Replicas,
     random: &mut Random,
@@ -153,7 +153,7 @@ pub fn under_load(
     })
 }
 
-/// One client.
+/// The loop of one client: marks new numbers until the timeline is stopped.
 fn mark(
     replicas: &Replicas,
     timeline: &Timeline,

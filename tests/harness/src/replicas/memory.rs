@@ -4,18 +4,18 @@ use std::fs;
 
 use anyhow::{Context as _, Result};
 
-/// Of a process, in KiB.
+/// The memory usage of a process, in KiB.
 #[derive(Clone, Copy, Debug)]
 pub struct Memory {
-    /// Its resident pages that are no file's: what it allocated.
+    /// Resident memory that is not backed by a file, such as the heap.
     pub anonymous: u64,
-    /// The most that was resident since the mark was last reset.
+    /// The peak resident memory since the process started or [`reset_peak`] was called.
     pub peak: u64,
-    /// All that is resident now.
+    /// The current resident memory.
     pub resident: u64,
 }
 
-/// Looks at process `pid`.
+/// Reads the memory usage of process `pid`.
 pub fn look(pid: u32) -> Result<Memory> {
     let file = format!("/proc/{pid}/status");
     let text = fs::read_to_string(&file).with_context(|| format!("read {file}"))?;
@@ -32,7 +32,7 @@ pub fn look(pid: u32) -> Result<Memory> {
     })
 }
 
-/// Lets the highest mark of process `pid` begin with what it has now.
+/// Resets the peak memory of process `pid` to its current usage.
 pub fn reset_peak(pid: u32) -> Result<()> {
     let file = format!("/proc/{pid}/clear_refs");
     fs::write(&file, "5").with_context(|| format!("write {file}"))

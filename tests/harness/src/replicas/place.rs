@@ -14,33 +14,33 @@ use super::cluster::PATIENCE;
 use super::protocol::Status;
 use crate::programs;
 
-/// Replicas have a network namespace for themselves, if they have one.
+/// The Raft port and the control port of a replica in its own network namespace, where ports cannot collide.
 const PORTS: [u16; 2] = [7001, 7002];
 
-/// See the [module](self).
+/// The addresses and the folder of one replica, which stay the same when its process restarts.
 #[derive(Debug)]
 pub struct Place {
-    /// Its number, from 1 up. Where a cluster begins with all its nodes, it is the node's id.
+    /// The slot's number, starting at 1. If the cluster starts with a fixed list of nodes, this is also the node's id.
     pub number: u64,
-    /// Where it listens for the others.
+    /// The address on which the replica listens for other nodes.
     pub address: SocketAddr,
-    /// The harness's connection to it.
+    /// The control connection to the replica.
     pub link: Arc<Link>,
-    /// Its data folder.
+    /// The replica's data folder.
     pub data: PathBuf,
     control: SocketAddr,
     log: PathBuf,
-    /// The number of its host, if it has one of its own.
+    /// The number of the replica's network namespace, if it has one.
     host: Option<u8>,
-    /// How it comes to its cluster.
+    /// The arguments that select the replica's cluster: `--peers`, `--lead` or `--join`.
     pub(super) comes_by: Vec<String>,
-    /// The program of another version, if it runs one.
+    /// The program of a released version, or `None` for the current version.
     program: Mutex<Option<PathBuf>>,
     process: Mutex<Option<Process>>,
 }
 
 impl Place {
-    /// A place in `folder`, on loopback or on a host of its own.
+    /// Creates a slot in `folder`, on loopback or in its own network namespace.
     pub(super) fn new(folder: &Path, number: u64, hosts: Option<&Hosts>) -> Result<Self> {
         let host = hosts.map(|hosts| (number as u8, hosts.address(number as u8)));
         let (ip, ports) = match host {
@@ -62,7 +62,7 @@ impl Place {
         })
     }
 
-    /// Starts a replica here.
+    /// Starts the replica's process. Fails if one is already running.
     pub(super) fn start<A: AsRef<str>>(&self, args: &[A]) -> Result<()> {
         let mut process = self.process();
         ensure!(process.is_none(), "{self} is already running");
@@ -96,25 +96,24 @@ impl Place {
         Ok(command)
     }
 
-    /// Replaces the program, as an upgrade or a rollback does; `None` is this version's. The next process that is started here
-    /// runs it.
+    /// Selects the program for the next start, as an upgrade or a rollback does. `None` selects the current version.
     pub fn install(&self, program: Option<PathBuf>) {
         *lock(&self.program) = program;
     }
 
-    /// Whether a process was started here, and its end not waited for.
+    /// Whether a process was started and its exit has not been observed yet.
     #[must_use]
     pub fn runs(&self) -> bool {
         self.process().is_some()
     }
 
-    /// The id of its process.
+    /// The process id, or an error if the replica is not running.
     pub fn pid(&self) -> Result<u32> {
         let pid = self.process().as_ref().map(Process::pid);
         pid.with_context(|| format!("{self} is not running"))
     }
 
-    /// Sends its process a signal.
+    /// Sends a signal to the replica's process.
     pub fn signal(&self, signal: Signal) -> Result<()> {
         let process = self.process();
         let process = process.as_ref();
@@ -124,7 +123,7 @@ impl Place {
         Ok(())
     }
 
-    /// Sends SIGKILL, and waits for the end of its process.
+    /// Sends SIGKILL, and waits for the process to exit.
     pub fn kill(&self) -> Result<()> {
         let process = self.process().take();
         process
@@ -132,7 +131,7 @@ impl Place {
             .with_context(|| format!("{self} is not running"))
     }
 
-    /// Waits until its process has ended by itself.
+    /// Waits until the process exits by itself.
     pub fn wait_exit(&self) -> Result<ExitStatus> {
         ensure!(self.runs(), "{self} is not running");
         wait_for(PATIENCE, || self.ended())
@@ -149,7 +148,7 @@ impl Place {
         Ok(())
     }
 
-    /// How its process has ended, if it has.
+    /// The exit status, if the process has exited. The slot can then be started again.
     pub fn ended(&self) -> Option<ExitStatus> {
         let mut process = self.process();
         let status = process.as_ref()?.ended();
@@ -157,26 +156,26 @@ impl Place {
         status
     }
 
-    /// How its node sees itself.
+    /// Requests the node's status. An error names this slot.
     pub fn status(&self) -> Result<Status> {
         let status = self.link.status();
         status.with_context(|| format!("the status of {self}"))
     }
 
-    /// Removes its data folder.
+    /// Removes the data folder. The replica must not be running.
     pub fn wipe(&self) -> Result<()> {
         ensure!(!self.runs(), "{self} is running");
         fs::remove_dir_all(&self.data).with_context(|| format!("remove {}", self.data.display()))
     }
 
-    /// All that was written on standard error here.
+    /// The standard error of all processes that have run in this slot.
     #[must_use]
     pub fn log(&self) -> String {
         let log = Capture::in_file(&self.log);
         log.map(|log| log.text()).unwrap_or_default()
     }
 
-    /// The last lines of its log.
+    /// The last lines of the log, indented for an error message.
     #[must_use]
     pub fn tail(&self) -> String {
         tail(self.log().lines(), 5)

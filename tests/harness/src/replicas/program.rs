@@ -32,7 +32,7 @@ use super::machine::{Command, Machine};
 use super::protocol::{Ask, Member, Membership, Name, Refused, Reply, Request, Status, Told};
 use super::sink::Sink;
 
-/// How a replica is started.
+/// The command line of a replica.
 #[derive(Clone, Debug, clap::Parser)]
 pub struct Arguments {
     /// The node's id, if it is configured rather than assigned by the cluster.
@@ -102,13 +102,13 @@ pub struct Arguments {
 
 /// Exit code: the node did not start.
 pub const NOT_STARTED: i32 = 2;
-/// Exit code: it did not start, because it has left the cluster, or was removed.
+/// Exit code: the node did not start because it has left the cluster or was removed.
 pub const DEPARTED: i32 = 3;
 
-/// The lines of requests are at most so many under way on one connection; then no more are read.
+/// The maximum number of requests in flight on one connection. At the limit, the replica stops reading.
 const UNDER_WAY_MAX: usize = 1024;
 
-/// How long what is answered last may take on its way.
+/// How long the process waits before it exits, so that its last reply is sent.
 const LAST_WORDS: Duration = Duration::from_millis(100);
 
 struct Replica {
@@ -136,7 +136,7 @@ pub fn run(arguments: &Arguments) -> i32 {
             }
         }
     };
-    // Not dropped: that would wait for whatever still blocks.
+    // Dropping the system would wait for tasks that are still blocked.
     std::mem::forget(system);
     code
 }
@@ -189,12 +189,12 @@ fn config(arguments: &Arguments) -> Result<Config> {
             let own = |ending| folder.join(format!("node-{id}.{ending}"));
             config.tls(folder.join("ca.pem"), own("pem"), own("key"))
         }
-        // Some are in network namespaces, whose addresses are not loopback's.
+        // Replicas in network namespaces have non-loopback addresses, which require either TLS or this setting.
         None => config.insecure(),
     })
 }
 
-/// At which step of a join or of a leave the process is to end.
+/// The step of a join or a leave at which the process kills itself.
 static DIES_AT: Mutex<Option<String>> = Mutex::new(None);
 
 fn set_die_at(step: &str) -> Result<()> {
@@ -204,11 +204,11 @@ fn set_die_at(step: &str) -> Result<()> {
     Ok(())
 }
 
-/// Ends the process as a kill would, in the midst of the step.
+/// Kills this process with SIGKILL if `step` is the configured one.
 fn die_at(step: Step) {
     if *lock(&DIES_AT) == Some(step.name()) {
         eprintln!("replica: dies at {step:?}");
-        // Nothing can stand in its way.
+        // A process may always signal itself, so this cannot fail.
         let _ = kill_process(getpid(), Signal::KILL);
     }
 }
@@ -236,7 +236,7 @@ async fn serve(arguments: &Arguments) -> Result<()> {
     let (end, mut ended) = mpsc::channel(1);
     let failed = async {
         match raft.send(WaitForEnd).await {
-            // What is answered last is on its way.
+            // Leave time for the last reply to be sent.
             Ok(Ok(())) => actix::clock::sleep(LAST_WORDS).await,
             Ok(Err(failure)) => {
                 eprintln!("replica: failed: {failure}");
@@ -267,13 +267,13 @@ async fn serve(arguments: &Arguments) -> Result<()> {
 }
 
 async fn converse(replica: Rc<Replica>, stream: TcpStream, end: mpsc::Sender<()>) {
-    // Small answers are not to wait for each other.
+    // Send small replies without delay.
     let _ = stream.set_nodelay(true);
     let (from, mut to) = stream.into_split();
     let (replies, mut queue) = mpsc::channel::<String>(UNDER_WAY_MAX);
     actix::spawn(async move {
         while let Some(line) = queue.recv().await {
-            // The client is gone, and its answers with it.
+            // The client has disconnected, so the remaining replies are dropped.
             if to.write_all(line.as_bytes()).await.is_err() {
                 break;
             }
@@ -347,7 +347,7 @@ impl Replica {
             Ask::Unsubscribe { cursor } => {
                 let subscription = self.subscriptions.borrow_mut().remove(&cursor);
                 let subscription = subscription.ok_or_else(|| failed("no such subscription"))?;
-                // Not in order: the subscriber is gone in the middle of whatever it was at.
+                // Stop abruptly, so that the subscriber may be interrupted in the middle of a batch.
                 subscription.arbiter.stop();
                 subscription.subscribed.cancel();
                 subscription.subscribed.ended().await;

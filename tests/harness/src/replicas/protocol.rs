@@ -12,175 +12,176 @@ use serde::{Deserialize, Serialize};
 
 use super::machine::{Command, Marks, Response};
 
-/// One line to a replica.
+/// A request with its number, as it is sent to a replica.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Request {
-    /// The answer will carry it.
+    /// The number that the reply will carry.
     pub number: u64,
-    /// What is asked.
+    /// The operation to perform.
     pub ask: Ask,
 }
 
-/// One line from a replica.
+/// A reply with the number of its request, as a replica sends it.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Reply {
-    /// Of the request.
+    /// The number of the request that this answers.
     pub number: u64,
-    /// What is answered.
-    pub told: Result<Told, Refused>,
+    /// The reply, or the reason why the request failed.
+    #[serde(rename = "told")]
+    pub result: Result<Told, Refused>,
 }
 
-/// What a replica can be asked.
+/// A request to a replica.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub enum Ask {
-    /// A session of the client's own.
+    /// Opens a client session.
     OpenSession,
-    /// A command.
+    /// Proposes a command, and waits until it is applied.
     Propose {
-        /// The command.
+        /// The command for the state machine.
         command: Command,
-        /// How it is named.
+        /// The id by which retries of this proposal are recognized.
         name: Name,
-        /// How long the node tries.
+        /// The node's timeout for the proposal.
         timeout_ms: u64,
     },
-    /// What register `key` holds.
+    /// Reads a register.
     Read {
-        /// Which.
+        /// The register to read.
         key: u64,
-        /// Whatever this node has applied; else linearizable.
+        /// Whether to read the local state instead of making a linearizable read.
         stale: bool,
-        /// How long the node tries.
+        /// The node's timeout for the read.
         timeout_ms: u64,
     },
-    /// What was added.
+    /// Reads the counter.
     Counter {
-        /// As of a read.
+        /// Whether to read the local state instead of making a linearizable read.
         stale: bool,
     },
-    /// How the node sees itself.
+    /// Returns the node's status.
     Status,
-    /// A subscriber that writes what it is handed into a file.
+    /// Starts a subscriber that writes its events to a file.
     Subscribe {
-        /// The name of its cursor.
+        /// The name of the subscription's cursor.
         cursor: String,
-        /// Where it writes.
+        /// The file to which the events are appended.
         file: PathBuf,
-        /// It handles nothing until it is told to [go on](Ask::GoOn).
+        /// Whether the subscriber handles no commands until [`Ask::GoOn`].
         stalled: bool,
     },
-    /// A stalled subscriber begins to handle what it is handed.
+    /// Lets a stalled subscriber start handling commands.
     GoOn {
-        /// The name of its cursor.
+        /// The name of the subscription's cursor.
         cursor: String,
     },
-    /// The subscription is ended; answered when its subscriber is gone.
+    /// Cancels a subscription, and replies when it has ended.
     Unsubscribe {
-        /// The name of its cursor.
+        /// The name of the subscription's cursor.
         cursor: String,
     },
-    /// A snapshot, now.
+    /// Takes a snapshot, and returns the last index that it covers.
     Snapshot,
-    /// A hash over the bulk, as this node has it.
+    /// Returns a hash of this node's bulk data.
     BulkHash,
-    /// What the process has counted and measured.
+    /// Returns the node's metrics.
     Metrics,
-    /// The next answer of this node's state machine is false.
+    /// Makes the next response of this node's state machine wrong.
     Flip,
-    /// Which numbers below this bound were marked, as this node has it.
+    /// Returns the missing and duplicate marks in this node's state.
     Marks {
-        /// The bound.
+        /// All numbers below this bound should be marked.
         below: u64,
     },
-    /// Who belongs to the cluster.
+    /// Returns the members of the cluster.
     Members,
-    /// A change of the members.
+    /// Changes the membership.
     Change {
-        /// Those that go.
+        /// The ids of the members to remove.
         remove: Vec<u64>,
-        /// Too few healthy voters are no hindrance.
+        /// Whether to make the change even if too few healthy voters would remain.
         forced: bool,
     },
-    /// The leadership is handed over.
+    /// Transfers the leadership.
     Transfer {
-        /// To this node, or to the best.
+        /// The new leader, or `None` to let the current leader choose.
         to: Option<u64>,
     },
-    /// The node leaves the cluster, and its process ends.
+    /// Makes the node leave the cluster, after which its process exits.
     Leave,
-    /// The process ends itself at this step of a join or of a leave.
+    /// Makes the process kill itself at a step of a join or a leave.
     DieAt {
-        /// Its name.
+        /// The name of the step.
         step: String,
     },
-    /// The node ends in order, and its process with it.
+    /// Shuts the node down cleanly, after which its process exits.
     Shutdown,
-    /// The version of the library's own rules that is in force.
+    /// Returns the library version that the cluster currently uses.
     LibraryVersion,
-    /// The node may switch the cluster to newer versions.
+    /// Allows the node to switch the cluster to newer versions.
     AllowUpgrade,
 }
 
-/// How a proposal is named.
+/// How a proposal is identified, so that a retry is not applied twice.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Name {
-    /// In a session of the client's own.
+    /// By a sequence number in the client's own session.
     Client {
-        /// The session.
+        /// The id of the client's session.
         session: u64,
-        /// Its sequence there.
+        /// The proposal's sequence number in that session.
         sequence: u64,
-        /// The client knows the outcomes of all sequences below.
+        /// The client knows the outcomes of all lower sequence numbers than this.
         done_below: u64,
     },
-    /// By the node.
+    /// By an id that the node assigns in its own session.
     Node,
-    /// Not at all.
+    /// The proposal has no session, so duplicates are not detected.
     Nothing,
 }
 
-/// An answer.
+/// The reply to a successful request.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Told {
-    /// A session is open.
+    /// The id of the new session.
     Session(u64),
-    /// A command is applied.
+    /// The proposed command was applied.
     Applied {
-        /// Where it stands in the log.
+        /// The log index of the command.
         index: u64,
-        /// What the state machine said.
+        /// The state machine's response.
         response: Response,
     },
-    /// A value, or a hash.
+    /// A number, such as the value of a register, an index or a hash.
     Value(u64),
-    /// How the node sees itself.
+    /// The node's status.
     Status(Status),
-    /// What was counted and measured, by name and labels.
+    /// The node's metrics, keyed by name and labels.
     Metrics(BTreeMap<String, u64>),
-    /// Which numbers were marked.
+    /// The missing and duplicate marks.
     Marks(Marks),
-    /// Who belongs to the cluster.
+    /// The members of the cluster.
     Members(Membership),
     /// A subscription began, and nothing before this index is delivered.
     Subscribed(u64),
-    /// It is done.
+    /// The request succeeded and has no result.
     Done,
 }
 
-/// Who belongs to the cluster, as its leader says.
+/// The members of the cluster, as its leader reports them.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Membership {
-    /// The leader.
+    /// The id of the leader.
     pub leader: u64,
-    /// Its term.
+    /// The leader's term.
     pub term: u64,
-    /// The entry that says who belongs to it.
+    /// The log index of the entry that defines this membership.
     pub index: u64,
-    /// Whether no change is under way.
+    /// Whether no membership change is in progress.
     pub settled: bool,
-    /// The members.
+    /// All voters and learners.
     pub members: Vec<Member>,
-    /// How many voters may fail; none if the leader cannot know yet.
+    /// How many voters may fail, or `None` if the leader does not know yet.
     pub tolerance: Option<u64>,
 }
 
@@ -192,55 +193,55 @@ impl Membership {
     }
 }
 
-/// One of them.
+/// A member of the cluster.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Member {
-    /// Its id.
+    /// The member's node id.
     pub id: u64,
-    /// It decides.
+    /// Whether the member is a voter.
     pub votes: bool,
-    /// Where it is reached.
+    /// The address at which other nodes reach the member.
     pub address: String,
-    /// It was heard, and is not far behind.
+    /// Whether the member has recently responded to the leader and is not far behind.
     pub healthy: bool,
 }
 
-/// How a node sees itself.
+/// A node's own view of its state.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Status {
-    /// Its id.
+    /// The id of the node that answered.
     pub id: u64,
-    /// It leads.
+    /// Whether the node considers itself the leader.
     pub is_leader: bool,
-    /// Who leads.
+    /// The id of the leader, if the node knows it.
     pub leader: Option<u64>,
-    /// The term.
+    /// The node's current term.
     pub term: u64,
-    /// How far it knows the log to be committed.
+    /// The node's commit index.
     pub commit: u64,
-    /// How far it has applied.
+    /// The index of the last entry that the node has applied.
     pub applied: u64,
-    /// The last entry that its snapshot covers; 0 if it has none.
+    /// The last index that the node's snapshot covers, or 0 if it has none.
     pub snapshot: u64,
-    /// It takes part.
+    /// Whether the node is in the phase `Running`.
     pub is_running: bool,
-    /// Why it does not, if it failed.
+    /// The reason for the node's failure, if it has failed.
     pub failure: Option<String>,
-    /// It failed because its state is not the majority's.
+    /// Whether the node failed because its state differs from the majority's.
     pub is_diverged: bool,
-    /// To how many others it has a connection: they have taken it in as it is.
+    /// The number of other members that have accepted a connection with this node.
     pub connected: u64,
-    /// It failed because it was removed.
+    /// Whether the node failed because it was removed from the cluster.
     pub is_removed: bool,
 }
 
-/// No answer.
+/// The reply to a request that failed.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Refused {
-    /// What was asked has had no effect, and will have none.
+    /// Whether the request certainly had no effect, and will have none.
     pub for_certain: bool,
-    /// Its session, or its name in it, is not known any more: asking again is of no use.
+    /// Whether a retry is useless, because the session or the sequence number is no longer valid.
     pub for_good: bool,
-    /// Why.
+    /// The error message.
     pub why: String,
 }

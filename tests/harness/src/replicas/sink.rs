@@ -20,20 +20,20 @@ use tokio::sync::watch;
 
 use super::machine::{Hash, survey};
 
-/// The subscriber: an actor on a thread of its own.
+/// A subscriber that writes its events to a file. It is an actor with its own thread.
 pub struct Sink {
     file: File,
     go_on: watch::Receiver<bool>,
 }
 
 impl Sink {
-    /// Writes behind what is in `file`, when `go_on` allows it.
+    /// Creates a sink that appends to `file`. It handles no commands until `go_on` is true.
     pub fn new(mut file: File, go_on: watch::Receiver<bool>) -> std::io::Result<Self> {
         file.write_all(b"life\n")?;
         Ok(Self { file, go_on })
     }
 
-    /// One write, so that a kill leaves whole lines but for the last.
+    /// Uses a single write, so that a kill can truncate only the last line.
     fn write(&mut self, lines: &str) {
         if let Err(error) = self.file.write_all(lines.as_bytes()) {
             eprintln!("replica: a sink cannot write: {error}");
@@ -52,7 +52,7 @@ impl Handler<DeliveredBatch> for Sink {
     fn handle(&mut self, batch: DeliveredBatch, _: &mut Self::Context) -> Self::Result {
         let mut go_on = self.go_on.clone();
         let waiting = async move {
-            // Who could say so is gone: so is the replica.
+            // An error means that the sender was dropped, because the subscription or the replica has ended.
             let _ = go_on.wait_for(|go_on| *go_on).await;
         };
         let waiting = waiting.into_actor(self).map(move |(), sink, _| {
@@ -89,40 +89,40 @@ impl Handler<Compacted> for Sink {
     }
 }
 
-/// What a sink was handed, in order.
+/// An event that a sink has recorded.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Event {
     /// A subscription began.
     Life,
-    /// A command.
+    /// A command was delivered.
     Command {
-        /// Its place in the log.
+        /// The log index of the command.
         index: u64,
-        /// The term in which it got there.
+        /// The term of its log entry.
         term: u64,
-        /// It may have been delivered before.
+        /// Whether the command may have been delivered before.
         replay: bool,
-        /// Its hash.
+        /// The hash of the command's bytes.
         hash: String,
     },
-    /// A snapshot in place of commands.
+    /// A snapshot was delivered instead of compacted commands.
     Snapshot {
-        /// The last entry that it includes.
+        /// The last index that the snapshot covers.
         index: u64,
-        /// The chunks of its bulk.
+        /// The number of chunks of bulk data.
         chunks: usize,
-        /// Their hash.
+        /// The hash of the bulk data.
         hash: String,
-        /// The counter.
+        /// The value of the counter in the snapshot.
         counter: u64,
     },
 }
 
-/// Reads what a sink wrote.
+/// Reads the events that a sink wrote to `file`.
 pub fn read(file: &Path) -> Result<Vec<Event>> {
     let text = fs::read_to_string(file).with_context(|| format!("read {}", file.display()))?;
     let whole = text.rfind('\n').map_or("", |end| &text[..end]);
-    // What a kill left behind stands before the next life, or at the end.
+    // A line truncated by a kill is either the last one, or is directly followed by the next `life`.
     let mut events = Vec::new();
     for line in whole.lines() {
         let line = match line.strip_suffix("life") {

@@ -29,7 +29,7 @@ pub(super) fn run(run: &Run, report: &mut Report) -> Result<()> {
     let mut cluster = Cluster::new(&released, &run.dir.join("chat"), &free_ports(3)?)?;
     let found = roll(run, &mut cluster).inspect_err(|_| cluster.write_statuses())?;
     found.report(report);
-    // Load that nobody acknowledges would show nothing.
+    // Without enough acknowledged messages, the audit would prove nothing.
     report.figures.at_least("acks", found.acks, "count", 1000);
     Ok(())
 }
@@ -55,7 +55,7 @@ fn roll(run: &Run, cluster: &mut Cluster) -> Result<Findings> {
     }
     let mut audit = rolling.load.end()?;
     for id in ids {
-        // Without more, so that the cluster switches to what only this version has.
+        // Start without `--automatic-upgrade off`, so that the cluster switches to the new version.
         let args = tls(&cluster.folder, id);
         let spec = cluster.spec(id)?;
         (spec.demo_chat, spec.args) = (run.demo_chat(Version::Present), args);
@@ -79,7 +79,7 @@ fn make_certificates(run: &Run, folder: &Path, ids: &[u64]) -> Result<()> {
         .try_for_each(|id| cert(&["node", "--ca", ca, "--id", &id.to_string()]))
 }
 
-/// What node `id` is started with to use its certificate.
+/// The arguments that make node `id` use its certificate.
 fn tls(folder: &Path, id: u64) -> Vec<String> {
     let certs = folder.join("certs");
     let files = [
@@ -94,13 +94,13 @@ fn tls(folder: &Path, id: u64) -> Vec<String> {
 struct Rolling<'a> {
     run: &'a Run,
     load: UnderLoad<'a>,
-    /// What each node runs.
+    /// The version that each node runs.
     runs: BTreeMap<u64, Version>,
     started: Instant,
 }
 
 impl Rolling<'_> {
-    /// Replaces the version of every node, one after the other, the leader's last.
+    /// Changes all nodes to version `to`, one at a time and the leader last.
     fn all(&mut self, to: Version) -> Result<()> {
         for changed in 1..=self.runs.len() {
             let leader = self.load.cluster.wait_leader(RECOVERY)?;
@@ -108,7 +108,7 @@ impl Rolling<'_> {
             let next = left.clone().find(|(id, _)| **id != leader);
             let (&id, _) = next.or_else(|| left.next()).context("a node")?;
             self.change(id, to)?;
-            // The short form has a mixed cluster led by both versions once.
+            // Let each version lead the mixed cluster. The short form does this only once.
             if changed < self.runs.len()
                 && (!self.run.quick || changed == 1 && to == Version::Present)
             {
@@ -120,7 +120,7 @@ impl Rolling<'_> {
         Ok(())
     }
 
-    /// Ends node `id`, and starts it with the other version on the same folder.
+    /// Kills or stops node `id`, and restarts it on the same folder with version `to`.
     fn change(&mut self, id: u64, to: Version) -> Result<()> {
         let how = match self.load.random.below(3) {
             0 => {
@@ -158,7 +158,7 @@ impl Rolling<'_> {
         Ok(())
     }
 
-    /// Hands the leadership to a node of this version, and returns its id.
+    /// Transfers the leadership to a node of this version, and returns its id.
     fn led_by(&self, version: Version) -> Result<u64> {
         let deadline = Instant::now() + RECOVERY;
         loop {

@@ -26,16 +26,16 @@ pub(super) const OPENINGS: [(Version, Option<StoreKind>, bool); 6] = [
     (Version::Present, None, true),
 ];
 
-/// Returns how many openings went well.
+/// Opens the folder as listed in [`OPENINGS`], and returns the number of successful openings.
 pub(super) fn run(run: &Run) -> Result<u64> {
     let members = Replicas::new(&run.dir.join("folder"), &["--margin", "10"])?;
     let place = members.add(&["--lead"])?;
     let link = &place.link;
     run.start(&members, &place, Version::Released)?;
     let session = Session::open(&members.links(), PATIENCE)?;
-    // Half of them are in the snapshot, and half behind it.
+    // Half of the marks end up in the snapshot, and half in the log after it.
     let marks = run.form(200, 40);
-    // Under names that stay in use, so that every answer is kept.
+    // The proposals keep their sequence numbers reserved, so the node must keep every response.
     let mut told = Vec::new();
     for number in 0..marks {
         if number == marks / 2 {
@@ -81,7 +81,7 @@ pub(super) fn run(run: &Run) -> Result<u64> {
     Ok(opened)
 }
 
-/// A node of the released version would misread what follows the switch. It is not admitted, and its user is told why.
+/// A released node would misread the entries after the switch, so its join must be refused with an explanation.
 fn does_not_admit_the_released(run: &Run, members: &Replicas) -> Result<()> {
     let other = members.add(&["--join", &members.addresses()])?;
     other.install(run.replica(Version::Released));
@@ -89,7 +89,7 @@ fn does_not_admit_the_released(run: &Run, members: &Replicas) -> Result<()> {
     other.expect_exit(NOT_STARTED, "start the node with the version")
 }
 
-/// The counter, the hash of the bulk, and how many numbers were marked, each once.
+/// Returns the counter, the hash of the bulk data and the number of marks. Fails if a mark is missing or duplicated.
 fn state_of(place: &Place, marks: u64) -> Result<(u64, u64, u64)> {
     let counter = place.link.value(Ask::Counter { stale: false }, PATIENCE)?;
     let bulk = place.link.value(Ask::BulkHash, PATIENCE)?;

@@ -12,10 +12,9 @@ use crate::replicas::client::{Session, propose};
 use crate::replicas::cluster::{PATIENCE, Replicas};
 use crate::replicas::machine::Command;
 
-/// How often the two others are killed and started again, in turns.
+/// The number of times that one of the two other nodes is killed and restarted, alternating between them.
 const KILLS: usize = 4;
 
-/// See the [module](self).
 pub(super) fn run(run: &Run) -> Result<()> {
     let members = Replicas::new(&run.dir.join("left-behind"), &[])?;
     let mut places = start_three(run, &members, Version::Present)?;

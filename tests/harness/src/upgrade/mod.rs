@@ -32,7 +32,7 @@ use crate::report::{self, Form, Report};
 /// A released commit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
 pub(crate) enum Release {
-    /// It knows no version switch, and refuses a folder that contains one.
+    /// Does not know version switches, and refuses a folder that contains one.
     #[value(name = "6500476")]
     First,
     /// After a switch beyond its version, it stores the log and votes, but applies nothing.
@@ -41,7 +41,7 @@ pub(crate) enum Release {
 }
 
 impl Release {
-    /// The highest library version that it supports.
+    /// The highest library version that this release supports.
     fn library_version(self) -> u64 {
         match self {
             Self::First => 0,
@@ -50,12 +50,12 @@ impl Release {
     }
 }
 
-/// What a node runs.
+/// The version of the programs that a node runs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Version {
     /// The programs of the released commit.
     Released,
-    /// The programs of this profile.
+    /// The programs built from the working tree.
     Present,
 }
 
@@ -77,21 +77,21 @@ impl std::fmt::Display for Version {
     }
 }
 
-/// What all parts are run with.
+/// The settings that all parts of the upgrade test share.
 pub(crate) struct Run {
-    /// The chat of this version.
+    /// The path of the current version's demo-chat.
     demo_chat: PathBuf,
     /// The folder with the released programs.
     released: PathBuf,
     release: Release,
-    /// The folder to work in.
+    /// The folder for the data and logs of all parts.
     dir: PathBuf,
     quick: bool,
     seed: u64,
 }
 
 impl Run {
-    /// The demo-chat of this version.
+    /// The path of demo-chat for `version`.
     fn demo_chat(&self, version: Version) -> PathBuf {
         match version {
             Version::Released => self.released.join("demo-chat"),
@@ -99,12 +99,13 @@ impl Run {
         }
     }
 
-    /// The replica of this version, if it is another one than the harness's own.
+    /// The path of the replica program for `version`, or `None` if that is the harness itself.
     fn replica(&self, version: Version) -> Option<PathBuf> {
         (version == Version::Released).then(|| self.released.join("replica"))
     }
 
-    /// Installs the replica of this version in `place`, and starts it. The cluster keeps its versions.
+    /// Starts the replica of `version` in `place`, and waits until it runs. It does not switch the cluster's version,
+    /// so a rollback stays possible.
     fn start(&self, members: &Replicas, place: &Place, version: Version) -> Result<()> {
         place.install(self.replica(version));
         match version {
@@ -114,7 +115,7 @@ impl Run {
         members.wait_running(place).map(drop)
     }
 
-    /// What the short form has of something, or the long one.
+    /// Returns `short` with `--quick`, and `long` otherwise.
     fn form<T>(&self, long: T, short: T) -> T {
         if self.quick { short } else { long }
     }
@@ -145,7 +146,7 @@ fn upgrade(report: &mut Report, released: &Path, release: Release) -> Result<()>
             program.display()
         );
     }
-    // The folder's node mostly waits for its own elections, so it runs beside the others.
+    // The single-node test mostly waits for elections, so it runs in parallel with the other parts.
     let opened = thread::scope(|scope| {
         let folder = scope.spawn(|| folder::run(&run));
         chat::run(&run, report)?;
@@ -166,7 +167,7 @@ fn upgrade(report: &mut Report, released: &Path, release: Release) -> Result<()>
     Ok(())
 }
 
-/// Lets the cluster of the nodes in these places switch to what only this version has, and waits until it has.
+/// Allows these nodes to switch the cluster beyond the released library version, and waits until they have.
 fn switch(run: &Run, members: &Replicas, places: &[Arc<Place>]) -> Result<()> {
     for place in places {
         members.insist(place, &Ask::AllowUpgrade)?;
@@ -196,7 +197,7 @@ fn roll_back_after_switch(run: &Run, members: &Replicas, place: &Place) -> Resul
     Ok(())
 }
 
-/// The released program does not go beyond the switch in the folder in `place`. Then the node is upgraded again.
+/// Checks that the released program applies nothing beyond the switch in `place`, then upgrades the node again.
 fn is_refused(run: &Run, members: &Replicas, place: &Place) -> Result<()> {
     if run.release == Release::Second {
         roll_back_after_switch(run, members, place)?;

@@ -14,10 +14,9 @@ use crate::replicas::machine::Command;
 use crate::replicas::place::Place;
 use crate::replicas::protocol::Ask;
 
-/// How long the only attempt of a proposal may take.
+/// The timeout of a proposal, which is not retried.
 const TIMEOUT: Duration = Duration::from_secs(30);
 
-/// See the [module](self).
 pub(super) fn run(run: &Run) -> Result<()> {
     let members = Replicas::new(&run.dir.join("rolled-back"), &[])?;
     let mut places = start_three(run, &members, Version::Released)?;

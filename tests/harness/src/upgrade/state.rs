@@ -21,9 +21,9 @@ use crate::replicas::place::Place;
 use crate::replicas::protocol::Ask;
 use crate::report::Report;
 
-/// Small snapshots, often: a node that was away for a second needs one.
+/// Frequent snapshots and a short log, so that a node that was offline for a second needs a snapshot.
 const ARGS: [&str; 4] = ["--every-entries", "200", "--margin", "50"];
-/// So that a snapshot is sent in several pieces.
+/// Enough data for a snapshot to be sent in several pieces.
 const BULK: Command = Command::Fill { chunks: 3, seed: 7 };
 
 pub(super) fn run(run: &Run, report: &mut Report) -> Result<()> {
@@ -123,12 +123,12 @@ struct State<'a> {
     members: &'a Replicas,
     timeline: &'a Timeline,
     places: Vec<(Arc<Place>, Version)>,
-    /// What a client was answered before the first change, and under which name.
+    /// The proposals made before the first version change, with their responses.
     told: Vec<Recorded<'a>>,
 }
 
 impl<'a> State<'a> {
-    /// Proposes what will be asked for again.
+    /// Makes the proposals that are retried after each version change.
     fn ask_first(&mut self, session: &'a Session) -> Result<()> {
         let leader = self.members.wait_leader()?;
         for command in [BULK, Command::Add(3), Command::Add(4)] {
@@ -138,12 +138,12 @@ impl<'a> State<'a> {
         Ok(())
     }
 
-    /// The node in `place` gives the same answers again, and so applies nothing twice.
+    /// Retries the first proposals at `place`. Equal responses show that none was applied twice.
     fn ask_again(&self, place: &Place) -> Result<()> {
         self.told.iter().try_for_each(|first| first.retry(place))
     }
 
-    /// Replaces the version of every node, one after the other. Returns how many joined and left meanwhile.
+    /// Changes all nodes to version `to`, one at a time. Returns how many extra nodes joined and left meanwhile.
     fn all(&mut self, to: Version, random: &mut Random) -> Result<u64> {
         let mut joined = 0;
         for changed in 0..self.places.len() {
@@ -156,7 +156,7 @@ impl<'a> State<'a> {
             let at = next.or_else(|| left.next()).context("a node")?;
             self.change(at, to, changed == 0, random)?;
             let is_mixed = changed + 1 < self.places.len();
-            // The short form has one join on each way.
+            // The short form has only one join in each direction.
             if is_mixed && (!self.run.quick || changed == 0) {
                 for version in [to, to.other()] {
                     self.joins_and_leaves(version)?;
@@ -170,8 +170,7 @@ impl<'a> State<'a> {
         Ok(joined)
     }
 
-    /// All nodes run the present version, and the cluster switches to what only that one has. There is no way back then: the
-    /// released version refuses the folder.
+    /// Switches the cluster to the new library version once all nodes are upgraded. After that, a rollback must fail.
     fn switches(&self) -> Result<()> {
         self.timeline.phase("switch");
         switch(self.run, self.members, &self.members.running())?;
@@ -184,7 +183,7 @@ impl<'a> State<'a> {
         Ok(())
     }
 
-    /// Ends a node, and starts it with the other version on the same folder.
+    /// Kills or stops a node, and restarts it on the same folder with version `to`.
     fn change(
         &mut self,
         at: usize,
@@ -201,7 +200,7 @@ impl<'a> State<'a> {
         }
         self.places[at].1 = to;
         if by_snapshot {
-            // Each client has one entry at most on its way to the log of the node that was ended.
+            // An upper bound on the stopped node's last index: each client has at most one uncommitted entry.
             let has = self.members.wait_leader()?.link.status()?.commit + 20;
             self.members
                 .wait("the missed entries to be compacted", || {
@@ -229,7 +228,7 @@ impl<'a> State<'a> {
         Ok(())
     }
 
-    /// A node of this version joins by a leader of the other one, and leaves again.
+    /// A node of `version` joins through a leader of the other version, and leaves again.
     fn joins_and_leaves(&self, version: Version) -> Result<()> {
         self.led_by(version.other())?;
         let place = come(self.run, self.members, version)?;
@@ -238,7 +237,7 @@ impl<'a> State<'a> {
         self.members.leave(&place)
     }
 
-    /// Hands the leadership to a node of this version.
+    /// Transfers the leadership to a node of this version.
     fn led_by(&self, version: Version) -> Result<()> {
         let of = |place: &Place| self.places.iter().find(|(at, _)| at.number == place.number);
         let target = self.places.iter().find(|(_, of)| *of == version);
@@ -249,7 +248,7 @@ impl<'a> State<'a> {
                 if of(&leader)?.1 == version {
                     return Some(());
                 }
-                // It may fail under load, and is then tried again.
+                // A transfer may fail under load; the next poll then retries it.
                 let transfer = Ask::Transfer { to: Some(id) };
                 let _ = leader.link.ask(transfer, Duration::from_secs(5));
                 thread::sleep(Duration::from_millis(100));
