@@ -20,20 +20,20 @@ use crate::replicas::protocol::{Ask, Name};
 use crate::report::{self, Form, Report};
 
 /// The node that is offline. Any id would do.
-const AWAY: u64 = 3;
+const OFFLINE_NODE: u64 = 3;
 /// The number of entries that the log keeps before a snapshot.
 const MARGIN: u64 = 100;
 const PACE: Pace = Pace::new(8, Duration::ZERO);
-const BREAKS: u64 = 3;
+const INTERRUPTIONS: u64 = 3;
 /// The timeout of steps whose duration depends on the disk.
-const PATIENCE: Duration = Duration::from_secs(600);
+const DISK_TIMEOUT: Duration = Duration::from_secs(600);
 /// The limit on memory in addition to the state, and on snapshot data that is sent twice.
-const MIB_MAX: u64 = 64;
+const MAX_EXTRA_MIB: u64 = 64;
 /// The limit on the p99 latency during the transfer, in percent of the p99 without it: (long form, short form). The
 /// short form measures for only a few seconds, so other activity on the machine affects it more.
-const P99_PERCENT_MAX: (u64, u64) = (200, 400);
+const MAX_P99_PERCENT: (u64, u64) = (200, 400);
 /// How often the byte counts of the connections are read.
-const GLANCE: Duration = Duration::from_millis(20);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 pub(crate) fn run(mib: Option<u64>, mib_per_s: Option<u64>, form: Form) -> Result<bool> {
     report::run("wire catchup", form, |report| {
@@ -54,9 +54,9 @@ fn measure(report: &mut Report, mib: u64, rate: Option<u64>) -> Result<()> {
     }
     let folder = report.dir().join("nodes");
     let replicas = Replicas::three(&folder, &args, Network::Loopback)?;
-    let port = replicas.place(AWAY).address.port();
+    let port = replicas.place(OFFLINE_NODE).address.port();
     replicas.start_all()?;
-    replicas.place(AWAY).kill()?;
+    replicas.place(OFFLINE_NODE).kill()?;
     let leader = replicas.wait_leader()?.number;
     fill(&replicas, leader, mib)?;
     report.say(&format!("a state of {mib} MiB on two nodes"));
@@ -65,27 +65,27 @@ fn measure(report: &mut Report, mib: u64, rate: Option<u64>) -> Result<()> {
     // Warm up, until the caches are filled and the log is longer than its margin.
     thread::sleep(Duration::from_secs(report.form(5, 2)));
     snapshot(&replicas, leader)?;
-    let quiet = quietly(report, &replicas, &load, leader)?;
-    let taken = with_snapshot(report, &replicas, &load, leader, mib, port)?;
+    let quiet = measure_baseline(report, &replicas, &load, leader)?;
+    let taken = measure_transfer(report, &replicas, &load, leader, mib, port)?;
     // Measure the baseline again, because the speed of the machine may have changed.
-    let behind = quietly(report, &replicas, &load, leader)?;
-    let quiet_p99 = quiet.p99.max(behind.p99);
+    let after = measure_baseline(report, &replicas, &load, leader)?;
+    let quiet_p99 = quiet.p99.max(after.p99);
     drop(load);
-    let hash = |id| replicas.link(id).value(Ask::BulkHash, PATIENCE);
-    if hash(leader)? != hash(AWAY)? {
+    let hash = |id| replicas.link(id).value(Ask::BulkHash, DISK_TIMEOUT);
+    if hash(leader)? != hash(OFFLINE_NODE)? {
         report.fault("the node that was offline has the wrong state");
     }
 
     let sender = taken.sender_kib.saturating_sub(quiet.sender_kib) >> 10;
-    let receiver = taken.receiver_kib.saturating_sub(taken.witness_kib) >> 10;
+    let receiver = taken.receiver_kib.saturating_sub(taken.bystander_kib) >> 10;
     let percent = 100 * taken.p99.as_micros() / quiet_p99.as_micros().max(1);
     let again = taken.sent.saturating_sub(mib << 20) >> 20;
-    let (long, short) = P99_PERCENT_MAX;
+    let (long, short) = MAX_P99_PERCENT;
     let percent_max = report.form(long, short);
     let figures = &mut report.figures;
     figures.exactly("catchup_state", mib, "MiB", mib);
-    figures.exactly("catchup_breaks", taken.breaks, "count", BREAKS);
-    figures.at_most("catchup_sent_again", again, "MiB", MIB_MAX);
+    figures.exactly("catchup_breaks", taken.breaks, "count", INTERRUPTIONS);
+    figures.at_most("catchup_sent_again", again, "MiB", MAX_EXTRA_MIB);
     figures.exactly("catchup_elections", taken.elections, "elections", 0);
     figures.at_most(
         "catchup_p99_of_quiet",
@@ -93,8 +93,8 @@ fn measure(report: &mut Report, mib: u64, rate: Option<u64>) -> Result<()> {
         "percent",
         percent_max,
     );
-    figures.at_most("catchup_sender_extra", sender, "MiB", MIB_MAX);
-    figures.at_most("catchup_receiver_extra", receiver, "MiB", MIB_MAX);
+    figures.at_most("catchup_sender_extra", sender, "MiB", MAX_EXTRA_MIB);
+    figures.at_most("catchup_receiver_extra", receiver, "MiB", MAX_EXTRA_MIB);
     Ok(())
 }
 
@@ -102,39 +102,44 @@ fn measure(report: &mut Report, mib: u64, rate: Option<u64>) -> Result<()> {
 fn fill(replicas: &Replicas, leader: u64, mib: u64) -> Result<()> {
     let chunks = u32::try_from(mib).context("a size in MiB")?;
     let fill = Command::Fill { chunks, seed: 6 };
-    propose(&replicas.link(leader), &fill, Name::Node, PATIENCE).context("fill")?;
+    propose(&replicas.link(leader), &fill, Name::Node, DISK_TIMEOUT).context("fill")?;
     let applied = |id| replicas.link(id).status().ok().map(|status| status.applied);
-    replicas.wait_within(PATIENCE, "two nodes with the state", || {
+    replicas.wait_within(DISK_TIMEOUT, "two nodes with the state", || {
         (applied(1)? == applied(2)?).then_some(())
     })
 }
 
 fn snapshot(replicas: &Replicas, id: u64) -> Result<()> {
-    let taken = replicas.link(id).value(Ask::Snapshot, PATIENCE);
+    let taken = replicas.link(id).value(Ask::Snapshot, DISK_TIMEOUT);
     taken.with_context(|| format!("a snapshot of node {id}"))?;
     Ok(())
 }
 
 /// Measurements under load, without a transfer.
-struct Quiet {
+struct Baseline {
     p99: Duration,
     /// The leader's peak resident memory.
     sender_kib: u64,
 }
 
-fn quietly(report: &Report, replicas: &Replicas, load: &Load, leader: u64) -> Result<Quiet> {
+fn measure_baseline(
+    report: &Report,
+    replicas: &Replicas,
+    load: &Load,
+    leader: u64,
+) -> Result<Baseline> {
     let pid = replicas.place(leader).pid()?;
     memory::reset_peak(pid)?;
     drop(load.take());
     let started = Instant::now();
     thread::sleep(Duration::from_secs(report.form(30, 8)));
-    let p99 = said(report, "quiet", load.take(), started);
+    let p99 = print_latencies(report, "quiet", load.take(), started);
     let sender_kib = memory::look(pid)?.peak;
-    Ok(Quiet { p99, sender_kib })
+    Ok(Baseline { p99, sender_kib })
 }
 
 /// Measurements under load while the snapshot is sent.
-struct Taken {
+struct Transfer {
     p99: Duration,
     elections: u64,
     breaks: u64,
@@ -142,84 +147,84 @@ struct Taken {
     sent: u64,
     sender_kib: u64,
     receiver_kib: u64,
-    witness_kib: u64,
+    bystander_kib: u64,
 }
 
-fn with_snapshot(
+fn measure_transfer(
     report: &Report,
     replicas: &Replicas,
     load: &Load,
     leader: u64,
     mib: u64,
     port: u16,
-) -> Result<Taken> {
-    let witness = 3 - leader;
-    let (sender_pid, witness_pid) = (
+) -> Result<Transfer> {
+    let bystander = 3 - leader;
+    let (sender_pid, bystander_pid) = (
         replicas.place(leader).pid()?,
-        replicas.place(witness).pid()?,
+        replicas.place(bystander).pid()?,
     );
     memory::reset_peak(sender_pid)?;
-    memory::reset_peak(witness_pid)?;
+    memory::reset_peak(bystander_pid)?;
     let before = replicas.place(leader).status()?;
     drop(load.take());
     let started = Instant::now();
-    replicas.start_node(AWAY)?;
+    replicas.start_node(OFFLINE_NODE)?;
     // Connections that were closed keep their last count.
     let mut sent = BTreeMap::new();
     let mut breaks = 0;
     let sent = loop {
         sent.extend(connections(port)?);
         let sent: u64 = sent.values().sum();
-        let part = (mib << 20) * (breaks + 1) / (BREAKS + 1);
-        if breaks < BREAKS && sent >= part {
+        let part = (mib << 20) * (breaks + 1) / (INTERRUPTIONS + 1);
+        if breaks < INTERRUPTIONS && sent >= part {
             breaks += 1;
-            break_off(port)?;
+            reset_connections(port)?;
             report.say(&format!("interrupted after {} MiB", sent >> 20));
         }
-        let status = replicas.link(AWAY).status().ok();
+        let status = replicas.link(OFFLINE_NODE).status().ok();
         if status.is_some_and(|status| status.is_running && status.applied >= before.commit) {
             break sent;
         }
         ensure!(
-            started.elapsed() < PATIENCE,
-            "node {AWAY} has not caught up within {PATIENCE:?}, with {} MiB sent\n{}",
+            started.elapsed() < DISK_TIMEOUT,
+            "node {OFFLINE_NODE} has not caught up within {DISK_TIMEOUT:?}, with {} MiB sent\n{}",
             sent >> 20,
-            replicas.place(AWAY).tail()
+            replicas.place(OFFLINE_NODE).tail()
         );
-        thread::sleep(GLANCE);
+        thread::sleep(POLL_INTERVAL);
     };
-    let p99 = said(report, "with the snapshot", load.take(), started);
+    let p99 = print_latencies(report, "with the snapshot", load.take(), started);
     let after = replicas.place(leader).status()?;
     report.say(&format!("{} MiB were sent", sent >> 20));
-    Ok(Taken {
+    Ok(Transfer {
         p99,
         elections: after.term - before.term,
         breaks,
         sent,
         sender_kib: memory::look(sender_pid)?.peak,
-        receiver_kib: memory::look(replicas.place(AWAY).pid()?)?.peak,
-        witness_kib: memory::look(witness_pid)?.peak,
+        receiver_kib: memory::look(replicas.place(OFFLINE_NODE).pid()?)?.peak,
+        bystander_kib: memory::look(bystander_pid)?.peak,
     })
 }
 
 /// Prints the throughput and the latencies since `started`, and returns the p99 latency.
-fn said(report: &Report, when: &str, seen: Seen, started: Instant) -> Duration {
-    let (seconds, count) = (started.elapsed().as_secs_f64(), seen.committed.len());
+fn print_latencies(report: &Report, when: &str, stats: Seen, started: Instant) -> Duration {
+    let (seconds, count) = (started.elapsed().as_secs_f64(), stats.committed.len());
     report.say(&format!(
         "{when}: {seconds:.1} s, {:.0} commits/s, median {:.1?}, p99 {:.1?}, worst {:.1?}",
         count as f64 / seconds,
-        seen.latency(500),
-        seen.latency(990),
-        seen.latency(1000),
+        stats.latency(500),
+        stats.latency(990),
+        stats.latency(1000),
     ));
-    seen.latency(990)
+    stats.latency(990)
 }
 
 /// Returns the bytes sent on each of this host's connections to `port`, by the connection's local address.
 fn connections(port: u16) -> Result<BTreeMap<String, u64>> {
-    let said = ss(&["-tinOH"], port)?;
+    let output = ss(&["-tinOH"], port)?;
     let mut found = BTreeMap::new();
-    for line in said.lines() {
+    for line in output.lines() {
         let own = line.split_whitespace().nth(2);
         let sent = line
             .split_whitespace()
@@ -235,7 +240,7 @@ fn connections(port: u16) -> Result<BTreeMap<String, u64>> {
 }
 
 /// Resets all connections to `port`.
-fn break_off(port: u16) -> Result<()> {
+fn reset_connections(port: u16) -> Result<()> {
     let broken = ss(&["-tnHK"], port)?;
     ensure!(!broken.trim().is_empty(), "ss did not reset any connection");
     Ok(())

@@ -14,14 +14,14 @@ use crate::replicas::load::{Load, Pace, percentile};
 use crate::report::{self, Form, Report};
 
 /// The default minimum election timeout.
-const TIMEOUT_MS: u64 = 500;
+const ELECTION_TIMEOUT_MS: u64 = 500;
 /// The limit on the median failover time after a kill: (long form, short form). The short form shares a busy machine
 /// with other tests, so it only has to be faster than the election timeout.
-const MEDIAN_MS_MAX: (u64, u64) = (100, 400);
+const MAX_MEDIAN_MS: (u64, u64) = (100, 400);
 /// How long the three nodes may take to agree on a leader and catch up.
 const RECOVERY: Duration = Duration::from_secs(60);
 /// The pause between a repair and the next fault, so that connections are over a second old, as in normal operation.
-const CALM: Duration = Duration::from_millis(1200);
+const ROUND_PAUSE: Duration = Duration::from_millis(1200);
 /// Keeps the nodes busy without saturating the machine.
 const PACE: Pace = Pace::new(6, Duration::from_millis(2));
 
@@ -32,14 +32,19 @@ pub(crate) fn run(rounds: Option<u64>, form: Form) -> Result<bool> {
 }
 
 fn measure(report: &mut Report, rounds: u64) -> Result<()> {
-    let early = killed(report, "early", &[], rounds)?;
-    let waiting = killed(report, "waiting", &["--no-early-campaign"], rounds)?;
-    let (long, short) = MEDIAN_MS_MAX;
+    let early = measure_kills(report, "early", &[], rounds)?;
+    let waiting = measure_kills(report, "waiting", &["--no-early-campaign"], rounds)?;
+    let (long, short) = MAX_MEDIAN_MS;
     let median_max = report.form(long, short);
     let figures = &mut report.figures;
     figures.exactly("failover_rounds", early.rounds(), "count", rounds);
     figures.at_most("failover_median_ms", early.median(), "ms", median_max);
-    figures.at_most("failover_worst_ms", early.worst(), "ms", 4 * TIMEOUT_MS);
+    figures.at_most(
+        "failover_worst_ms",
+        early.worst(),
+        "ms",
+        4 * ELECTION_TIMEOUT_MS,
+    );
     // The early campaign must be clearly faster than waiting for the timeout.
     let least = early.median() + 100;
     figures.at_least(
@@ -49,14 +54,14 @@ fn measure(report: &mut Report, rounds: u64) -> Result<()> {
         least,
     );
     match Hosts::new(3) {
-        Ok(hosts) => silent(report, &hosts)?,
+        Ok(hosts) => measure_partitions(report, &hosts)?,
         Err(why) => report.skip(&format!("the host that is cut off: {why:#}")),
     }
     Ok(())
 }
 
 /// Repeatedly kills the leader of a cluster under load.
-fn killed(report: &Report, name: &str, args: &[&str], rounds: u64) -> Result<Times> {
+fn measure_kills(report: &Report, name: &str, args: &[&str], rounds: u64) -> Result<FailoverTimes> {
     let replicas = Replicas::three(&report.dir().join(name), args, Network::Loopback)?;
     replicas.start_all()?;
     let load = Load::start(&replicas, &[1, 2, 3], &PACE);
@@ -68,7 +73,7 @@ fn killed(report: &Report, name: &str, args: &[&str], rounds: u64) -> Result<Tim
 }
 
 /// Repeatedly cuts off the host of the leader of a cluster under load.
-fn silent(report: &mut Report, hosts: &Hosts) -> Result<()> {
+fn measure_partitions(report: &mut Report, hosts: &Hosts) -> Result<()> {
     let replicas = Replicas::three(&report.dir().join("silent"), &[], Network::Hosts(hosts))?;
     replicas.start_all()?;
     let load = Load::start(&replicas, &[1, 2, 3], &PACE);
@@ -80,9 +85,9 @@ fn silent(report: &mut Report, hosts: &Hosts) -> Result<()> {
         report.say(&format!("silent, {name}: {times}"));
         let figures = &mut report.figures;
         let median = format!("silent_{name}_median_ms");
-        figures.at_most(&median, times.median(), "ms", 2 * TIMEOUT_MS);
+        figures.at_most(&median, times.median(), "ms", 2 * ELECTION_TIMEOUT_MS);
         let worst = format!("silent_{name}_worst_ms");
-        figures.at_most(&worst, times.worst(), "ms", 4 * TIMEOUT_MS);
+        figures.at_most(&worst, times.worst(), "ms", 4 * ELECTION_TIMEOUT_MS);
     }
     Ok(())
 }
@@ -94,11 +99,11 @@ fn time_failovers(
     rounds: u64,
     fail: impl Fn(u64) -> Result<()>,
     repair: impl Fn(u64) -> Result<()>,
-) -> Result<Times> {
+) -> Result<FailoverTimes> {
     let mut sorted = Vec::new();
     for round in 1..=rounds {
-        thread::sleep(CALM);
-        let leader = settled(replicas)?;
+        thread::sleep(ROUND_PAUSE);
+        let leader = wait_caught_up(replicas)?;
         let others: Vec<_> = replicas.ids().filter(|id| *id != leader).collect();
         drop(load.take());
         let started = Instant::now();
@@ -109,12 +114,12 @@ fn time_failovers(
         repair(leader)?;
     }
     sorted.sort_unstable();
-    Ok(Times { sorted })
+    Ok(FailoverTimes { sorted })
 }
 
 /// Waits until all three nodes follow one leader and have nearly caught up. Returns the leader's id.
-fn settled(replicas: &Replicas) -> Result<u64> {
-    const BEHIND_MAX: u64 = 100;
+fn wait_caught_up(replicas: &Replicas) -> Result<u64> {
+    const MAX_LAG: u64 = 100;
     replicas.wait_within(RECOVERY, "three up-to-date nodes", || {
         let statuses: Option<Vec<_>> = replicas
             .ids()
@@ -125,41 +130,41 @@ fn settled(replicas: &Replicas) -> Result<u64> {
         let most = statuses.iter().map(|status| status.commit).max()?;
         let keeps_up = statuses
             .iter()
-            .all(|status| status.leader == Some(leader) && status.applied + BEHIND_MAX >= most);
+            .all(|status| status.leader == Some(leader) && status.applied + MAX_LAG >= most);
         keeps_up.then_some(leader)
     })
 }
 
 /// The failover time of each round.
 #[derive(Debug)]
-struct Times {
+struct FailoverTimes {
     sorted: Vec<Duration>,
 }
 
-impl Times {
+impl FailoverTimes {
     fn rounds(&self) -> u64 {
         self.sorted.len() as u64
     }
 
     /// The given quantile in milliseconds, rounded up.
-    fn at(&self, permille: usize) -> u64 {
+    fn quantile_ms(&self, permille: usize) -> u64 {
         let time = percentile(&self.sorted, permille);
         u64::try_from(time.as_micros().div_ceil(1000)).unwrap_or(u64::MAX)
     }
 
     fn median(&self) -> u64 {
-        self.at(500)
+        self.quantile_ms(500)
     }
 
     fn worst(&self) -> u64 {
-        self.at(1000)
+        self.quantile_ms(1000)
     }
 }
 
-impl std::fmt::Display for Times {
+impl std::fmt::Display for FailoverTimes {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        let (least, median) = (self.at(0), self.median());
-        let (late, worst) = (self.at(900), self.worst());
+        let (least, median) = (self.quantile_ms(0), self.median());
+        let (late, worst) = (self.quantile_ms(900), self.worst());
         let rounds = self.rounds();
         write!(
             f,

@@ -16,7 +16,7 @@ use crate::programs;
 use crate::random::{Random, fresh_seed};
 
 /// How many times a short form is run before it fails for being too slow.
-const TRIES: u32 = 3;
+const MAX_ATTEMPTS: u32 = 3;
 
 /// The options that all test subcommands have.
 #[derive(Clone, Copy, Debug, clap::Args)]
@@ -61,7 +61,7 @@ pub(crate) fn run(
     work: impl Fn(&mut Report) -> Result<()>,
 ) -> Result<bool> {
     let seed = form.seed.unwrap_or_else(fresh_seed);
-    patiently(form.quick, || {
+    retry_if_slow(form.quick, || {
         let mut report = Report::new(name, form.quick, seed)?;
         let worked = work(&mut report);
         worked.with_context(|| {
@@ -231,10 +231,10 @@ pub(crate) fn empty(folder: &Path) -> Result<()> {
     fs::create_dir_all(folder).with_context(|| format!("cannot create {}", folder.display()))
 }
 
-/// Calls `run`, and returns whether all checks passed. A short form that is only too slow gets up to [`TRIES`]
+/// Calls `run`, and returns whether all checks passed. A short form that is only too slow gets up to [`MAX_ATTEMPTS`]
 /// attempts: a busy machine is slow temporarily, but a regression is slow every time.
-fn patiently(quick: bool, mut run: impl FnMut() -> Result<Verdict>) -> Result<bool> {
-    for _ in 1..TRIES {
+fn retry_if_slow(quick: bool, mut run: impl FnMut() -> Result<Verdict>) -> Result<bool> {
+    for _ in 1..MAX_ATTEMPTS {
         match run()? {
             Verdict::Slow if quick => {
                 println!("too slow: retrying, the machine may be busy")
@@ -253,7 +253,7 @@ mod tests {
     fn a_short_form_that_is_only_slow_is_run_again() {
         let run = |quick, verdicts: [Verdict; 3]| {
             let mut left = verdicts.into_iter();
-            let ok = patiently(quick, || left.next().context("a fourth time")).unwrap();
+            let ok = retry_if_slow(quick, || left.next().context("a fourth time")).unwrap();
             (ok, 3 - left.count())
         };
         use Verdict::{Missed, Ok, Slow};

@@ -9,7 +9,7 @@
 use std::collections::{BTreeMap, HashMap};
 use std::fmt;
 
-use crate::chat::node::Life;
+use crate::chat::node::Transcript;
 use crate::chat::output::{Delivery, Outcome};
 use crate::report::Report;
 
@@ -30,7 +30,7 @@ pub(crate) struct Audit {
     /// The longest sequence of deliveries of any process so far.
     history: Vec<Delivery>,
     /// The processes that have exited, each with whether it may have left messages unanswered.
-    lives: Vec<(Life, bool)>,
+    transcripts: Vec<(Transcript, bool)>,
     findings: Findings,
 }
 
@@ -50,7 +50,7 @@ pub(crate) struct Findings {
 
 impl Audit {
     /// Adds a process that has exited. If it was `killed`, it may have left messages unanswered.
-    pub(crate) fn add(&mut self, mut life: Life, killed: bool) {
+    pub(crate) fn add(&mut self, mut life: Transcript, killed: bool) {
         let deliveries = std::mem::take(&mut life.deliveries);
         let mut pairs = deliveries.iter().zip(&self.history);
         if let Some((here, there)) = pairs.find(|(here, there)| here != there) {
@@ -60,7 +60,7 @@ impl Audit {
         } else if deliveries.len() > self.history.len() {
             self.history = deliveries;
         }
-        self.lives.push((life, killed));
+        self.transcripts.push((life, killed));
     }
 
     /// The length of the longest history so far.
@@ -91,7 +91,7 @@ impl Audit {
         for Delivery { index, from, text } in &self.history {
             indexes.entry((from, text)).or_default().push(*index);
         }
-        for (life, killed) in &self.lives {
+        for (life, killed) in &self.transcripts {
             for fault in &life.faults {
                 found.add("faults", fault.clone());
             }
@@ -182,8 +182,8 @@ mod tests {
         }
     }
 
-    fn life(sent: &[(&str, Option<Outcome>)], deliveries: &[Delivery]) -> Life {
-        Life {
+    fn life(sent: &[(&str, Option<Outcome>)], deliveries: &[Delivery]) -> Transcript {
+        Transcript {
             name: "n1".into(),
             sent: sent
                 .iter()
@@ -194,9 +194,9 @@ mod tests {
         }
     }
 
-    fn audit(lives: Vec<Life>) -> Findings {
+    fn audit(transcripts: Vec<Transcript>) -> Findings {
         let mut audit = Audit::default();
-        for life in lives {
+        for life in transcripts {
             audit.add(life, false);
         }
         audit.finish()
@@ -220,7 +220,8 @@ mod tests {
 
     #[test]
     fn each_kind_of_violation_is_detected() {
-        let detects = |kind, lives| assert_eq!(audit(lives).violations[kind].len(), 1, "{kind}");
+        let detects =
+            |kind, transcripts| assert_eq!(audit(transcripts).violations[kind].len(), 1, "{kind}");
         let ack = |index| Some(Outcome::Ack(index));
         let once = [delivery(2, "a")];
         detects("lost_acks", vec![life(&[("a", ack(2))], &[])]);

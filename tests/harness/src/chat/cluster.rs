@@ -13,7 +13,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context as _, Result, bail, ensure};
 use processes::{Signal, free_ports, wait_for};
 
-use crate::chat::node::{Life, Node, Spec};
+use crate::chat::node::{Node, Spec, Transcript};
 use crate::chat::output::Status;
 use crate::programs;
 use crate::report::empty;
@@ -118,7 +118,7 @@ impl Cluster {
     }
 
     /// Kills these nodes at once with SIGKILL, waits for their exit, and returns them. Stop sending to a node before
-    /// you read its [`Life`].
+    /// you read its [`Transcript`].
     pub fn kill(&mut self, ids: &[u64]) -> Result<Vec<Arc<Node>>> {
         let nodes: Vec<_> = ids.iter().map(|id| self.node(*id)).collect::<Result<_>>()?;
         for node in &nodes {
@@ -131,46 +131,46 @@ impl Cluster {
         Ok(nodes)
     }
 
-    /// Ends node `id` with SIGTERM, expects exit code 0, and returns the node, whose [`Life`] can then be read.
+    /// Ends node `id` with SIGTERM, expects exit code 0, and returns the node, whose [`Transcript`] can then be read.
     pub fn stop(&mut self, id: u64) -> Result<Arc<Node>> {
         let node = self.node(id)?;
         node.signal(Signal::TERM);
         self.nodes.remove(&id);
-        ended_well(&node)?;
+        expect_clean_exit(&node)?;
         Ok(node)
     }
 
     /// Ends all nodes with SIGTERM and expects exit code 0 of each.
-    pub fn terminate(&mut self) -> Result<Vec<Life>> {
+    pub fn terminate(&mut self) -> Result<Vec<Transcript>> {
         for node in self.nodes.values() {
             node.signal(Signal::TERM);
         }
-        let mut lives = Vec::new();
+        let mut transcripts = Vec::new();
         for node in std::mem::take(&mut self.nodes).into_values() {
-            ended_well(&node)?;
-            lives.push(node.life());
+            expect_clean_exit(&node)?;
+            transcripts.push(node.life());
         }
-        Ok(lives)
+        Ok(transcripts)
     }
 
     /// Waits until all nodes are running and agree on the term and the leader, and returns the leader's id.
     pub fn wait_leader(&self, timeout: Duration) -> Result<u64> {
-        let patience = timeout.max(Duration::from_secs(1));
+        let status_timeout = timeout.max(Duration::from_secs(1));
         let mut statuses = Vec::new();
         let leader = wait_for(timeout, || {
-            let asked = self.nodes.values().map(|node| node.status(patience));
+            let asked = self.nodes.values().map(|node| node.status(status_timeout));
             match asked.collect::<Result<_>>() {
                 Ok(answered) => statuses = answered,
                 Err(error) => return Some(Err(error)),
             }
-            agreed(&statuses).map(Ok)
+            agreed_leader(&statuses).map(Ok)
         });
         leader.unwrap_or_else(|| {
-            let mut seen = String::new();
+            let mut details = String::new();
             for (node, status) in self.nodes.values().zip(&statuses) {
-                seen += &format!("node {}: {status:?}\n{}", node.spec.id, node.tail(10));
+                details += &format!("node {}: {status:?}\n{}", node.spec.id, node.tail(10));
             }
-            bail!("the nodes did not agree on a leader within {timeout:?}:\n{seen}")
+            bail!("the nodes did not agree on a leader within {timeout:?}:\n{details}")
         })
     }
 
@@ -223,7 +223,7 @@ impl Drop for Cluster {
 }
 
 /// Waits for a node that was sent SIGTERM to exit, and expects exit code 0.
-fn ended_well(node: &Node) -> Result<()> {
+fn expect_clean_exit(node: &Node) -> Result<()> {
     let status = node.wait_exit(RECOVERY)?;
     ensure!(
         status.code() == Some(0),
@@ -235,14 +235,14 @@ fn ended_well(node: &Node) -> Result<()> {
 }
 
 /// The leader, if all agree on it.
-fn agreed(statuses: &[Status]) -> Option<u64> {
+fn agreed_leader(statuses: &[Status]) -> Option<u64> {
     let first = statuses.first()?;
     let leader = first.leader?;
     let same =
         |s: &Status| s.leader == Some(leader) && s.term == first.term && s.phase == "running";
     // Followers keep naming a dead leader for a while, so the leader must confirm its role.
-    let says_so = statuses
+    let is_confirmed = statuses
         .iter()
         .any(|s| s.id == leader && s.role == "leader");
-    (statuses.iter().all(same) && says_so).then_some(leader)
+    (statuses.iter().all(same) && is_confirmed).then_some(leader)
 }

@@ -14,7 +14,7 @@ use crate::report::empty;
 
 const NAMES: [&str; 3] = ["ann", "bob", "cleo"];
 
-const BEFORE: [(u64, &str); 6] = [
+const BEFORE_KILL: [(u64, &str); 6] = [
     (1, "hello, is anybody there?"),
     (
         2,
@@ -25,12 +25,12 @@ const BEFORE: [(u64, &str); 6] = [
     (2, "the leader does"),
     (3, "and it is about to be killed"),
 ];
-const DURING: [&str; 3] = [
+const WHILE_DOWN: [&str; 3] = [
     "did you hear that?",
     "two out of three is enough",
     "so we keep chatting",
 ];
-const AFTER: [&str; 3] = [
+const AFTER_RESTART: [&str; 3] = [
     "I am back. What did I miss?",
     "nothing: you got it all from the log",
     "good",
@@ -56,13 +56,13 @@ pub(crate) fn run(port: u16, data: Option<PathBuf>) -> Result<bool> {
     };
     let ports = [port, port + 1, port + 2];
     let mut cluster = Cluster::new(&programs::demo_chat()?, &folder, &ports)?;
-    tell(&mut cluster, port).inspect_err(|_| {
+    run_script(&mut cluster, port).inspect_err(|_| {
         cluster.write_statuses();
         println!("demo: failed; logs and data are in {}", folder.display());
     })
 }
 
-fn tell(cluster: &mut Cluster, port: u16) -> Result<bool> {
+fn run_script(cluster: &mut Cluster, port: u16) -> Result<bool> {
     for (id, name) in (1..).zip(NAMES) {
         cluster.spec(id)?.name = name.to_owned();
     }
@@ -73,9 +73,9 @@ fn tell(cluster: &mut Cluster, port: u16) -> Result<bool> {
     );
     let leader = cluster.start_all()?;
     println!("demo: {} (node {leader}) is elected leader", name(leader));
-    let mut said = Vec::new();
-    for (id, text) in BEFORE {
-        say(cluster, id, text, &mut said)?;
+    let mut expected = Vec::new();
+    for (id, text) in BEFORE_KILL {
+        say(cluster, id, text, &mut expected)?;
     }
 
     println!(
@@ -91,22 +91,22 @@ fn tell(cluster: &mut Cluster, port: u16) -> Result<bool> {
         started.elapsed().as_millis()
     );
     let alive: Vec<u64> = (1..=3).filter(|id| *id != leader).collect();
-    for (text, id) in DURING.iter().zip(alive.iter().cycle()) {
-        say(cluster, *id, text, &mut said)?;
+    for (text, id) in WHILE_DOWN.iter().zip(alive.iter().cycle()) {
+        say(cluster, *id, text, &mut expected)?;
     }
 
     cluster.start(leader)?;
     cluster.wait_leader(RECOVERY)?;
-    wait_for_all(cluster, said.len())?;
+    wait_for_all(cluster, expected.len())?;
     println!(
         "demo: {} (node {leader}) is back and has all {} messages",
         name(leader),
-        said.len()
+        expected.len()
     );
-    for (text, id) in AFTER.iter().zip([leader, alive[0], leader]) {
-        say(cluster, id, text, &mut said)?;
+    for (text, id) in AFTER_RESTART.iter().zip([leader, alive[0], leader]) {
+        say(cluster, id, text, &mut expected)?;
     }
-    wait_for_all(cluster, said.len())?;
+    wait_for_all(cluster, expected.len())?;
 
     let mut ok = true;
     for node in cluster.running() {
@@ -118,13 +118,13 @@ fn tell(cluster: &mut Cluster, port: u16) -> Result<bool> {
             history.len(),
             digest(&history)
         );
-        if history != said {
-            println!("demo: node {id}: delivered {history:?}, expected {said:?}");
+        if history != expected {
+            println!("demo: node {id}: delivered {history:?}, expected {expected:?}");
             ok = false;
         }
     }
     for life in killed.iter().map(|node| node.life()) {
-        if !said.starts_with(&life.deliveries) {
+        if !expected.starts_with(&life.deliveries) {
             println!(
                 "demo: before it was killed, node {leader} delivered {:?}",
                 life.deliveries
@@ -137,10 +137,10 @@ fn tell(cluster: &mut Cluster, port: u16) -> Result<bool> {
     Ok(ok)
 }
 
-fn say(cluster: &Cluster, id: u64, text: &str, said: &mut Vec<Delivery>) -> Result<()> {
+fn say(cluster: &Cluster, id: u64, text: &str, expected: &mut Vec<Delivery>) -> Result<()> {
     let index = cluster.node(id)?.say(text, SOON + SOON)?;
     println!("  {index:>4}  {:<5} {text}", name(id));
-    said.push(Delivery {
+    expected.push(Delivery {
         index,
         from: name(id).to_owned(),
         text: text.to_owned(),

@@ -71,7 +71,7 @@ impl<'a> Run<'a> {
     }
 
     /// Pauses the current leader for up to 1.5 s.
-    fn stop_leader(&mut self) {
+    fn pause_leader(&mut self) {
         let cluster = &self.load.cluster;
         let leader = cluster.wait_leader(Duration::from_millis(1)).ok();
         if let Some(node) = leader.and_then(|id| cluster.node(id).ok()) {
@@ -87,22 +87,22 @@ impl<'a> Run<'a> {
             self.pause(600);
             // Isolate the leader early and often. After a plain kill, the survivors still receive what the leader had
             // sent, which would hide a premature acknowledgement.
-            let who = if round % 7 == 2 {
-                self.lonely_leader()?
+            let description = if round % 7 == 2 {
+                self.isolate_and_kill_leader()?
             } else {
                 self.kill_and_restart()?
             };
             let restarted = Instant::now();
-            let impatient = round < rounds && self.load.random.below(6) == 0;
-            let then = if impatient {
+            let skip_recovery = round < rounds && self.load.random.below(6) == 0;
+            let then = if skip_recovery {
                 "did not wait".to_owned()
             } else {
-                self.load.recovered()?;
+                self.load.wait_recovered()?;
                 format!("recovered in {} ms", restarted.elapsed().as_millis())
             };
             *done = round;
             println!(
-                "kill: round {round:>3} of {rounds}, {:>5.1} s: {who}, {then}; {} sent",
+                "kill: round {round:>3} of {rounds}, {:>5.1} s: {description}, {then}; {} sent",
                 started.elapsed().as_secs_f64(),
                 self.load.sent(),
             );
@@ -113,20 +113,20 @@ impl<'a> Run<'a> {
     /// Kills random nodes, restarts them, and returns a description for the progress line.
     fn kill_and_restart(&mut self) -> Result<String> {
         if self.load.random.below(6) == 0 {
-            self.stop_leader();
+            self.pause_leader();
         }
-        let (who, victims) = self.victims()?;
+        let (description, victims) = self.choose_victims()?;
         self.load.kill(&victims)?;
         self.pause(800);
         for id in &victims {
             self.load.restart(*id)?;
         }
-        Ok(format!("{who} {victims:?}"))
+        Ok(format!("{description} {victims:?}"))
     }
 
     /// Pauses the followers and then kills all nodes, so that the followers never read the leader's last messages. They
     /// restart first and elect a new leader. Anything that the old leader acknowledged without a majority is then lost.
-    fn lonely_leader(&mut self) -> Result<String> {
+    fn isolate_and_kill_leader(&mut self) -> Result<String> {
         let leader = self.load.cluster.wait_leader(RECOVERY)?;
         let ids = self.load.cluster.ids();
         let others: Vec<_> = ids.iter().copied().filter(|id| *id != leader).collect();
@@ -147,7 +147,7 @@ impl<'a> Run<'a> {
     }
 
     /// Chooses the nodes to kill. Returns a description and their ids.
-    fn victims(&mut self) -> Result<(&'static str, Vec<u64>)> {
+    fn choose_victims(&mut self) -> Result<(&'static str, Vec<u64>)> {
         let ids = self.load.cluster.ids();
         let any = |random: &mut Random| random.below(ids.len() as u64) + 1;
         Ok(match self.load.random.below(20) {

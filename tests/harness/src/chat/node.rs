@@ -1,4 +1,4 @@
-//! One process: a single run of a node (a `Life`), from start to exit.
+//! One process: a single run of a node (a `Transcript`), from start to exit.
 
 use std::fs::{self, File};
 use std::io::Write as _;
@@ -66,7 +66,7 @@ impl Input {
 
 /// The input and output of a process that has exited.
 #[derive(Debug)]
-pub struct Life {
+pub struct Transcript {
     /// The sender name in this node's messages.
     pub name: String,
     /// The messages sent to the process, each with its outcome if one was printed.
@@ -164,15 +164,15 @@ impl Node {
         lock(&self.input).sent.len()
     }
 
-    /// Waits until `look` returns a value for the node's output. `what` describes the condition, for the error.
+    /// Waits until `poll` returns a value for the node's output. `what` describes the condition, for the error.
     pub fn wait<T>(
         &self,
         timeout: Duration,
         what: &str,
-        look: impl FnMut(&Printed) -> Option<T>,
+        poll: impl FnMut(&Printed) -> Option<T>,
     ) -> Result<T> {
         let started = Instant::now();
-        self.output.wait(timeout, look).with_context(|| {
+        self.output.wait(timeout, poll).with_context(|| {
             let (name, seconds) = (self.process.name(), started.elapsed().as_secs_f64());
             let is_closed = self.output.lock().is_closed();
             let exited = if is_closed {
@@ -209,9 +209,9 @@ impl Node {
     pub fn wish(&self, command: &str, timeout: Duration) -> Result<String> {
         self.command(command);
         let (done, failed) = (format!("done {command}: "), format!("failed {command}: "));
-        let is_it = |line: &&String| line.starts_with(&done) || line.starts_with(&failed);
+        let is_result = |line: &&String| line.starts_with(&done) || line.starts_with(&failed);
         self.wait(timeout, &format!("the result of {command}"), |printed| {
-            printed.log.iter().find(is_it).cloned()
+            printed.log.iter().find(is_result).cloned()
         })
     }
 
@@ -272,7 +272,7 @@ impl Node {
 
     /// Takes the recorded input and output of the process, which must have exited.
     #[must_use]
-    pub fn life(&self) -> Life {
+    pub fn life(&self) -> Transcript {
         let sent = std::mem::take(&mut lock(&self.input).sent);
         let mut printed = std::mem::take(&mut *self.output.lock());
         let mut faults = Vec::new();
@@ -289,7 +289,7 @@ impl Node {
         for number in printed.outcomes.into_keys() {
             faults.push(format!("{name} answered message {number} of {count}"));
         }
-        Life {
+        Transcript {
             name: name.clone(),
             sent,
             deliveries: printed.deliveries,

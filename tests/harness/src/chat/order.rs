@@ -49,7 +49,8 @@ fn order(report: &mut Report, messages: u64) -> Result<()> {
         report.say(&format!("{messages} messages from three nodes; {title}"));
         let folder = report.dir().join(name);
         let mut cluster = Cluster::new(&demo_chat, &folder, &free_ports(3)?)?;
-        let found = part(&mut cluster, messages, victims).inspect_err(|_| cluster.write_statuses());
+        let found =
+            run_part(&mut cluster, messages, victims).inspect_err(|_| cluster.write_statuses());
         let found = found?;
         // Without a kill, every message must be acknowledged. A kill may lose the messages in flight, but most must
         // still be acknowledged, or the audit would prove little.
@@ -71,7 +72,7 @@ fn order(report: &mut Report, messages: u64) -> Result<()> {
     Ok(())
 }
 
-fn part(cluster: &mut Cluster, messages: u64, victims: Victims) -> Result<Findings> {
+fn run_part(cluster: &mut Cluster, messages: u64, victims: Victims) -> Result<Findings> {
     let leader = cluster.start_all()?;
     let killed = match victims {
         Victims::None => Vec::new(),
@@ -82,7 +83,7 @@ fn part(cluster: &mut Cluster, messages: u64, victims: Victims) -> Result<Findin
     let mut load = UnderLoad::with(cluster, Random::new(0), each, pace)?;
     if !killed.is_empty() {
         let is_time = || (load.sent() >= messages * 2 / 5).then_some(());
-        let sent = wait_for(limit(messages), is_time);
+        let sent = wait_for(send_timeout(messages), is_time);
         sent.context("fewer than two fifths of the messages were sent")?;
         load.kill(&killed)?;
         if victims == Victims::Leader {
@@ -93,13 +94,13 @@ fn part(cluster: &mut Cluster, messages: u64, victims: Victims) -> Result<Findin
         }
     }
     // Every proposal has an outcome within 10 s, so this much longer timeout only expires if a node is stuck.
-    load.all_sent(limit(messages))?;
+    load.wait_all_sent(send_timeout(messages))?;
     let mut audit = load.end()?;
     replay(cluster, &mut audit)?;
     Ok(audit.finish())
 }
 
 /// A generous timeout for sending this many messages.
-fn limit(messages: u64) -> Duration {
+fn send_timeout(messages: u64) -> Duration {
     Duration::from_secs(60 + messages / 100)
 }

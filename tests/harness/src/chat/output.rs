@@ -148,7 +148,7 @@ pub struct Printed {
 }
 
 /// How many lines of the log are kept in memory; the file has them all.
-const LOG_LINES_MAX: usize = 5_000;
+const MAX_LOG_LINES: usize = 5_000;
 
 impl Printed {
     /// Whether both streams have reached their end, so that nothing more will be printed.
@@ -164,14 +164,14 @@ impl Printed {
             .fold(String::new(), |text, line| text + line + "\n")
     }
 
-    fn take_stdout(&mut self, line: &str) {
+    fn parse_stdout(&mut self, line: &str) {
         match Delivery::parse(line) {
             Some(delivery) => self.deliveries.push(delivery),
             None => self.not_deliveries.push(line.to_owned()),
         }
     }
 
-    fn take_stderr(&mut self, line: &str) {
+    fn parse_stderr(&mut self, line: &str) {
         if let Some((number, outcome)) = Outcome::parse(line) {
             if self.outcomes.insert(number, outcome).is_some() {
                 self.answered_twice.push(number);
@@ -190,7 +190,7 @@ impl Printed {
             self.members = Some(members);
         } else {
             self.log.push_back(line.to_owned());
-            if self.log.len() > LOG_LINES_MAX {
+            if self.log.len() > MAX_LOG_LINES {
                 self.log.pop_front();
             }
         }
@@ -214,12 +214,12 @@ impl Output {
         let output = Arc::new(Self::default());
         let (first, second) = (Arc::clone(&output), Arc::clone(&output));
         let readers = vec![
-            thread::spawn(move || first.lines(stdout, Printed::take_stdout)),
+            thread::spawn(move || first.lines(stdout, Printed::parse_stdout)),
             thread::spawn(move || {
                 second.lines(stderr, |printed, line| {
                     // The log file is only for debugging, so a write error is ignored.
                     let _ = writeln!(log, "{line}");
-                    printed.take_stderr(line);
+                    printed.parse_stderr(line);
                 });
             }),
         ];
@@ -253,16 +253,16 @@ impl Output {
         lock(&self.printed)
     }
 
-    /// Waits until `look` returns a value. Returns `None` after `timeout`, or when both streams have ended.
+    /// Waits until `poll` returns a value. Returns `None` after `timeout`, or when both streams have ended.
     pub fn wait<T>(
         &self,
         timeout: Duration,
-        mut look: impl FnMut(&Printed) -> Option<T>,
+        mut poll: impl FnMut(&Printed) -> Option<T>,
     ) -> Option<T> {
         let deadline = Instant::now() + timeout;
         let mut printed = self.lock();
         loop {
-            if let Some(found) = look(&printed) {
+            if let Some(found) = poll(&printed) {
                 return Some(found);
             }
             let left = deadline.saturating_duration_since(Instant::now());

@@ -68,7 +68,7 @@ impl<'a> UnderLoad<'a> {
             senders: BTreeMap::new(),
         };
         for id in ids {
-            load.feed(id)?;
+            load.start_sending(id)?;
         }
         Ok(load)
     }
@@ -80,7 +80,7 @@ impl<'a> UnderLoad<'a> {
     }
 
     /// Starts a thread that sends messages to the current process of node `id`.
-    fn feed(&mut self, id: u64) -> Result<()> {
+    fn start_sending(&mut self, id: u64) -> Result<()> {
         let (node, count) = (self.cluster.node(id)?, self.count);
         let last_number = Arc::clone(self.numbers.entry(id).or_default());
         let pace = self.pace.unwrap_or_else(|| Pace {
@@ -119,7 +119,7 @@ impl<'a> UnderLoad<'a> {
     /// Kills nodes with SIGKILL, all at once.
     pub(crate) fn kill(&mut self, ids: &[u64]) -> Result<()> {
         for node in self.cluster.kill(ids)? {
-            self.ended(&node);
+            self.audit_exited(&node);
         }
         Ok(())
     }
@@ -127,11 +127,11 @@ impl<'a> UnderLoad<'a> {
     /// Stops node `id` with SIGTERM.
     pub(crate) fn stop(&mut self, id: u64) -> Result<()> {
         let node = self.cluster.stop(id)?;
-        self.ended(&node);
+        self.audit_exited(&node);
         Ok(())
     }
 
-    fn ended(&mut self, node: &Node) {
+    fn audit_exited(&mut self, node: &Node) {
         self.senders.remove(&node.spec.id);
         self.audit.add(node.life(), true);
     }
@@ -139,11 +139,11 @@ impl<'a> UnderLoad<'a> {
     /// Restarts node `id`, and resumes sending to it.
     pub(crate) fn restart(&mut self, id: u64) -> Result<()> {
         self.cluster.start(id)?;
-        self.feed(id)
+        self.start_sending(id)
     }
 
     /// Waits until every running node has acknowledged a message that was sent after this call began.
-    pub(crate) fn recovered(&self) -> Result<()> {
+    pub(crate) fn wait_recovered(&self) -> Result<()> {
         let deadline = Instant::now() + RECOVERY;
         for node in self.cluster.running() {
             let sent = node.sent();
@@ -162,7 +162,7 @@ impl<'a> UnderLoad<'a> {
     }
 
     /// Waits until all messages were sent.
-    pub(crate) fn all_sent(&self, timeout: Duration) -> Result<()> {
+    pub(crate) fn wait_all_sent(&self, timeout: Duration) -> Result<()> {
         let are_done = || self.senders.values().all(Workers::are_done).then_some(());
         wait_for(timeout, are_done).with_context(|| {
             let nodes = self.cluster.running();
@@ -182,7 +182,7 @@ impl<'a> UnderLoad<'a> {
             });
         }
         self.cluster.converge(RECOVERY)?;
-        let ended = end_all(self.cluster, &mut self.audit)?;
+        let ended = shut_down_all(self.cluster, &mut self.audit)?;
         ensure!(
             ended == self.cluster.ids().len(),
             "only {ended} nodes ran at the end"
@@ -193,20 +193,20 @@ impl<'a> UnderLoad<'a> {
 
 /// Starts all nodes once more, and compares what each delivers from its own log with what was delivered before.
 pub(crate) fn replay(cluster: &mut Cluster, audit: &mut Audit) -> Result<()> {
-    let whole = audit.delivered();
+    let total = audit.delivered();
     cluster.start_all()?;
     for node in cluster.running() {
         // A timeout is not an error here: the audit reports an incomplete replay.
         let _ = node.output.wait(RECOVERY, |printed| {
-            (printed.deliveries.len() >= whole).then_some(())
+            (printed.deliveries.len() >= total).then_some(())
         });
     }
-    end_all(cluster, audit).map(drop)
+    shut_down_all(cluster, audit).map(drop)
 }
 
 /// Shuts down all nodes, adds their output to the audit, and returns their number. Each must have answered every
 /// message and delivered the complete history.
-fn end_all(cluster: &mut Cluster, audit: &mut Audit) -> Result<usize> {
+fn shut_down_all(cluster: &mut Cluster, audit: &mut Audit) -> Result<usize> {
     let mut delivered = Vec::new();
     for life in cluster.terminate()? {
         delivered.push((life.name.clone(), life.deliveries.len()));

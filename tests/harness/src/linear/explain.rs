@@ -12,11 +12,11 @@
 use std::fmt;
 use std::time::{Duration, Instant};
 
-use super::search::{Found, Stuck, search};
+use super::search::{DeadEnd, SearchResult, search};
 use super::{Answer, Operation};
 
 /// The time limit for minimizing a history.
-const PATIENCE: Duration = Duration::from_secs(10);
+const MINIMIZE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// A history that is not linearizable.
 #[derive(Clone, Debug)]
@@ -33,15 +33,15 @@ pub struct Violation {
     pub of: usize,
 }
 
-/// Minimizes the `operations` of register `key`, for which the search failed at `stuck`.
+/// Minimizes the `operations` of register `key`, for which the search failed at `dead_end`.
 #[must_use]
-pub fn explain(key: u64, operations: &[Operation], stuck: &Stuck, limit: usize) -> Violation {
-    let deadline = Instant::now() + PATIENCE;
-    let culprit = operations[stuck.operation];
+pub fn explain(key: u64, operations: &[Operation], dead_end: &DeadEnd, limit: usize) -> Violation {
+    let deadline = Instant::now() + MINIMIZE_TIMEOUT;
+    let culprit = operations[dead_end.operation];
     let end = culprit.answer.map_or(u64::MAX, |(at, _)| at);
     let mut core: Vec<_> = operations.to_vec();
     let is_later = |operation: &Operation| operation.answer.is_none_or(|(at, _)| at > end);
-    core.retain(|o| o.called <= end && !(o.is_pure() && is_later(o)));
+    core.retain(|o| o.called <= end && !(o.is_read_only() && is_later(o)));
     for operation in core.iter_mut().filter(|o| is_later(o)) {
         operation.answer = None;
     }
@@ -49,7 +49,7 @@ pub fn explain(key: u64, operations: &[Operation], stuck: &Stuck, limit: usize) 
     let mut rounds = 0;
     loop {
         let before = core.len();
-        core = leave_out(core, limit, deadline);
+        core = minimize(core, limit, deadline);
         rounds += 1;
         // A round may remove the last reader of a value, so that the next round can remove its write.
         if core.len() == before || rounds == 20 {
@@ -59,14 +59,14 @@ pub fn explain(key: u64, operations: &[Operation], stuck: &Stuck, limit: usize) 
     Violation {
         key,
         operation: culprit,
-        values: stuck.values.clone(),
+        values: dead_end.values.clone(),
         core,
         of: operations.len(),
     }
 }
 
 /// Removes ranges of operations, longest first, as long as the rest has no valid order.
-fn leave_out(mut core: Vec<Operation>, limit: usize, deadline: Instant) -> Vec<Operation> {
+fn minimize(mut core: Vec<Operation>, limit: usize, deadline: Instant) -> Vec<Operation> {
     let mut length = core.len().next_power_of_two();
     while length > 0 {
         let mut from = 0;
@@ -77,7 +77,7 @@ fn leave_out(mut core: Vec<Operation>, limit: usize, deadline: Instant) -> Vec<O
             let run = from..(from + length).min(core.len());
             let rest = without(&core, &run);
             let less = rest.len() < core.len();
-            if less && matches!(search(&rest, limit, deadline), Found::None(_)) {
+            if less && matches!(search(&rest, limit, deadline), SearchResult::None(_)) {
                 // Skip the operations of this range that could not be removed.
                 from += length - (core.len() - rest.len()).min(length);
                 core = rest;
@@ -95,21 +95,21 @@ fn without(core: &[Operation], run: &std::ops::Range<usize>) -> Vec<Operation> {
     let is_failure = |o: &Operation| matches!(o.answer, Some((_, Answer::Swapped(false))));
     let mut rest: Vec<_> = (0..)
         .zip(core)
-        .filter(|(place, operation)| !(run.contains(place) && operation.is_pure()))
+        .filter(|(position, operation)| !(run.contains(position) && operation.is_read_only()))
         .collect();
     if !rest.iter().any(|(_, operation)| is_failure(operation)) {
         let mut seen: Vec<_> = rest.iter().filter_map(|(_, o)| o.observed()).collect();
         seen.sort_unstable();
-        rest.retain(|(place, operation)| {
+        rest.retain(|(position, operation)| {
             let unseen = |value: &u64| seen.binary_search(value).is_err();
-            !(run.contains(place) && operation.written().as_ref().is_some_and(unseen))
+            !(run.contains(position) && operation.written().as_ref().is_some_and(unseen))
         });
     }
     rest.into_iter().map(|(_, operation)| *operation).collect()
 }
 
 /// The maximum number of operations that are printed.
-const PRINTED_MAX: usize = 40;
+const MAX_PRINTED: usize = 40;
 
 impl fmt::Display for Violation {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -138,7 +138,7 @@ impl fmt::Display for Violation {
             core.len()
         )?;
         let zero = core.iter().map(|o| o.called).min().unwrap_or(0);
-        let skipped = core.len().saturating_sub(PRINTED_MAX);
+        let skipped = core.len().saturating_sub(MAX_PRINTED);
         for operation in core.iter().skip(skipped) {
             let micros = |at: u64| (at - zero) as f64 / 1000.0;
             let answered = operation.answer.map_or_else(

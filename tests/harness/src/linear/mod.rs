@@ -29,7 +29,7 @@ use std::fmt;
 use std::time::{Duration, Instant};
 
 pub use explain::Violation;
-use search::Found;
+use search::SearchResult;
 
 /// The value of a register before its first write.
 pub const INITIAL: u64 = 0;
@@ -89,7 +89,7 @@ impl Operation {
     }
 
     /// Whether the operation never changes the register. Such an operation can be linearized as early as possible.
-    fn is_pure(&self) -> bool {
+    fn is_read_only(&self) -> bool {
         matches!(
             (self.call, self.answer),
             (Call::Read, _) | (Call::Cas(..), Some((_, Answer::Swapped(false))))
@@ -108,7 +108,7 @@ impl Operation {
     /// The value that this operation writes, if it may write one.
     fn written(&self) -> Option<u64> {
         match self.call {
-            Call::Write(value) | Call::Cas(_, value) if !self.is_pure() => Some(value),
+            Call::Write(value) | Call::Cas(_, value) if !self.is_read_only() => Some(value),
             _ => None,
         }
     }
@@ -169,12 +169,13 @@ pub fn check(history: &[Operation], limits: Limits) -> Verdict {
     let mut undecided = None;
     for (key, operations) in keys {
         match search::search(&operations, limits.configurations, deadline) {
-            Found::Order => {}
-            Found::None(stuck) => {
-                let violation = explain::explain(key, &operations, &stuck, limits.configurations);
+            SearchResult::Order => {}
+            SearchResult::None(dead_end) => {
+                let violation =
+                    explain::explain(key, &operations, &dead_end, limits.configurations);
                 return Verdict::Violated(Box::new(violation));
             }
-            Found::Limit(why) => undecided = Some((key, why)),
+            SearchResult::Limit(why) => undecided = Some((key, why)),
         }
     }
     undecided.map_or(Verdict::Linearizable, |(key, why)| {

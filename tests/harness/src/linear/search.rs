@@ -21,18 +21,18 @@ use super::{INITIAL, Operation};
 
 /// The result of a search.
 #[derive(Clone, Debug)]
-pub enum Found {
+pub enum SearchResult {
     /// A valid order exists.
     Order,
     /// No valid order exists.
-    None(Stuck),
+    None(DeadEnd),
     /// A limit was reached first.
     Limit(&'static str),
 }
 
 /// The point at which the search ran out of configurations.
 #[derive(Clone, Debug)]
-pub struct Stuck {
+pub struct DeadEnd {
     /// The position in the history of the operation whose response is impossible.
     pub operation: usize,
     /// The values that the register could have had between the previous response and this one, sorted.
@@ -40,11 +40,11 @@ pub struct Stuck {
 }
 
 /// The maximum number of operations in flight.
-const SLOTS: usize = 256;
+const MAX_IN_FLIGHT: usize = 256;
 
 /// A bit set of operations in flight. Each operation has one slot from its call to its response.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
-struct Slots([u64; SLOTS / 64]);
+struct Slots([u64; MAX_IN_FLIGHT / 64]);
 
 impl Slots {
     fn with(mut self, slot: usize) -> Self {
@@ -66,7 +66,7 @@ impl Slots {
         self
     }
 
-    fn is_within(&self, other: &Self) -> bool {
+    fn is_subset(&self, other: &Self) -> bool {
         self.and(other) == *self
     }
 }
@@ -88,12 +88,12 @@ struct Configurations {
 
 /// The operations that have been called and not yet answered.
 #[derive(Default)]
-struct UnderWay<'h> {
+struct InFlight<'h> {
     operations: Vec<(usize, &'h Operation)>,
     free: Vec<usize>,
     taken: usize,
     /// The operations that never change the value.
-    pure: Slots,
+    read_only: Slots,
     /// The operations whose outcome is unknown.
     unknown: Slots,
     /// The operations that change the value and will be answered.
@@ -103,21 +103,21 @@ struct UnderWay<'h> {
 impl Configurations {
     /// Adds a configuration unless an existing one dominates it, and drops those that it dominates. Returns whether it
     /// was added.
-    fn add(&mut self, new: Configuration, under_way: &UnderWay<'_>) -> bool {
-        let key = (new.value, new.done.and(&under_way.writes));
-        let pure = new.done.and(&under_way.pure);
-        let unknown = new.done.and(&under_way.unknown);
+    fn add(&mut self, new: Configuration, in_flight: &InFlight<'_>) -> bool {
+        let key = (new.value, new.done.and(&in_flight.writes));
+        let read_only = new.done.and(&in_flight.read_only);
+        let unknown = new.done.and(&in_flight.unknown);
         let alike = self.map.entry(key).or_default();
         if alike
             .iter()
-            .any(|(p, u)| pure.is_within(p) && u.is_within(&unknown))
+            .any(|(p, u)| read_only.is_subset(p) && u.is_subset(&unknown))
         {
             return false;
         }
         let before = alike.len();
-        alike.retain(|(p, u)| !(p.is_within(&pure) && unknown.is_within(u)));
+        alike.retain(|(p, u)| !(p.is_subset(&read_only) && unknown.is_subset(u)));
         self.count -= before - alike.len();
-        alike.push((pure, unknown));
+        alike.push((read_only, unknown));
         self.count += 1;
         true
     }
@@ -125,9 +125,9 @@ impl Configurations {
     fn list(&self) -> Vec<Configuration> {
         let mut all = Vec::with_capacity(self.count);
         for ((value, writes), others) in &self.map {
-            for (pure, unknown) in others {
+            for (read_only, unknown) in others {
                 let mut done = *writes;
-                for part in [pure, unknown] {
+                for part in [read_only, unknown] {
                     done.0.iter_mut().zip(part.0).for_each(|(a, b)| *a |= b);
                 }
                 let value = *value;
@@ -138,15 +138,15 @@ impl Configurations {
     }
 }
 
-impl<'h> UnderWay<'h> {
+impl<'h> InFlight<'h> {
     fn begin(&mut self, operation: &'h Operation) -> Option<usize> {
         let slot = self.free.pop().or_else(|| {
             self.taken += 1;
-            (self.taken <= SLOTS).then(|| self.taken - 1)
+            (self.taken <= MAX_IN_FLIGHT).then(|| self.taken - 1)
         })?;
         self.operations.push((slot, operation));
-        let kind = match (operation.is_pure(), operation.answer) {
-            (true, _) => &mut self.pure,
+        let kind = match (operation.is_read_only(), operation.answer) {
+            (true, _) => &mut self.read_only,
             (false, None) => &mut self.unknown,
             (false, Some(_)) => &mut self.writes,
         };
@@ -156,16 +156,16 @@ impl<'h> UnderWay<'h> {
 
     fn end(&mut self, slot: usize) {
         self.operations.retain(|(other, _)| *other != slot);
-        for kind in [&mut self.pure, &mut self.unknown, &mut self.writes] {
+        for kind in [&mut self.read_only, &mut self.unknown, &mut self.writes] {
             *kind = kind.without(slot);
         }
         self.free.push(slot);
     }
 
     /// Applies every read-only operation that is consistent with the configuration's value.
-    fn absorb(&self, mut configuration: Configuration) -> Configuration {
+    fn apply_reads(&self, mut configuration: Configuration) -> Configuration {
         for (slot, operation) in &self.operations {
-            if self.pure.has(*slot) && operation.effect(configuration.value).is_some() {
+            if self.read_only.has(*slot) && operation.effect(configuration.value).is_some() {
                 configuration.done = configuration.done.with(*slot);
             }
         }
@@ -173,14 +173,14 @@ impl<'h> UnderWay<'h> {
     }
 
     /// The configurations that result from applying one more write.
-    fn steps(&self, from: Configuration) -> impl Iterator<Item = Configuration> + '_ {
+    fn successors(&self, from: Configuration) -> impl Iterator<Item = Configuration> + '_ {
         self.operations.iter().filter_map(move |(slot, operation)| {
-            if from.done.has(*slot) || self.pure.has(*slot) {
+            if from.done.has(*slot) || self.read_only.has(*slot) {
                 return None;
             }
             let value = operation.effect(from.value)?;
             let done = from.done.with(*slot);
-            Some(self.absorb(Configuration { value, done }))
+            Some(self.apply_reads(Configuration { value, done }))
         })
     }
 }
@@ -191,100 +191,100 @@ type Event = (u64, bool, usize);
 /// Searches for a valid order of one register's `operations`, which need not be sorted. Gives up at `deadline`, or when
 /// more than `limit` configurations are needed.
 #[must_use]
-pub fn search(operations: &[Operation], limit: usize, deadline: Instant) -> Found {
+pub fn search(operations: &[Operation], limit: usize, deadline: Instant) -> SearchResult {
     let mut events: Vec<Event> = Vec::new();
-    for (place, operation) in operations.iter().enumerate() {
+    for (position, operation) in operations.iter().enumerate() {
         match operation.answer {
             // A read without a response constrains nothing.
-            None if operation.is_pure() => {}
-            None => events.push((operation.called, false, place)),
+            None if operation.is_read_only() => {}
+            None => events.push((operation.called, false, position)),
             Some((at, _)) => {
-                events.push((operation.called, false, place));
-                events.push((at.max(operation.called), true, place));
+                events.push((operation.called, false, position));
+                events.push((at.max(operation.called), true, position));
             }
         }
     }
     // At equal times, calls sort before responses, so the operations count as concurrent.
     events.sort_unstable();
 
-    let mut under_way = UnderWay::default();
+    let mut in_flight = InFlight::default();
     let mut slots: HashMap<usize, usize> = HashMap::new();
     let mut now = vec![Configuration {
         value: INITIAL,
         done: Slots::default(),
     }];
-    for (_, is_answer, place) in events {
+    for (_, is_answer, position) in events {
         if Instant::now() > deadline {
-            return Found::Limit("timed out");
+            return SearchResult::Limit("timed out");
         }
         if !is_answer {
-            let Some(slot) = under_way.begin(&operations[place]) else {
-                return Found::Limit("too many operations were in flight at once");
+            let Some(slot) = in_flight.begin(&operations[position]) else {
+                return SearchResult::Limit("too many operations were in flight at once");
             };
-            slots.insert(place, slot);
-            if under_way.pure.has(slot) {
+            slots.insert(position, slot);
+            if in_flight.read_only.has(slot) {
                 for configuration in &mut now {
-                    *configuration = under_way.absorb(*configuration);
+                    *configuration = in_flight.apply_reads(*configuration);
                 }
             }
             continue;
         }
-        let Some(slot) = slots.remove(&place) else {
+        let Some(slot) = slots.remove(&position) else {
             continue;
         };
-        match answered(&now, slot, &under_way, limit, deadline) {
-            Err(why) => return Found::Limit(why),
+        match extend_until_applied(&now, slot, &in_flight, limit, deadline) {
+            Err(why) => return SearchResult::Limit(why),
             Ok(Err(values)) => {
-                return Found::None(Stuck {
-                    operation: place,
+                return SearchResult::None(DeadEnd {
+                    operation: position,
                     values,
                 });
             }
             Ok(Ok(ready)) => {
-                under_way.end(slot);
+                in_flight.end(slot);
                 let mut next = Configurations::default();
                 for configuration in ready {
                     // Adding the configuration again clears the slot of the finished operation.
-                    next.add(configuration, &under_way);
+                    next.add(configuration, &in_flight);
                 }
                 now = next.list();
             }
         }
     }
-    Found::Order
+    SearchResult::Order
 }
 
 /// Returns all reachable configurations in which the operation in `slot` has taken effect. If there are none, the inner
 /// error lists the values that the register could have had.
-fn answered(
+fn extend_until_applied(
     now: &[Configuration],
     slot: usize,
-    under_way: &UnderWay<'_>,
+    in_flight: &InFlight<'_>,
     limit: usize,
     deadline: Instant,
 ) -> Result<Result<Vec<Configuration>, Vec<u64>>, &'static str> {
     let mut ready = Configurations::default();
     let mut seen = Configurations::default();
-    let mut ahead = Vec::new();
-    let mut look = |configuration: Configuration, ahead: &mut Vec<_>| {
+    let mut pending = Vec::new();
+    let mut consider = |configuration: Configuration, pending: &mut Vec<_>| {
         if configuration.done.has(slot) {
-            ready.add(configuration, under_way);
-        } else if seen.add(configuration, under_way) {
-            ahead.push(configuration);
+            ready.add(configuration, in_flight);
+        } else if seen.add(configuration, in_flight) {
+            pending.push(configuration);
         }
         ready.count + seen.count
     };
     for configuration in now {
-        look(*configuration, &mut ahead);
+        consider(*configuration, &mut pending);
     }
     let mut steps = 0_u32;
-    while let Some(from) = ahead.pop() {
+    while let Some(from) = pending.pop() {
         steps += 1;
         if steps.is_multiple_of(1024) && Instant::now() > deadline {
             return Err("timed out");
         }
-        for to in under_way.steps(from) {
-            if look(to, &mut ahead) > limit {
+        for to in in_flight.successors(from) {
+            if consider(to, &mut pending) > limit {
                 return Err("too many configurations were possible at once");
             }
         }

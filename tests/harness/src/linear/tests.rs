@@ -52,7 +52,7 @@ fn is_linearizable(history: &[Operation]) -> bool {
 }
 
 #[test]
-fn a_read_sees_the_last_write_or_one_under_way() {
+fn a_read_sees_the_last_write_or_a_concurrent_one() {
     assert!(is_linearizable(&[]));
     assert!(is_linearizable(&[read(1, 2, 0)]));
     assert!(is_linearizable(&[write(1, 2, 5), read(3, 4, 5)]));
@@ -94,7 +94,7 @@ fn an_operation_without_an_answer_takes_effect_later_or_never() {
 }
 
 #[test]
-fn a_comparison_fails_only_beside_another_value() {
+fn a_swap_fails_only_if_the_register_has_another_value() {
     assert!(is_linearizable(&[cas(1, 2, 0, 5, true), read(3, 4, 5)]));
     assert!(!is_linearizable(&[cas(1, 2, 0, 5, false)]));
     assert!(!is_linearizable(&[cas(1, 2, 4, 5, true)]));
@@ -110,7 +110,7 @@ fn a_comparison_fails_only_beside_another_value() {
 }
 
 #[test]
-fn registers_do_not_mix() {
+fn registers_are_independent() {
     let mut other = read(3, 4, 0);
     other.key = 2;
     assert!(is_linearizable(&[write(1, 2, 5), other]));
@@ -140,9 +140,9 @@ fn a_stale_read_is_explained_by_two_writes_and_itself() {
 }
 
 #[test]
-fn a_long_history_with_many_lost_answers_is_decided_soon() {
+fn a_long_history_with_many_lost_answers_is_checked_quickly() {
     let mut random = Random::new(5);
-    let history = lived(&mut random, 20_000, 8, 250);
+    let history = generate_history(&mut random, 20_000, 8, 250);
     let lost = history.iter().filter(|o| o.answer.is_none()).count();
     assert!(lost > 40, "{lost}");
     let started = Instant::now();
@@ -151,7 +151,7 @@ fn a_long_history_with_many_lost_answers_is_decided_soon() {
 }
 
 #[test]
-fn what_is_too_much_is_undecided() {
+fn a_history_that_exceeds_a_limit_is_undecided() {
     let mut history: Vec<_> = (1..=300).map(|n| lost(write(n, 0, n))).collect();
     history.push(read(400, 401, 1));
     let verdict = check(&history, Limits::default());
@@ -172,7 +172,12 @@ fn what_is_too_much_is_undecided() {
 
 /// Generates a linearizable history. One response in `lost_one_in` is lost, and half of those operations never take
 /// effect.
-fn lived(random: &mut Random, operations: u64, clients: u64, lost_one_in: u64) -> Vec<Operation> {
+fn generate_history(
+    random: &mut Random,
+    operations: u64,
+    clients: u64,
+    lost_one_in: u64,
+) -> Vec<Operation> {
     let mut free_at = vec![0_u64; clients as usize];
     let mut plan = Vec::new();
     for n in 0..operations {
@@ -230,8 +235,8 @@ fn lived(random: &mut Random, operations: u64, clients: u64, lost_one_in: u64) -
 
 /// Changes one random operation, which may make the history non-linearizable.
 fn mutate(history: &mut [Operation], random: &mut Random) {
-    let place = random.below(history.len() as u64) as usize;
-    let operation = &mut history[place];
+    let position = random.below(history.len() as u64) as usize;
+    let operation = &mut history[position];
     match (random.below(3), &mut operation.answer) {
         (0, Some((_, Answer::Value(value)))) => *value = random.below(4),
         (0, Some((_, Answer::Swapped(swapped)))) => *swapped = !*swapped,
@@ -253,21 +258,21 @@ fn mutate(history: &mut [Operation], random: &mut Random) {
 }
 
 /// Checks linearizability by trying every order.
-fn brute(rest: &[Operation], value: u64) -> bool {
+fn brute_force(rest: &[Operation], value: u64) -> bool {
     if rest.iter().all(|operation| operation.answer.is_none()) {
         return true;
     }
     let first_answer = rest.iter().filter_map(|o| o.answer).map(|(at, _)| at).min();
-    (0..rest.len()).any(|place| {
-        let operation = &rest[place];
+    (0..rest.len()).any(|position| {
+        let operation = &rest[position];
         // An operation that was called after another's response cannot come before it.
         let may_be_next = first_answer.is_none_or(|answer| operation.called <= answer);
         let Some(value) = operation.effect(value).filter(|_| may_be_next) else {
             return false;
         };
         let mut rest = rest.to_vec();
-        rest.remove(place);
-        brute(&rest, value)
+        rest.remove(position);
+        brute_force(&rest, value)
     })
 }
 
@@ -319,14 +324,14 @@ fn three_checkers_agree() {
     for number in 0..count {
         let mut random = Random::new(seed ^ (number << 20));
         let (operations, clients) = (1 + random.below(7), 2 + random.below(3));
-        let mut history = lived(&mut random, operations, clients, 5);
+        let mut history = generate_history(&mut random, operations, clients, 5);
         let is_mutated = number % 3 != 0;
         for _ in 0..if is_mutated { 1 + random.below(3) } else { 0 } {
             mutate(&mut history, &mut random);
         }
         let verdict = check(&history, Limits::default());
         let ours = matches!(verdict, Verdict::Linearizable);
-        let (every_order, theirs) = (brute(&history, INITIAL), porcupine(&history));
+        let (every_order, theirs) = (brute_force(&history, INITIAL), porcupine(&history));
         assert!(
             ours == every_order && ours == theirs && (ours || is_mutated),
             "history {number}, seed {seed}: ours {ours}, every order {every_order}, porcupine {theirs}: {history:#?}"
@@ -336,14 +341,17 @@ fn three_checkers_agree() {
             impossible += 1;
             // The other two checkers must reject the minimized history too.
             let core = &violation.core;
-            assert!(!brute(core, INITIAL) && !porcupine(core), "{violation}");
+            assert!(
+                !brute_force(core, INITIAL) && !porcupine(core),
+                "{violation}"
+            );
             explained += 1;
         }
     }
     // Longer histories, for which trying every order is too slow.
     for number in 0..count / 20 {
         let mut random = Random::new(seed ^ (number << 40));
-        let mut history = lived(&mut random, 60, 4, 15);
+        let mut history = generate_history(&mut random, 60, 4, 15);
         if number % 3 != 0 {
             mutate(&mut history, &mut random);
         }

@@ -10,8 +10,8 @@ use anyhow::Result;
 use clap::ValueEnum;
 
 use crate::replicas::cluster::Replicas;
-use crate::replicas::place::Place;
 use crate::replicas::protocol::Membership;
+use crate::replicas::slot::Slot;
 use crate::report::{self, Form, Report};
 
 /// The parts of `harness cluster`, which can be run separately.
@@ -44,24 +44,24 @@ fn new_cluster(report: &Report, name: &str) -> Result<Replicas> {
 }
 
 /// Joins two more nodes, and waits until both are voters.
-fn two_come(members: &Replicas) -> Result<[Arc<Place>; 2]> {
-    let places = [members.join(&[])?, members.join(&[])?];
-    for place in &places {
-        members.wait_voter(place)?;
+fn join_two_voters(members: &Replicas) -> Result<[Arc<Slot>; 2]> {
+    let slots = [members.join(&[])?, members.join(&[])?];
+    for slot in &slots {
+        members.wait_voter(slot)?;
     }
-    Ok(places)
+    Ok(slots)
 }
 
-/// Waits until the node in `place` is a voter or learner that has caught up, and returns its id.
-fn wait_member(members: &Replicas, place: &Place) -> Result<u64> {
-    let id = members.wait_running(place)?;
+/// Waits until the node in `slot` is a voter or learner that has caught up, and returns its id.
+fn wait_member(members: &Replicas, slot: &Slot) -> Result<u64> {
+    let id = members.wait_running(slot)?;
     let is_healthy = |all: &Membership| all.members.iter().any(|m| m.id == id && m.healthy);
     members.wait_settled(&format!("node {id} to be a member"), is_healthy)?;
     Ok(id)
 }
 
-/// Waits until the node in `place` learns that it was removed, and then kills it.
-fn kill_when_removed(members: &Replicas, place: &Place) -> Result<()> {
-    members.wait_status(place, "to learn of its removal", |status| status.is_removed)?;
-    place.kill()
+/// Waits until the node in `slot` learns that it was removed, and then kills it.
+fn kill_when_removed(members: &Replicas, slot: &Slot) -> Result<()> {
+    members.wait_status(slot, "to learn of its removal", |status| status.is_removed)?;
+    slot.kill()
 }

@@ -6,75 +6,81 @@ use std::sync::Arc;
 
 use anyhow::{Context as _, Result, ensure};
 
-use super::{kill_when_removed, new_cluster, two_come, wait_member};
+use super::{join_two_voters, kill_when_removed, new_cluster, wait_member};
 use crate::crash::harm::copy;
 use crate::replicas::cluster::Replicas;
-use crate::replicas::place::Place;
 use crate::replicas::program::{DEPARTED, NOT_STARTED};
+use crate::replicas::slot::Slot;
 use crate::report::Report;
 
 pub(crate) fn run(report: &mut Report) -> Result<()> {
     let members = new_cluster(report, "refusals")?;
     let other = new_cluster(report, "others")?;
     let founder = members.lead()?;
-    let followers = two_come(&members)?;
+    let followers = join_two_voters(&members)?;
     other.lead()?;
     // The founder is not necessarily the current leader.
-    let ours = Ours {
+    let ours = TestCluster {
         members: &members,
         founder,
         followers,
     };
     let mut refused = 0;
-    let mut does = |what: &str, done: Result<()>| -> Result<()> {
+    let mut check = |what: &str, done: Result<()>| -> Result<()> {
         done.with_context(|| what.to_owned())?;
         refused += 1;
         report.say(&format!("refused: {what}"));
         Ok(())
     };
-    does("an unreachable joining node", ours.unreachable())?;
-    does(
+    check("an unreachable joining node", ours.unreachable_joiner())?;
+    check(
         "a replacement for a node that is running",
-        ours.replaces_the_living(),
+        ours.replace_running_node(),
     )?;
-    does(
+    check(
         "the folder of another cluster",
-        ours.of_another_cluster(&other),
+        ours.join_other_cluster(&other),
     )?;
-    does("a join while joins are disabled", closed(report))?;
-    does("a removed node's folder and id", ours.removed())?;
-    does(
+    check("a join while joins are disabled", joins_disabled(report))?;
+    check(
+        "a removed node's folder and id",
+        ours.restart_removed_node(),
+    )?;
+    check(
         "a founder that lost its folder and creates a cluster again",
-        ours.founds_again(),
+        ours.recreate_cluster(),
     )?;
-    does("an old copy of a folder", ours.old_copy())?;
-    does("a folder that is in use", ours.in_use())?;
-    does("swapped folders (found at new addresses)", ours.swapped())?;
+    check("an old copy of a folder", ours.restore_old_copy())?;
+    check("a folder that is in use", ours.folder_in_use())?;
+    check(
+        "swapped folders (found at new addresses)",
+        ours.swap_folders(),
+    )?;
     report.figures.exactly("refusals", refused, "count", 9);
     Ok(())
 }
 
-struct Ours<'a> {
+struct TestCluster<'a> {
     members: &'a Replicas,
-    founder: Arc<Place>,
-    followers: [Arc<Place>; 2],
+    founder: Arc<Slot>,
+    followers: [Arc<Slot>; 2],
 }
 
 /// The leader, its term, and the log index of the current membership.
-type Course = (u64, u64, u64);
+type ClusterState = (u64, u64, u64);
 
-impl Ours<'_> {
-    fn course(&self) -> Result<Course> {
+impl TestCluster<'_> {
+    fn cluster_state(&self) -> Result<ClusterState> {
         let members = self.members;
         let all = members.wait_settled("pending changes to finish", |_| true)?;
         Ok((all.leader, all.term, all.index))
     }
 
-    /// Runs `does`, and checks that the leader, the term and the membership stay the same.
-    fn undisturbed<T>(&self, does: impl FnOnce() -> Result<T>) -> Result<T> {
-        let before = self.course()?;
-        let done = does()?;
-        let after = self.course()?;
+    /// Runs `action`, and checks that the leader, the term and the membership stay the same.
+    fn expect_unaffected<T>(&self, action: impl FnOnce() -> Result<T>) -> Result<T> {
+        let before = self.cluster_state()?;
+        let done = action()?;
+        let after = self.cluster_state()?;
         ensure!(
             before == after,
             "leader, term and membership changed from {before:?} to {after:?}"
@@ -83,135 +89,135 @@ impl Ours<'_> {
     }
 
     /// Starts a replica, and expects it to exit with `why` in its log without affecting the cluster.
-    fn refused(&self, place: &Place, comes_by: &[&str], why: &str) -> Result<()> {
-        self.undisturbed(|| {
-            self.members.start_by(place, comes_by)?;
-            place.expect_exit(NOT_STARTED, why)
+    fn refused(&self, slot: &Slot, cluster_args: &[&str], why: &str) -> Result<()> {
+        self.expect_unaffected(|| {
+            self.members.start_with(slot, cluster_args)?;
+            slot.expect_exit(NOT_STARTED, why)
         })
     }
 
-    fn unreachable(&self) -> Result<()> {
-        let place = self.members.add(&[])?;
+    fn unreachable_joiner(&self) -> Result<()> {
+        let slot = self.members.add(&[])?;
         let to = self.members.addresses();
         // Nothing listens on the advertised address.
         let line = ["--join", &to, "--advertise", "127.0.0.1:1"];
-        self.refused(&place, &line, "does not answer at 127.0.0.1:1")
+        self.refused(&slot, &line, "does not answer at 127.0.0.1:1")
     }
 
-    fn replaces_the_living(&self) -> Result<()> {
-        let place = self.members.add(&[])?;
+    fn replace_running_node(&self) -> Result<()> {
+        let slot = self.members.add(&[])?;
         let to = self.members.addresses();
         let follower = self.members.follower()?;
         let id = self.members.wait_running(&follower)?.to_string();
         let line = ["--join", &to, "--replace", &id];
-        self.refused(&place, &line, "while it is running")
+        self.refused(&slot, &line, "while it is running")
     }
 
     /// A member of each cluster is restarted with the addresses of the other cluster.
-    fn of_another_cluster(&self, other: &Replicas) -> Result<()> {
-        let place = self.members.follower()?;
+    fn join_other_cluster(&self, other: &Replicas) -> Result<()> {
+        let slot = self.members.follower()?;
         let theirs = other.addresses();
         let (their_leader, ours) = (other.wait_leader()?, self.members.addresses());
-        place.kill()?;
-        self.refused(&place, &["--join", &theirs], "belongs to cluster")?;
-        self.members.start_and_wait(&place)?;
+        slot.kill()?;
+        self.refused(&slot, &["--join", &theirs], "belongs to cluster")?;
+        self.members.start_and_wait(&slot)?;
         their_leader.kill()?;
-        self.undisturbed(|| {
-            other.start_by(&their_leader, &["--join", &ours])?;
+        self.expect_unaffected(|| {
+            other.start_with(&their_leader, &["--join", &ours])?;
             their_leader.expect_exit(NOT_STARTED, "belongs to cluster")
         })?;
         other.start(&their_leader, &[])?;
         other.wait_leader().map(drop)
     }
 
-    fn removed(&self) -> Result<()> {
-        let place = self.members.join(&[])?;
-        let id = wait_member(self.members, &place)?;
-        place.kill()?;
+    fn restart_removed_node(&self) -> Result<()> {
+        let slot = self.members.join(&[])?;
+        let id = wait_member(self.members, &slot)?;
+        slot.kill()?;
         self.members.remove(&*self.members.follower()?, id)?;
-        self.undisturbed(|| {
-            self.members.start(&place, &[])?;
-            kill_when_removed(self.members, &place)
+        self.expect_unaffected(|| {
+            self.members.start(&slot, &[])?;
+            kill_when_removed(self.members, &slot)
         })?;
-        self.undisturbed(|| {
+        self.expect_unaffected(|| {
             let to = self.members.addresses();
-            self.members.start_by(&place, &["--join", &to])?;
-            place.expect_exit(DEPARTED, "was removed")
+            self.members.start_with(&slot, &["--join", &to])?;
+            slot.expect_exit(DEPARTED, "was removed")
         })?;
         // A new, empty folder must not be able to reuse the removed id.
-        place.wipe()?;
-        let mut peers = format!("{id}={}", place.address);
+        slot.wipe()?;
+        let mut peers = format!("{id}={}", slot.address);
         for at in self.members.running() {
             peers += &format!(",{}={}", self.members.wait_running(&at)?, at.address);
         }
-        self.undisturbed(|| {
+        self.expect_unaffected(|| {
             let line = ["--id", &id.to_string(), "--peers", &peers];
-            self.members.start_by(&place, &line)?;
-            self.wait_failure(&place)?;
-            place.kill()
+            self.members.start_with(&slot, &line)?;
+            self.wait_failure(&slot)?;
+            slot.kill()
         })
     }
 
-    /// Waits until the node in `place` has failed, and returns the reason.
-    fn wait_failure(&self, place: &Place) -> Result<String> {
-        let what = format!("{place} to be refused");
+    /// Waits until the node in `slot` has failed, and returns the reason.
+    fn wait_failure(&self, slot: &Slot) -> Result<String> {
+        let what = format!("{slot} to be refused");
         self.members
-            .wait(&what, || place.link.status().ok()?.failure)
+            .wait(&what, || slot.link.status().ok()?.failure)
     }
 
-    fn founds_again(&self) -> Result<()> {
-        let place = &self.founder;
-        let lost = place.data.with_extension("lost");
-        place.kill()?;
-        fs::rename(&place.data, &lost).context("move a folder away")?;
+    fn recreate_cluster(&self) -> Result<()> {
+        let slot = &self.founder;
+        let lost = slot.data.with_extension("lost");
+        slot.kill()?;
+        fs::rename(&slot.data, &lost).context("move a folder away")?;
         // The founder may have been the leader. Wait for the election, which would otherwise count as a disturbance.
         self.members.wait_leader()?;
-        self.refused(place, &["--lead"], "expects node 1 at this address")?;
-        place.wipe()?;
-        fs::rename(&lost, &place.data).context("restore a folder")?;
-        self.members.start_and_wait(place).map(drop)
+        self.refused(slot, &["--lead"], "expects node 1 at this address")?;
+        slot.wipe()?;
+        fs::rename(&lost, &slot.data).context("restore a folder")?;
+        self.members.start_and_wait(slot).map(drop)
     }
 
-    fn old_copy(&self) -> Result<()> {
-        let place = self.members.follower()?;
-        let [old, new] = ["old", "new"].map(|extension| place.data.with_extension(extension));
-        place.kill()?;
-        copy(&place.data, &old)?;
+    fn restore_old_copy(&self) -> Result<()> {
+        let slot = self.members.follower()?;
+        let [old, new] = ["old", "new"].map(|extension| slot.data.with_extension(extension));
+        slot.kill()?;
+        copy(&slot.data, &old)?;
         // Start the node twice, so that the peers have already seen the start number that the copy would use next.
         for _ in 0..2 {
-            self.members.start(&place, &[])?;
+            self.members.start(&slot, &[])?;
             self.members.wait("both peers to be connected", || {
-                (place.link.status().ok()?.connected == 2).then_some(())
+                (slot.link.status().ok()?.connected == 2).then_some(())
             })?;
-            place.kill()?;
+            slot.kill()?;
         }
-        fs::rename(&place.data, &new).context("put a folder aside")?;
-        fs::rename(&old, &place.data).context("put a copy in its place")?;
-        self.undisturbed(|| {
-            self.members.start(&place, &[])?;
-            let failure = self.wait_failure(&place)?;
+        fs::rename(&slot.data, &new).context("put a folder aside")?;
+        fs::rename(&old, &slot.data).context("put a copy in its place")?;
+        self.expect_unaffected(|| {
+            self.members.start(&slot, &[])?;
+            let failure = self.wait_failure(&slot)?;
             ensure!(failure.contains("old copy"), "{failure}");
-            place.kill()
+            slot.kill()
         })?;
-        place.wipe()?;
-        fs::rename(&new, &place.data).context("put a folder back")?;
-        self.members.start_and_wait(&place).map(drop)
+        slot.wipe()?;
+        fs::rename(&new, &slot.data).context("put a folder back")?;
+        self.members.start_and_wait(&slot).map(drop)
     }
 
-    fn in_use(&self) -> Result<()> {
-        let (place, of) = (self.members.add(&[])?, self.members.follower()?);
-        std::os::unix::fs::symlink(&of.data, &place.data).context("link a folder")?;
+    fn folder_in_use(&self) -> Result<()> {
+        let (slot, of) = (self.members.add(&[])?, self.members.follower()?);
+        std::os::unix::fs::symlink(&of.data, &slot.data).context("link a folder")?;
         let to = self.members.addresses();
-        let refused = self.refused(&place, &["--join", &to], "another process");
-        fs::remove_file(&place.data).context("unlink a folder")?;
+        let refused = self.refused(&slot, &["--join", &to], "another process");
+        fs::remove_file(&slot.data).context("unlink a folder")?;
         refused
     }
 
     /// A node's identity is in its folder. After two folders are swapped, the cluster finds both nodes at their new
     /// addresses.
-    fn swapped(&self) -> Result<()> {
+    fn swap_folders(&self) -> Result<()> {
         let [one, two] = &self.followers;
-        let id = |place: &Place| self.members.wait_running(place);
+        let id = |slot: &Slot| self.members.wait_running(slot);
         let before = (id(one)?, id(two)?);
         let aside = one.data.with_extension("aside");
         one.kill()?;
@@ -232,9 +238,9 @@ impl Ours<'_> {
         let ids = BTreeSet::from([id(&self.founder)?, before.0, before.1]);
         self.members.wait("healthy nodes after the swap", || {
             let all = self.members.membership().ok()?;
-            let at = |place: &Place, id| {
+            let at = |slot: &Slot, id| {
                 let mut them = all.members.iter();
-                them.any(|m| m.id == id && m.address == place.address.to_string() && m.healthy)
+                them.any(|m| m.id == id && m.address == slot.address.to_string() && m.healthy)
             };
             (all.ids() == ids && at(two, before.0) && at(one, before.1)).then_some(())
         })
@@ -242,11 +248,11 @@ impl Ours<'_> {
 }
 
 /// A cluster that was started with `--no-joins` refuses a joining node.
-fn closed(report: &Report) -> Result<()> {
+fn joins_disabled(report: &Report) -> Result<()> {
     let members = new_cluster(report, "closed")?;
-    let place = members.add(&["--lead", "--no-joins"])?;
-    members.start_and_wait(&place)?;
+    let slot = members.add(&["--lead", "--no-joins"])?;
+    members.start_and_wait(&slot)?;
     let joiner = members.add(&[])?;
-    members.start_by(&joiner, &["--join", &members.addresses()])?;
+    members.start_with(&joiner, &["--join", &members.addresses()])?;
     joiner.expect_exit(NOT_STARTED, "does not let nodes join")
 }

@@ -13,7 +13,7 @@ use anyhow::{Context as _, Result};
 use processes::{lock, wait_for};
 
 use super::machine::{Command, Response};
-use super::protocol::{Ask, Name, Refused, Reply, Request, Status, Told};
+use super::protocol::{Ask, Name, Refused, ReplyLine, RequestLine, Status, Told};
 
 /// Why a request to a replica failed.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -38,20 +38,20 @@ impl std::fmt::Display for Trouble {
 
 impl std::error::Error for Trouble {}
 
-type Waiting = Arc<Mutex<HashMap<u64, SyncSender<Result<Told, Refused>>>>>;
+type PendingReplies = Arc<Mutex<HashMap<u64, SyncSender<Result<Told, Refused>>>>>;
 
 /// The control connection to one replica. It reconnects after a restart, and many threads may use it at once.
 #[derive(Debug)]
 pub struct Link {
     address: SocketAddr,
-    open: Mutex<Option<Open>>,
+    open: Mutex<Option<Connection>>,
     number: AtomicU64,
 }
 
 #[derive(Debug)]
-struct Open {
+struct Connection {
     stream: TcpStream,
-    waiting: Waiting,
+    waiting: PendingReplies,
     lost: Arc<AtomicBool>,
 }
 
@@ -69,7 +69,8 @@ impl Link {
     /// Sends a request, and waits up to `timeout` for the reply.
     pub fn ask(&self, ask: Ask, timeout: Duration) -> Result<Told, Trouble> {
         let number = self.number.fetch_add(1, Ordering::Relaxed);
-        let line = serde_json::to_string(&Request { number, ask }).map_err(|_| Trouble::Gone)?;
+        let line =
+            serde_json::to_string(&RequestLine { number, ask }).map_err(|_| Trouble::Gone)?;
         let (answer, answered) = sync_channel(1);
         let waiting = {
             let mut open = lock(&self.open);
@@ -88,7 +89,7 @@ impl Link {
         let answered = answered.recv_timeout(timeout);
         lock(&waiting).remove(&number);
         match answered {
-            Ok(told) => told.map_err(Trouble::Refused),
+            Ok(reply) => reply.map_err(Trouble::Refused),
             Err(RecvTimeoutError::Timeout) => Err(Trouble::Late),
             Err(RecvTimeoutError::Disconnected) => Err(Trouble::Gone),
         }
@@ -119,35 +120,35 @@ impl Link {
     }
 }
 
-impl Drop for Open {
+impl Drop for Connection {
     fn drop(&mut self) {
         let _ = self.stream.shutdown(std::net::Shutdown::Both);
     }
 }
 
-fn connect(address: SocketAddr) -> Option<Open> {
+fn connect(address: SocketAddr) -> Option<Connection> {
     let stream = TcpStream::connect_timeout(&address, Duration::from_millis(500)).ok()?;
     // A paused replica must not block its clients.
     let _ = stream.set_write_timeout(Some(Duration::from_millis(500)));
     let _ = stream.set_nodelay(true);
     let reader = BufReader::new(stream.try_clone().ok()?);
-    let waiting = Waiting::default();
+    let waiting = PendingReplies::default();
     let lost = Arc::new(AtomicBool::new(false));
-    let (answers, over) = (Arc::clone(&waiting), Arc::clone(&lost));
+    let (answers, closed) = (Arc::clone(&waiting), Arc::clone(&lost));
     thread::spawn(move || {
         for line in reader.lines() {
-            let Ok(Ok(reply)) = line.map(|line| serde_json::from_str::<Reply>(&line)) else {
+            let Ok(Ok(reply)) = line.map(|line| serde_json::from_str::<ReplyLine>(&line)) else {
                 break;
             };
             if let Some(answer) = lock(&answers).remove(&reply.number) {
                 // The caller may have timed out.
-                let _ = answer.try_send(reply.told);
+                let _ = answer.try_send(reply.result);
             }
         }
-        over.store(true, Ordering::Relaxed);
+        closed.store(true, Ordering::Relaxed);
         lock(&answers).clear();
     });
-    Some(Open {
+    Some(Connection {
         stream,
         waiting,
         lost,

@@ -48,7 +48,7 @@ pub fn fail_leader(replicas: &Replicas, fault: Fault, random: &mut Random) -> Re
         let next = replicas.leader(Some(leader.number))?;
         (next.number != leader.number).then_some(())
     });
-    let without = failed.elapsed();
+    let leaderless = failed.elapsed();
     // Let clients use the new leader for a while, so that the old one returns with outdated state.
     thread::sleep(Duration::from_millis(random.below(300)));
     match fault {
@@ -56,5 +56,5 @@ pub fn fail_leader(replicas: &Replicas, fault: Fault, random: &mut Random) -> Re
         Fault::Pause => leader.signal(Signal::CONT)?,
         Fault::CutOff => replicas.reconnect(),
     }
-    next.map(|()| without)
+    next.map(|()| leaderless)
 }

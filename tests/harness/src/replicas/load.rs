@@ -14,13 +14,13 @@ use super::protocol::Name;
 use crate::workers::Workers;
 
 /// How long a client waits for the outcome of one proposal.
-const TIMEOUT: Duration = Duration::from_secs(5);
+const PROPOSAL_TIMEOUT: Duration = Duration::from_secs(5);
 /// The longest time that a cluster may go without a commit.
-const GAP_MAX: Duration = Duration::from_secs(10);
+const MAX_GAP: Duration = Duration::from_secs(10);
 /// The timeout of a duplicate attempt, whose outcome is ignored.
-const NO_PATIENCE: Duration = Duration::from_millis(2);
+const DUPLICATE_TIMEOUT: Duration = Duration::from_millis(2);
 /// The pause after a failed proposal.
-const PAUSE: Duration = Duration::from_millis(5);
+const RETRY_PAUSE: Duration = Duration::from_millis(5);
 
 /// The load to generate. Each client has one proposal in flight.
 #[derive(Clone, Debug)]
@@ -111,14 +111,14 @@ impl Seen {
 /// The quantile of `sorted`, such as 990 for p99, or `Duration::MAX` if it is empty.
 #[must_use]
 pub fn percentile(sorted: &[Duration], permille: usize) -> Duration {
-    let place = (sorted.len() * permille / 1000).min(sorted.len().saturating_sub(1));
-    sorted.get(place).copied().unwrap_or(Duration::MAX)
+    let position = (sorted.len() * permille / 1000).min(sorted.len().saturating_sub(1));
+    sorted.get(position).copied().unwrap_or(Duration::MAX)
 }
 
 /// Running clients, which stop on drop.
 #[derive(Debug)]
 pub struct Load {
-    seen: Arc<Mutex<Seen>>,
+    stats: Arc<Mutex<Seen>>,
     clients: Workers,
 }
 
@@ -126,23 +126,23 @@ impl Load {
     /// Starts clients that are spread over `nodes`. After a failure, a client moves to the next node.
     #[must_use]
     pub fn start(replicas: &Replicas, nodes: &[u64], pace: &Pace) -> Self {
-        let seen = Arc::<Mutex<Seen>>::default();
+        let stats = Arc::<Mutex<Seen>>::default();
         let mut clients = Workers::default();
         let links: Vec<_> = nodes.iter().map(|id| replicas.link(*id)).collect();
         for mut target in 0..pace.clients {
-            let (links, pace, seen) = (links.clone(), pace.clone(), Arc::clone(&seen));
+            let (links, pace, stats) = (links.clone(), pace.clone(), Arc::clone(&stats));
             clients.repeat(move || {
                 let link = |target: usize| &*links[target % links.len()];
-                if once([link(target), link(target + 1)], &pace, &seen) {
+                if propose_once([link(target), link(target + 1)], &pace, &stats) {
                     thread::sleep(pace.pause);
                 } else {
                     target += 1;
-                    thread::sleep(PAUSE);
+                    thread::sleep(RETRY_PAUSE);
                 }
                 true
             });
         }
-        Self { seen, clients }
+        Self { stats, clients }
     }
 
     /// Returns the time of the first response to a proposal that was sent at or after `since`. Sends a few extra
@@ -155,29 +155,29 @@ impl Load {
     ) -> Result<Instant> {
         for wait in [0, 10, 20] {
             for node in nodes {
-                let (link, seen) = (replicas.link(*node), Arc::clone(&self.seen));
+                let (link, stats) = (replicas.link(*node), Arc::clone(&self.stats));
                 thread::spawn(move || {
                     thread::sleep(Duration::from_millis(wait));
-                    once([&link, &link], &Pace::new(1, Duration::ZERO), &seen);
+                    propose_once([&link, &link], &Pace::new(1, Duration::ZERO), &stats);
                 });
             }
         }
-        while since.elapsed() < GAP_MAX {
-            let seen = lock(&self.seen);
-            let of_these = seen.committed.iter().filter(|one| one.begun >= since);
-            if let Some(first) = of_these.map(|one| one.answered).min() {
+        while since.elapsed() < MAX_GAP {
+            let stats = lock(&self.stats);
+            let later = stats.committed.iter().filter(|one| one.begun >= since);
+            if let Some(first) = later.map(|one| one.answered).min() {
                 return Ok(first);
             }
-            drop(seen);
+            drop(stats);
             thread::sleep(Duration::from_millis(1));
         }
-        bail!("nothing was committed within {GAP_MAX:?}")
+        bail!("nothing was committed within {MAX_GAP:?}")
     }
 
     /// Takes the results since the last call.
     #[must_use]
     pub fn take(&self) -> Seen {
-        std::mem::take(&mut lock(&self.seen))
+        std::mem::take(&mut lock(&self.stats))
     }
 }
 
@@ -188,15 +188,15 @@ pub fn proposing<T>(
     pace: &Pace,
     work: impl FnOnce() -> T,
 ) -> (T, Seen) {
-    let Load { seen, clients } = Load::start(replicas, nodes, pace);
+    let Load { stats, clients } = Load::start(replicas, nodes, pace);
     let done = work();
     drop(clients);
-    (done, std::mem::take(&mut lock(&seen)))
+    (done, std::mem::take(&mut lock(&stats)))
 }
 
 /// Proposes one command at `link`, and returns whether it was committed. With [`Pace::twice`], a duplicate goes to
 /// `other` first.
-fn once([link, other]: [&Link; 2], pace: &Pace, seen: &Mutex<Seen>) -> bool {
+fn propose_once([link, other]: [&Link; 2], pace: &Pace, stats: &Mutex<Seen>) -> bool {
     let command = match pace.bytes {
         0 => Command::Add(1),
         bytes => Command::Note("x".repeat(bytes)),
@@ -206,18 +206,18 @@ fn once([link, other]: [&Link; 2], pace: &Pace, seen: &Mutex<Seen>) -> bool {
     let name = || name.as_ref().map_or(Name::Node, |name| name.now());
     if pace.twice.is_some() {
         // The duplicate's outcome does not matter.
-        let _ = propose(other, &command, name(), NO_PATIENCE);
+        let _ = propose(other, &command, name(), DUPLICATE_TIMEOUT);
     }
-    let proposed = propose(link, &command, name(), TIMEOUT);
+    let proposed = propose(link, &command, name(), PROPOSAL_TIMEOUT);
     let answered = Instant::now();
-    let mut seen = lock(seen);
+    let mut stats = lock(stats);
     match &proposed {
-        Ok((index, _)) => seen.committed.push(Committed {
+        Ok((index, _)) => stats.committed.push(Committed {
             begun,
             answered,
             index: *index,
         }),
-        Err(_) => seen.failed += 1,
+        Err(_) => stats.failed += 1,
     }
     proposed.is_ok()
 }

@@ -15,7 +15,7 @@ use crate::linear::INITIAL;
 use crate::random::Random;
 
 /// The size in bytes of one chunk of the bulk data.
-pub const CHUNK: usize = 1 << 20;
+pub const CHUNK_BYTES: usize = 1 << 20;
 
 /// A command of the state machine.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -74,7 +74,7 @@ pub struct Machine {
 }
 
 #[derive(Serialize, Deserialize)]
-struct Head {
+struct SnapshotHeader {
     registers: BTreeMap<u64, u64>,
     counter: u64,
     chunks: usize,
@@ -179,7 +179,7 @@ impl StateMachine for Machine {
     }
 
     fn snapshot(&self) -> SnapshotWriter {
-        let head = Head {
+        let header = SnapshotHeader {
             registers: self.registers.clone(),
             counter: self.counter,
             chunks: self.bulk.len(),
@@ -187,54 +187,54 @@ impl StateMachine for Machine {
         };
         let bulk = self.bulk.clone();
         Box::new(move |to: &mut dyn Write| {
-            let head = serde_json::to_vec(&head)?;
-            to.write_all(&(head.len() as u64).to_be_bytes())?;
-            to.write_all(&head)?;
+            let header = serde_json::to_vec(&header)?;
+            to.write_all(&(header.len() as u64).to_be_bytes())?;
+            to.write_all(&header)?;
             bulk.iter().try_for_each(|chunk| to.write_all(chunk))
         })
     }
 
     fn restore(&mut self, from: &mut dyn Read) -> io::Result<()> {
         self.bulk = Vec::new();
-        let head = read_head(from)?;
-        for _ in 0..head.chunks {
-            let mut chunk = vec![0; CHUNK];
+        let header = read_header(from)?;
+        for _ in 0..header.chunks {
+            let mut chunk = vec![0; CHUNK_BYTES];
             from.read_exact(&mut chunk)?;
             self.bulk.push(chunk.into());
         }
-        self.registers = head.registers;
-        self.counter = head.counter;
-        self.marks = head.marks;
+        self.registers = header.registers;
+        self.counter = header.counter;
+        self.marks = header.marks;
         Ok(())
     }
 }
 
 /// The size limit of a snapshot's header, which holds everything but the bulk data.
-const HEAD_BYTES_MAX: u64 = 64 << 20;
+const MAX_HEADER_BYTES: u64 = 64 << 20;
 
-fn read_head(from: &mut dyn Read) -> io::Result<Head> {
+fn read_header(from: &mut dyn Read) -> io::Result<SnapshotHeader> {
     let mut len = [0; 8];
     from.read_exact(&mut len)?;
     let len = u64::from_be_bytes(len);
-    if len > HEAD_BYTES_MAX {
+    if len > MAX_HEADER_BYTES {
         return Err(io::Error::other("invalid snapshot header"));
     }
-    let mut head = vec![0; len as usize];
-    from.read_exact(&mut head)?;
-    Ok(serde_json::from_slice(&head)?)
+    let mut header = vec![0; len as usize];
+    from.read_exact(&mut header)?;
+    Ok(serde_json::from_slice(&header)?)
 }
 
 /// Reads a snapshot in constant memory, and returns its number of chunks, their hash, and the counter.
-pub fn survey(from: &mut dyn Read) -> io::Result<(usize, u64, u64)> {
-    let head = read_head(from)?;
+pub fn summarize_snapshot(from: &mut dyn Read) -> io::Result<(usize, u64, u64)> {
+    let header = read_header(from)?;
     let mut hash = Hash::default();
-    let mut piece = vec![0; CHUNK];
-    for _ in 0..head.chunks {
+    let mut piece = vec![0; CHUNK_BYTES];
+    for _ in 0..header.chunks {
         from.read_exact(&mut piece)?;
         hash.add(&piece);
     }
     match from.read(&mut piece)? {
-        0 => Ok((head.chunks, hash.0, head.counter)),
+        0 => Ok((header.chunks, hash.0, header.counter)),
         _ => Err(io::Error::other("extra bytes after the snapshot")),
     }
 }
@@ -242,8 +242,8 @@ pub fn survey(from: &mut dyn Read) -> io::Result<(usize, u64, u64)> {
 /// Generates chunk `n` of the bulk data for `seed`.
 fn chunk(seed: u64, n: u32) -> Arc<[u8]> {
     let mut random = Random::new(seed ^ u64::from(n) << 32);
-    let mut bytes = Vec::with_capacity(CHUNK);
-    while bytes.len() < CHUNK {
+    let mut bytes = Vec::with_capacity(CHUNK_BYTES);
+    while bytes.len() < CHUNK_BYTES {
         bytes.extend_from_slice(&random.number().to_le_bytes());
     }
     bytes.into()
@@ -295,19 +295,19 @@ mod tests {
     #[test]
     fn restoring_a_snapshot_yields_the_state_at_its_capture() {
         let mut machine = Machine::default();
-        let mut does = |command| StateMachine::apply(&mut machine, AT, command).unwrap();
-        assert_eq!(does(Command::Add(3)), Response::Sum(3));
-        does(Command::Write { key: 1, value: 7 });
+        let mut apply = |command| StateMachine::apply(&mut machine, AT, command).unwrap();
+        assert_eq!(apply(Command::Add(3)), Response::Sum(3));
+        apply(Command::Write { key: 1, value: 7 });
         let cas = |from| Command::Cas {
             key: 1,
             from,
             to: 9,
         };
-        assert_eq!(does(cas(8)), Response::Swapped(false));
-        assert_eq!(does(cas(7)), Response::Swapped(true));
-        does(Command::Fill { chunks: 3, seed: 5 });
+        assert_eq!(apply(cas(8)), Response::Swapped(false));
+        assert_eq!(apply(cas(7)), Response::Swapped(true));
+        apply(Command::Fill { chunks: 3, seed: 5 });
         for number in [1, 1, 3] {
-            assert_eq!(does(Command::Mark(number)), Response::Done);
+            assert_eq!(apply(Command::Mark(number)), Response::Done);
         }
         let captured = StateMachine::snapshot(&machine);
         let hash = machine.bulk_hash();
@@ -315,7 +315,10 @@ mod tests {
         StateMachine::apply(&mut machine, AT, Command::Add(1)).unwrap();
         let mut written = Vec::new();
         captured(&mut written).unwrap();
-        assert_eq!(survey(&mut written.as_slice()).unwrap(), (3, hash, 3));
+        assert_eq!(
+            summarize_snapshot(&mut written.as_slice()).unwrap(),
+            (3, hash, 3)
+        );
         let mut other = Machine::default();
         StateMachine::restore(&mut other, &mut written.as_slice()).unwrap();
         assert_eq!((other.register(1), other.counter()), (9, 3));
@@ -326,11 +329,11 @@ mod tests {
             all: 2,
         };
         assert_eq!(other.marks(3), marks);
-        assert!(StateMachine::restore(&mut other, &mut &written[..CHUNK]).is_err());
+        assert!(StateMachine::restore(&mut other, &mut &written[..CHUNK_BYTES]).is_err());
     }
 
     #[test]
-    fn a_flipped_answer_is_flipped_once() {
+    fn flip_falsifies_exactly_one_response() {
         let flip = Arc::new(AtomicBool::new(true));
         let mut machine = Machine::new(Arc::clone(&flip));
         let mut add = || StateMachine::apply(&mut machine, AT, Command::Add(2)).unwrap();

@@ -13,7 +13,7 @@ use anyhow::{Context as _, Result, bail, ensure};
 use processes::lock;
 
 use super::client::{Session, Trouble, propose};
-use super::cluster::{PATIENCE, Replicas};
+use super::cluster::{Replicas, WAIT_TIMEOUT};
 use super::machine::{Command, Marks};
 use super::protocol::{Ask, Told};
 use crate::random::Random;
@@ -22,7 +22,7 @@ const CLIENTS: usize = 8;
 /// The pause between a response and the client's next mark.
 const PAUSE: Duration = Duration::from_millis(10);
 /// The timeout of one attempt, after which the client picks a node again. A failover may take several attempts.
-const ATTEMPT: Duration = Duration::from_millis(500);
+const ATTEMPT_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// The times of the clients' responses and of the test's phases.
 #[derive(Debug, Default)]
@@ -70,7 +70,7 @@ impl Timeline {
 
 /// The result of comparing the proposed marks with the nodes' states.
 #[derive(Debug)]
-pub struct Seen {
+pub struct MarkStats {
     /// The number of marks that were proposed.
     pub marks: u64,
     /// The highest number of marks that any node is missing.
@@ -81,7 +81,7 @@ pub struct Seen {
     pub gaps: Vec<(String, Duration)>,
 }
 
-impl Seen {
+impl MarkStats {
     /// The longest gap between two responses in any phase.
     #[must_use]
     pub fn longest_gap(&self) -> Duration {
@@ -90,7 +90,7 @@ impl Seen {
     }
 }
 
-impl std::fmt::Display for Seen {
+impl std::fmt::Display for MarkStats {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         let (marks, lost, twice) = (self.marks, self.lost, self.twice);
         let describe = |(phase, gap): &(_, Duration)| format!("{phase} {} ms", gap.as_millis());
@@ -107,7 +107,7 @@ pub fn under_load(
     replicas: &Replicas,
     random: &mut Random,
     work: impl FnOnce(&Timeline, &mut Random) -> Result<()>,
-) -> Result<Seen> {
+) -> Result<MarkStats> {
     let timeline = Timeline::default();
     timeline.phase("start");
     let leader = replicas.wait_leader()?;
@@ -119,7 +119,7 @@ pub fn under_load(
         let mut clients = Vec::new();
         for session in &sessions {
             let (timeline, random) = (&timeline, Random::new(random.number()));
-            clients.push(scope.spawn(move || mark(replicas, timeline, session, random)));
+            clients.push(scope.spawn(move || run_client(replicas, timeline, session, random)));
         }
         // The clients must stop even if `work` panics, or the scope would never end.
         let result = catch_unwind(AssertUnwindSafe(|| work(&timeline, random)));
@@ -129,23 +129,23 @@ pub fn under_load(
         results.try_for_each(|result| result.unwrap_or_else(|panic| resume_unwind(panic)))
     })?;
     let marks = timeline.next.load(Ordering::Relaxed);
-    replicas.converge(PATIENCE)?;
+    replicas.converge(WAIT_TIMEOUT)?;
     let (mut lost, mut twice) = (0, 0);
     let mut first: Option<Marks> = None;
-    for place in replicas.running() {
-        let found = match place.link.ask(Ask::Marks { below: marks }, PATIENCE) {
+    for slot in replicas.running() {
+        let found = match slot.link.ask(Ask::Marks { below: marks }, WAIT_TIMEOUT) {
             Ok(Told::Marks(found)) => found,
-            other => bail!("{place}: {other:?}"),
+            other => bail!("{slot}: {other:?}"),
         };
         lost = lost.max(found.missing.len() as u64);
         twice = twice.max(found.twice.len() as u64);
         ensure!(
             first.as_ref().is_none_or(|first| *first == found),
-            "{place} and the first node have different marks: {found:?}"
+            "{slot} and the first node have different marks: {found:?}"
         );
         first.get_or_insert(found);
     }
-    Ok(Seen {
+    Ok(MarkStats {
         marks,
         lost,
         twice,
@@ -154,7 +154,7 @@ pub fn under_load(
 }
 
 /// The loop of one client: marks new numbers until the timeline is stopped.
-fn mark(
+fn run_client(
     replicas: &Replicas,
     timeline: &Timeline,
     session: &Session,
@@ -163,25 +163,30 @@ fn mark(
     while !timeline.stop.load(Ordering::Relaxed) {
         let number = timeline.next.fetch_add(1, Ordering::Relaxed);
         let named = session.name();
-        let deadline = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + WAIT_TIMEOUT;
         loop {
             let running = replicas.running();
-            let trouble = match running.len() {
+            let error = match running.len() {
                 0 => Trouble::Gone,
-                many => {
-                    let place = &running[random.below(many as u64) as usize];
-                    match propose(&place.link, &Command::Mark(number), named.now(), ATTEMPT) {
+                count => {
+                    let slot = &running[random.below(count as u64) as usize];
+                    match propose(
+                        &slot.link,
+                        &Command::Mark(number),
+                        named.now(),
+                        ATTEMPT_TIMEOUT,
+                    ) {
                         Ok(_) => break,
-                        Err(trouble) => trouble,
+                        Err(error) => error,
                     }
                 }
             };
-            if let Trouble::Refused(refused) = &trouble {
+            if let Trouble::Refused(refused) = &error {
                 ensure!(!refused.for_good, "mark refused for good: {}", refused.why);
             }
             ensure!(
                 Instant::now() < deadline,
-                "mark {number} was not answered in {PATIENCE:?}: {trouble}"
+                "mark {number} was not answered in {WAIT_TIMEOUT:?}: {error}"
             );
             thread::sleep(Duration::from_millis(5));
         }
@@ -196,7 +201,7 @@ mod test {
     use super::*;
 
     #[test]
-    fn a_gap_belongs_to_the_phase_in_which_it_begins_and_an_outage_is_none() {
+    fn a_gap_counts_for_the_phase_in_which_it_begins_unless_it_spans_an_outage() {
         let timeline = Timeline::default();
         let start = Instant::now();
         let at = |ms| start + Duration::from_millis(ms);

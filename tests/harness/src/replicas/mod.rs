@@ -6,7 +6,7 @@
 //! - [`protocol`] the requests and responses on a replica's control connection;
 //! - [`program`] one node in its own process (`harness replica`); [`sink`] its subscribers, which record their events;
 //! - [`client`] connections to replicas, and sessions, in the harness's process;
-//! - [`place`] the slot in which one replica runs, and [`cluster`] several of them;
+//! - [`slot`] the slot in which one replica runs, and [`cluster`] several of them;
 //! - [`faults`] kills, pauses or cuts off a leader;
 //! - [`load`] clients that propose in the background, and [`marks`] clients whose proposals are counted at the end;
 //! - [`memory`] the memory usage of a process.
@@ -20,7 +20,7 @@ pub mod load;
 pub mod machine;
 pub mod marks;
 pub mod memory;
-pub mod place;
 pub mod program;
 pub mod protocol;
 pub mod sink;
+pub mod slot;

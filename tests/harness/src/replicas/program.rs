@@ -29,7 +29,9 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{mpsc, watch};
 
 use super::machine::{Command, Machine};
-use super::protocol::{Ask, Member, Membership, Name, Refused, Reply, Request, Status, Told};
+use super::protocol::{
+    Ask, Member, Membership, Name, Refused, ReplyLine, RequestLine, Status, Told,
+};
 use super::sink::Sink;
 
 /// The command line of a replica.
@@ -106,10 +108,10 @@ pub const NOT_STARTED: i32 = 2;
 pub const DEPARTED: i32 = 3;
 
 /// The maximum number of requests in flight on one connection. At the limit, the replica stops reading.
-const UNDER_WAY_MAX: usize = 1024;
+const MAX_IN_FLIGHT: usize = 1024;
 
 /// How long the process waits before it exits, so that its last reply is sent.
-const LAST_WORDS: Duration = Duration::from_millis(100);
+const EXIT_DELAY: Duration = Duration::from_millis(100);
 
 struct Replica {
     raft: Addr<RaftActor>,
@@ -119,7 +121,7 @@ struct Replica {
 
 struct Subscription {
     subscribed: raft_actor::Subscription,
-    go_on: watch::Sender<bool>,
+    resume: watch::Sender<bool>,
     arbiter: Arbiter,
 }
 
@@ -198,8 +200,8 @@ fn config(arguments: &Arguments) -> Result<Config> {
 static DIES_AT: Mutex<Option<String>> = Mutex::new(None);
 
 fn set_die_at(step: &str) -> Result<()> {
-    let is_one = Step::ALL.iter().any(|known| known.name() == step);
-    ensure!(is_one, "unknown step {step}");
+    let is_known = Step::ALL.iter().any(|known| known.name() == step);
+    ensure!(is_known, "unknown step {step}");
     *lock(&DIES_AT) = Some(step.to_owned());
     Ok(())
 }
@@ -237,7 +239,7 @@ async fn serve(arguments: &Arguments) -> Result<()> {
     let failed = async {
         match raft.send(WaitForEnd).await {
             // Leave time for the last reply to be sent.
-            Ok(Ok(())) => actix::clock::sleep(LAST_WORDS).await,
+            Ok(Ok(())) => actix::clock::sleep(EXIT_DELAY).await,
             Ok(Err(failure)) => {
                 eprintln!("replica: failed: {failure}");
                 std::future::pending().await
@@ -252,7 +254,7 @@ async fn serve(arguments: &Arguments) -> Result<()> {
         loop {
             match listener.accept().await {
                 Ok((stream, _)) => {
-                    actix::spawn(converse(Rc::clone(&replica), stream, end.clone()));
+                    actix::spawn(serve_connection(Rc::clone(&replica), stream, end.clone()));
                 }
                 Err(error) => eprintln!("replica: accept: {error}"),
             }
@@ -266,11 +268,11 @@ async fn serve(arguments: &Arguments) -> Result<()> {
     Ok(())
 }
 
-async fn converse(replica: Rc<Replica>, stream: TcpStream, end: mpsc::Sender<()>) {
+async fn serve_connection(replica: Rc<Replica>, stream: TcpStream, end: mpsc::Sender<()>) {
     // Send small replies without delay.
     let _ = stream.set_nodelay(true);
     let (from, mut to) = stream.into_split();
-    let (replies, mut queue) = mpsc::channel::<String>(UNDER_WAY_MAX);
+    let (replies, mut queue) = mpsc::channel::<String>(MAX_IN_FLIGHT);
     actix::spawn(async move {
         while let Some(line) = queue.recv().await {
             // The client has disconnected, so the remaining replies are dropped.
@@ -279,37 +281,37 @@ async fn converse(replica: Rc<Replica>, stream: TcpStream, end: mpsc::Sender<()>
             }
         }
     });
-    let places = Arc::new(tokio::sync::Semaphore::new(UNDER_WAY_MAX));
+    let permits = Arc::new(tokio::sync::Semaphore::new(MAX_IN_FLIGHT));
     let mut lines = BufReader::new(from).lines();
     while let Ok(Some(line)) = lines.next_line().await {
-        let Ok(Request { number, ask }) = serde_json::from_str(&line) else {
+        let Ok(RequestLine { number, ask }) = serde_json::from_str(&line) else {
             eprintln!("replica: invalid request: {line:?}");
             return;
         };
-        let Ok(place) = Arc::clone(&places).acquire_owned().await else {
+        let Ok(permit) = Arc::clone(&permits).acquire_owned().await else {
             return;
         };
         let (replica, replies, end) = (Rc::clone(&replica), replies.clone(), end.clone());
         actix::spawn(async move {
             let ends = matches!(ask, Ask::Shutdown | Ask::Leave);
-            let told = replica.answer(ask).await;
-            let is_done = told.is_ok();
-            if let Ok(line) = serde_json::to_string(&Reply { number, told }) {
+            let result = replica.answer(ask).await;
+            let is_done = result.is_ok();
+            if let Ok(line) = serde_json::to_string(&ReplyLine { number, result }) {
                 let _ = replies.send(line + "\n").await;
             }
-            drop(place);
+            drop(permit);
             if ends && is_done {
-                actix::clock::sleep(LAST_WORDS).await;
+                actix::clock::sleep(EXIT_DELAY).await;
                 let _ = end.send(()).await;
             }
         });
     }
 }
 
-type Answered = Result<Told, Refused>;
+type ReplyResult = Result<Told, Refused>;
 
 impl Replica {
-    async fn answer(&self, ask: Ask) -> Answered {
+    async fn answer(&self, ask: Ask) -> ReplyResult {
         match ask {
             Ask::OpenSession => {
                 let session = self.raft.send(OpenSession::new()).await??;
@@ -339,7 +341,7 @@ impl Replica {
             } => self.subscribe(cursor, file, stalled).await.map_err(failed),
             Ask::GoOn { cursor } => match self.subscriptions.borrow().get(&cursor) {
                 Some(subscription) => {
-                    subscription.go_on.send_replace(true);
+                    subscription.resume.send_replace(true);
                     Ok(Told::Done)
                 }
                 None => Err(failed("no such subscription")),
@@ -403,7 +405,7 @@ impl Replica {
         }
     }
 
-    async fn propose(&self, command: &Command, name: Name, timeout_ms: u64) -> Answered {
+    async fn propose(&self, command: &Command, name: Name, timeout_ms: u64) -> ReplyResult {
         let propose = Propose::of(command).map_err(failed)?;
         let propose = propose.timeout(Duration::from_millis(timeout_ms));
         let propose = match name {
@@ -426,7 +428,7 @@ impl Replica {
         })
     }
 
-    async fn read(&self, read: Read<Machine, u64>, stale: bool) -> Answered {
+    async fn read(&self, read: Read<Machine, u64>, stale: bool) -> ReplyResult {
         let consistency = match stale {
             true => Consistency::Stale,
             false => Consistency::Linearizable,
@@ -442,7 +444,7 @@ impl Replica {
         }
     }
 
-    async fn members(&self) -> Answered {
+    async fn members(&self) -> ReplyResult {
         let all = self.raft.send(GetMembers).await?.map_err(failed)?;
         let member = |member: &MemberStatus| Member {
             id: member.id.0,
@@ -461,7 +463,7 @@ impl Replica {
         }))
     }
 
-    async fn status(&self) -> Answered {
+    async fn status(&self) -> ReplyResult {
         let status = self.raft.send(GetStatus).await?;
         let failure = match &status.phase {
             Phase::Failed(failure) => Some(failure),
@@ -487,8 +489,8 @@ impl Replica {
     async fn subscribe(&self, cursor: String, file: PathBuf, stalled: bool) -> Result<Told> {
         let opened = File::options().create(true).append(true).open(&file);
         let file = opened.with_context(|| format!("open {}", file.display()))?;
-        let (go_on, goes_on) = watch::channel(!stalled);
-        let sink = Sink::new(file, goes_on)?;
+        let (resume, resumed) = watch::channel(!stalled);
+        let sink = Sink::new(file, resumed)?;
         let arbiter = Arbiter::new();
         let sink = Sink::start_in_arbiter(&arbiter.handle(), |_| sink);
         let subscribe = Subscribe::from_cursor(&cursor, sink.clone().recipient::<DeliveredBatch>())
@@ -497,7 +499,7 @@ impl Replica {
         let next = subscribed.next.0;
         let subscription = Subscription {
             subscribed,
-            go_on,
+            resume,
             arbiter,
         };
         let previous = self.subscriptions.borrow_mut().insert(cursor, subscription);

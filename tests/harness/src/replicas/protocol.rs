@@ -14,7 +14,7 @@ use super::machine::{Command, Marks, Response};
 
 /// A request with its number, as it is sent to a replica.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub struct Request {
+pub struct RequestLine {
     /// The number that the reply will carry.
     pub number: u64,
     /// The operation to perform.
@@ -23,7 +23,7 @@ pub struct Request {
 
 /// A reply with the number of its request, as a replica sends it.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub struct Reply {
+pub struct ReplyLine {
     /// The number of the request that this answers.
     pub number: u64,
     /// The reply, or the reason why the request failed.

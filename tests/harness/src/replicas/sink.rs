@@ -18,19 +18,19 @@ use anyhow::{Context as _, Result, bail, ensure};
 use raft_actor::{Compacted, DeliveredBatch};
 use tokio::sync::watch;
 
-use super::machine::{Hash, survey};
+use super::machine::{Hash, summarize_snapshot};
 
 /// A subscriber that writes its events to a file. It is an actor with its own thread.
 pub struct Sink {
     file: File,
-    go_on: watch::Receiver<bool>,
+    resume: watch::Receiver<bool>,
 }
 
 impl Sink {
-    /// Creates a sink that appends to `file`. It handles no commands until `go_on` is true.
-    pub fn new(mut file: File, go_on: watch::Receiver<bool>) -> std::io::Result<Self> {
+    /// Creates a sink that appends to `file`. It handles no commands until `resume` is true.
+    pub fn new(mut file: File, resume: watch::Receiver<bool>) -> std::io::Result<Self> {
         file.write_all(b"life\n")?;
-        Ok(Self { file, go_on })
+        Ok(Self { file, resume })
     }
 
     /// Uses a single write, so that a kill can truncate only the last line.
@@ -50,10 +50,10 @@ impl Handler<DeliveredBatch> for Sink {
     type Result = AtomicResponse<Self, ()>;
 
     fn handle(&mut self, batch: DeliveredBatch, _: &mut Self::Context) -> Self::Result {
-        let mut go_on = self.go_on.clone();
+        let mut resume = self.resume.clone();
         let waiting = async move {
             // An error means that the sender was dropped, because the subscription or the replica has ended.
-            let _ = go_on.wait_for(|go_on| *go_on).await;
+            let _ = resume.wait_for(|resume| *resume).await;
         };
         let waiting = waiting.into_actor(self).map(move |(), sink, _| {
             let mut lines = String::new();
@@ -77,7 +77,7 @@ impl Handler<Compacted> for Sink {
     fn handle(&mut self, compacted: Compacted, _: &mut Self::Context) {
         let line = match compacted {
             Compacted::Gap { from, first } => format!("broken a gap from {from} to {first}\n"),
-            Compacted::Snapshot(mut reader) => match survey(&mut reader) {
+            Compacted::Snapshot(mut reader) => match summarize_snapshot(&mut reader) {
                 Ok((chunks, hash, counter)) => {
                     let last = reader.last().index;
                     format!("snapshot {last} {chunks} {hash:016x} {counter}\n")

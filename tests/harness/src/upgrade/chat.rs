@@ -17,48 +17,48 @@ use crate::chat::audit::Findings;
 use crate::chat::cluster::{Cluster, RECOVERY};
 use crate::chat::under_load::{UnderLoad, replay};
 use crate::random::Random;
-use crate::replicas::cluster::PATIENCE;
+use crate::replicas::cluster::WAIT_TIMEOUT;
 use crate::report::Report;
 
 /// How long a node leads a mixed cluster before it is killed.
-const LEADS: Duration = Duration::from_secs(3);
-const LEADS_QUICK: Duration = Duration::from_millis(500);
+const LEAD_TIME: Duration = Duration::from_secs(3);
+const QUICK_LEAD_TIME: Duration = Duration::from_millis(500);
 
 pub(super) fn run(run: &Run, report: &mut Report) -> Result<()> {
     let released = run.demo_chat(Version::Released);
     let mut cluster = Cluster::new(&released, &run.dir.join("chat"), &free_ports(3)?)?;
-    let found = roll(run, &mut cluster).inspect_err(|_| cluster.write_statuses())?;
+    let found = rolling_upgrade(run, &mut cluster).inspect_err(|_| cluster.write_statuses())?;
     found.report(report);
     // Without enough acknowledged messages, the audit would prove nothing.
     report.figures.at_least("acks", found.acks, "count", 1000);
     Ok(())
 }
 
-fn roll(run: &Run, cluster: &mut Cluster) -> Result<Findings> {
+fn rolling_upgrade(run: &Run, cluster: &mut Cluster) -> Result<Findings> {
     let ids = cluster.ids();
     make_certificates(run, &cluster.folder, &ids)?;
     for id in &ids {
-        let args = tls(&cluster.folder, *id);
+        let args = tls_args(&cluster.folder, *id);
         cluster.spec(*id)?.args = args;
     }
     cluster.start_all()?;
-    let mut rolling = Rolling {
+    let mut rolling = RollingUpgrade {
         run,
-        runs: ids.iter().map(|id| (*id, Version::Released)).collect(),
+        versions: ids.iter().map(|id| (*id, Version::Released)).collect(),
         load: UnderLoad::start(cluster, Random::new(run.seed))?,
         started: Instant::now(),
     };
-    rolling.load.recovered()?;
-    let ways = [Version::Present, Version::Released, Version::Present];
-    for to in &ways[..run.form(3, 2)] {
-        rolling.all(*to)?;
+    rolling.load.wait_recovered()?;
+    let targets = [Version::Current, Version::Released, Version::Current];
+    for to in &targets[..run.form(3, 2)] {
+        rolling.change_all(*to)?;
     }
     let mut audit = rolling.load.end()?;
     for id in ids {
         // Start without `--automatic-upgrade off`, so that the cluster switches to the new version.
-        let args = tls(&cluster.folder, id);
+        let args = tls_args(&cluster.folder, id);
         let spec = cluster.spec(id)?;
-        (spec.demo_chat, spec.args) = (run.demo_chat(Version::Present), args);
+        (spec.demo_chat, spec.args) = (run.demo_chat(Version::Current), args);
     }
     replay(cluster, &mut audit)?;
     Ok(audit.finish())
@@ -69,7 +69,7 @@ fn make_certificates(run: &Run, folder: &Path, ids: &[u64]) -> Result<()> {
     let cert = |args: &[&str]| -> Result<()> {
         let mut raftctl = command(run.released.join("raftctl"));
         raftctl.arg("cert").args(args).arg("--out").arg(&certs);
-        let ended = processes::run("raftctl", raftctl, PATIENCE)?;
+        let ended = processes::run("raftctl", raftctl, WAIT_TIMEOUT)?;
         ensure!(ended.status.success(), "raftctl cert {args:?}: {ended:?}");
         Ok(())
     };
@@ -80,7 +80,7 @@ fn make_certificates(run: &Run, folder: &Path, ids: &[u64]) -> Result<()> {
 }
 
 /// The arguments that make node `id` use its certificate.
-fn tls(folder: &Path, id: u64) -> Vec<String> {
+fn tls_args(folder: &Path, id: u64) -> Vec<String> {
     let certs = folder.join("certs");
     let files = [
         ("--tls-ca", "ca.pem".to_owned()),
@@ -91,29 +91,29 @@ fn tls(folder: &Path, id: u64) -> Vec<String> {
     args.concat()
 }
 
-struct Rolling<'a> {
+struct RollingUpgrade<'a> {
     run: &'a Run,
     load: UnderLoad<'a>,
     /// The version that each node runs.
-    runs: BTreeMap<u64, Version>,
+    versions: BTreeMap<u64, Version>,
     started: Instant,
 }
 
-impl Rolling<'_> {
+impl RollingUpgrade<'_> {
     /// Changes all nodes to version `to`, one at a time and the leader last.
-    fn all(&mut self, to: Version) -> Result<()> {
-        for changed in 1..=self.runs.len() {
+    fn change_all(&mut self, to: Version) -> Result<()> {
+        for changed in 1..=self.versions.len() {
             let leader = self.load.cluster.wait_leader(RECOVERY)?;
-            let mut left = self.runs.iter().filter(|(_, version)| **version != to);
+            let mut left = self.versions.iter().filter(|(_, version)| **version != to);
             let next = left.clone().find(|(id, _)| **id != leader);
             let (&id, _) = next.or_else(|| left.next()).context("a node")?;
             self.change(id, to)?;
             // Let each version lead the mixed cluster. The short form does this only once.
-            if changed < self.runs.len()
-                && (!self.run.quick || changed == 1 && to == Version::Present)
+            if changed < self.versions.len()
+                && (!self.run.quick || changed == 1 && to == Version::Current)
             {
                 for version in [to, to.other()] {
-                    self.leads_and_is_killed(version)?;
+                    self.kill_leader_of(version)?;
                 }
             }
         }
@@ -132,38 +132,38 @@ impl Rolling<'_> {
                 "stopped"
             }
         };
-        let mut args = tls(&self.load.cluster.folder, id);
-        if to == Version::Present {
+        let mut args = tls_args(&self.load.cluster.folder, id);
+        if to == Version::Current {
             // Keeps a rollback possible.
             args.extend(["--automatic-upgrade", "off"].map(str::to_owned));
         }
         let spec = self.load.cluster.spec(id)?;
         (spec.demo_chat, spec.args) = (self.run.demo_chat(to), args);
-        self.runs.insert(id, to);
+        self.versions.insert(id, to);
         self.load.restart(id)?;
-        self.load.recovered()?;
+        self.load.wait_recovered()?;
         self.say(&format!("node {id} {how}, started with the {to} version"));
         Ok(())
     }
 
     /// A node of this version leads for a while and is then killed with SIGKILL.
-    fn leads_and_is_killed(&mut self, version: Version) -> Result<()> {
-        let leader = self.led_by(version)?;
-        thread::sleep(self.run.form(LEADS, LEADS_QUICK));
+    fn kill_leader_of(&mut self, version: Version) -> Result<()> {
+        let leader = self.transfer_to_version(version)?;
+        thread::sleep(self.run.form(LEAD_TIME, QUICK_LEAD_TIME));
         self.load.kill(&[leader])?;
         self.load.cluster.wait_leader(RECOVERY)?;
         self.load.restart(leader)?;
-        self.load.recovered()?;
+        self.load.wait_recovered()?;
         self.say(&format!("leader {leader} ({version} version) was killed"));
         Ok(())
     }
 
     /// Transfers the leadership to a node of this version, and returns its id.
-    fn led_by(&self, version: Version) -> Result<u64> {
+    fn transfer_to_version(&self, version: Version) -> Result<u64> {
         let deadline = Instant::now() + RECOVERY;
         loop {
             let leader = self.load.cluster.wait_leader(RECOVERY)?;
-            if self.runs[&leader] == version {
+            if self.versions[&leader] == version {
                 return Ok(leader);
             }
             let node = self.load.cluster.node(leader)?;
@@ -172,7 +172,7 @@ impl Rolling<'_> {
                 "timed out after {RECOVERY:?} waiting for a leader of the {version} version\n{}",
                 node.tail(15)
             );
-            let target = self.runs.iter().find(|(_, of)| **of == version);
+            let target = self.versions.iter().find(|(_, of)| **of == version);
             // A transfer may fail under load; the loop then retries it.
             node.command(&format!("/transfer {}", target.context("a node")?.0));
             thread::sleep(Duration::from_millis(200));

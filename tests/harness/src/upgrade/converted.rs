@@ -11,30 +11,30 @@ use raft_storage::{StoreKind, offline, open_folder};
 use super::{Run, Version};
 use crate::crash::harm::fingerprint;
 use crate::programs;
-use crate::replicas::cluster::PATIENCE;
+use crate::replicas::cluster::WAIT_TIMEOUT;
 
 /// Replaces the folder `dir` with one that has the store `to`.
 pub(super) fn convert(run: &Run, dir: &Path, to: StoreKind) -> Result<()> {
     let (new, old) = (dir.with_extension("new"), dir.with_extension("old"));
     let mut raftctl = command(programs::folder()?.join("raftctl"));
     raftctl.arg("convert").args([dir, &new]).arg("--yes");
-    let ended = processes::run("raftctl", raftctl, PATIENCE)?;
+    let ended = processes::run("raftctl", raftctl, WAIT_TIMEOUT)?;
     ensure!(ended.status.success(), "convert to {to}: {ended:?}");
     ensure!(offline::store_kind(&new)? == to, "the copy has no {to}");
     fs::rename(dir, &old)?;
-    is_refused(run, &old)?;
+    expect_released_refuses(run, &old)?;
     fs::remove_dir_all(&old)?;
     if to == StoreKind::Segments {
-        is_refused(run, &new)?;
+        expect_released_refuses(run, &new)?;
         // A folder that was created with segments, and has no entries yet.
         open_folder(&old, None, to)?.store.close()?;
-        is_refused(run, &old)?;
+        expect_released_refuses(run, &old)?;
         fs::remove_dir_all(&old)?;
     }
     Ok(fs::rename(&new, dir)?)
 }
 
-fn is_refused(run: &Run, dir: &Path) -> Result<()> {
+fn expect_released_refuses(run: &Run, dir: &Path) -> Result<()> {
     let before = fingerprint(dir)?;
     let chat = run.demo_chat(Version::Released);
     let raftctl = run.released.join("raftctl");
@@ -50,7 +50,7 @@ fn is_refused(run: &Run, dir: &Path) -> Result<()> {
     ] {
         let mut released = command(program);
         released.args(line.split(' ')).arg(dir);
-        let ended = processes::run("a released program", released, PATIENCE)?;
+        let ended = processes::run("a released program", released, WAIT_TIMEOUT)?;
         let names_format = (ended.output.clone() + &ended.errors).contains("format version 3");
         let what = format!("{} {line} {}", program.display(), dir.display());
         ensure!(!ended.status.success() && names_format, "{what}: {ended:?}");

@@ -7,64 +7,64 @@ use raft_storage::StoreKind::{self, RocksDb, Segments};
 
 use super::converted::convert;
 use super::state::Recorded;
-use super::{Release, Run, Version, is_refused, switch};
+use super::{Release, Run, Version, expect_released_refuses, switch};
 use crate::replicas::client::{Session, propose};
-use crate::replicas::cluster::{PATIENCE, Replicas};
+use crate::replicas::cluster::{Replicas, WAIT_TIMEOUT};
 use crate::replicas::machine::Command;
-use crate::replicas::place::Place;
 use crate::replicas::program::NOT_STARTED;
 use crate::replicas::protocol::{Ask, Told};
+use crate::replicas::slot::Slot;
 
 /// Which version opens the folder, the store to which it is converted first, and whether the cluster has switched
 /// versions before.
 pub(super) const OPENINGS: [(Version, Option<StoreKind>, bool); 6] = [
-    (Version::Present, None, false),
+    (Version::Current, None, false),
     (Version::Released, None, false),
-    (Version::Present, Some(Segments), false),
+    (Version::Current, Some(Segments), false),
     (Version::Released, Some(RocksDb), false),
-    (Version::Present, None, false),
-    (Version::Present, None, true),
+    (Version::Current, None, false),
+    (Version::Current, None, true),
 ];
 
 /// Opens the folder as listed in [`OPENINGS`], and returns the number of successful openings.
 pub(super) fn run(run: &Run) -> Result<u64> {
     let members = Replicas::new(&run.dir.join("folder"), &["--margin", "10"])?;
-    let place = members.add(&["--lead"])?;
-    let link = &place.link;
-    run.start(&members, &place, Version::Released)?;
-    let session = Session::open(&members.links(), PATIENCE)?;
+    let slot = members.add(&["--lead"])?;
+    let link = &slot.link;
+    run.start(&members, &slot, Version::Released)?;
+    let session = Session::open(&members.links(), WAIT_TIMEOUT)?;
     // Half of the marks end up in the snapshot, and half in the log after it.
     let marks = run.form(200, 40);
     // The proposals keep their sequence numbers reserved, so the node must keep every response.
-    let mut told = Vec::new();
+    let mut recorded = Vec::new();
     for number in 0..marks {
         if number == marks / 2 {
             let fill = Command::Fill { chunks: 2, seed: 3 };
-            propose(link, &fill, session.name().now(), PATIENCE)?;
-            link.value(Ask::Snapshot, PATIENCE)?;
+            propose(link, &fill, session.name().now(), WAIT_TIMEOUT)?;
+            link.value(Ask::Snapshot, WAIT_TIMEOUT)?;
         }
         for command in [Command::Mark(number), Command::Add(number)] {
-            told.push(Recorded::propose(&place, &session, command)?);
+            recorded.push(Recorded::propose(&slot, &session, command)?);
         }
     }
-    let state = state_of(&place, marks)?;
+    let state = state_of(&slot, marks)?;
     let mut opened = 0;
     for (version, store, is_switched) in OPENINGS {
         if is_switched {
             switch(run, &members, &members.running())?;
-            is_refused(run, &members, &place)?;
+            expect_released_refuses(run, &members, &slot)?;
         } else {
-            place.kill()?;
+            slot.kill()?;
             if let Some(store) = store {
-                convert(run, &place.data, store)?;
+                convert(run, &slot.data, store)?;
             }
-            run.start(&members, &place, version)?;
+            run.start(&members, &slot, version)?;
         }
-        for proposal in &told {
-            let retried = proposal.retry(&place);
+        for proposal in &recorded {
+            let retried = proposal.retry(&slot);
             retried.with_context(|| format!("the {version} version"))?;
         }
-        let now = state_of(&place, marks)?;
+        let now = state_of(&slot, marks)?;
         ensure!(
             now == state,
             "the {version} version has {now:?}, expected {state:?}"
@@ -72,17 +72,17 @@ pub(super) fn run(run: &Run) -> Result<u64> {
         opened += 1;
     }
     if run.release == Release::First {
-        does_not_admit_the_released(run, &members)?;
+        expect_released_cannot_join(run, &members)?;
     }
     println!(
         "upgrade: folder: {} answers and the state are unchanged after opening it {opened} times",
-        told.len()
+        recorded.len()
     );
     Ok(opened)
 }
 
 /// A released node would misread the entries after the switch, so its join must be refused with an explanation.
-fn does_not_admit_the_released(run: &Run, members: &Replicas) -> Result<()> {
+fn expect_released_cannot_join(run: &Run, members: &Replicas) -> Result<()> {
     let other = members.add(&["--join", &members.addresses()])?;
     other.install(run.replica(Version::Released));
     members.start(&other, &[])?;
@@ -90,13 +90,15 @@ fn does_not_admit_the_released(run: &Run, members: &Replicas) -> Result<()> {
 }
 
 /// Returns the counter, the hash of the bulk data and the number of marks. Fails if a mark is missing or duplicated.
-fn state_of(place: &Place, marks: u64) -> Result<(u64, u64, u64)> {
-    let counter = place.link.value(Ask::Counter { stale: false }, PATIENCE)?;
-    let bulk = place.link.value(Ask::BulkHash, PATIENCE)?;
-    match place.link.ask(Ask::Marks { below: marks }, PATIENCE)? {
+fn state_of(slot: &Slot, marks: u64) -> Result<(u64, u64, u64)> {
+    let counter = slot
+        .link
+        .value(Ask::Counter { stale: false }, WAIT_TIMEOUT)?;
+    let bulk = slot.link.value(Ask::BulkHash, WAIT_TIMEOUT)?;
+    match slot.link.ask(Ask::Marks { below: marks }, WAIT_TIMEOUT)? {
         Told::Marks(found) if found.missing.is_empty() && found.twice.is_empty() => {
             Ok((counter, bulk, found.all))
         }
-        other => bail!("{place}: {other:?}"),
+        other => bail!("{slot}: {other:?}"),
     }
 }

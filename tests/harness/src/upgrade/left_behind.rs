@@ -9,7 +9,7 @@ use processes::Signal;
 use super::state::start_three;
 use super::{Run, Version, switch};
 use crate::replicas::client::{Session, propose};
-use crate::replicas::cluster::{PATIENCE, Replicas};
+use crate::replicas::cluster::{Replicas, WAIT_TIMEOUT};
 use crate::replicas::machine::Command;
 
 /// The number of times that one of the two other nodes is killed and restarted, alternating between them.
@@ -17,21 +17,21 @@ const KILLS: usize = 4;
 
 pub(super) fn run(run: &Run) -> Result<()> {
     let members = Replicas::new(&run.dir.join("left-behind"), &[])?;
-    let mut places = start_three(run, &members, Version::Present)?;
-    let before = members.converge(PATIENCE)?;
+    let mut slots = start_three(run, &members, Version::Current)?;
+    let before = members.converge(WAIT_TIMEOUT)?;
     let behind = members.follower()?;
     behind.signal(Signal::STOP)?;
-    places.retain(|place| place.number != behind.number);
-    switch(run, &members, &places)?;
+    slots.retain(|slot| slot.number != behind.number);
+    switch(run, &members, &slots)?;
     behind.kill()?;
     run.start(&members, &behind, Version::Released)?;
     for kill in 0..KILLS {
-        let other = &places[kill % places.len()];
+        let other = &slots[kill % slots.len()];
         other.kill()?;
-        run.start(&members, other, Version::Present)?;
-        let session = Session::open(&[Arc::clone(&other.link)], PATIENCE)?;
+        run.start(&members, other, Version::Current)?;
+        let session = Session::open(&[Arc::clone(&other.link)], WAIT_TIMEOUT)?;
         let name = session.name();
-        propose(&other.link, &Command::Add(1), name.now(), PATIENCE)?;
+        propose(&other.link, &Command::Add(1), name.now(), WAIT_TIMEOUT)?;
     }
     let applied = behind.link.status()?.applied;
     ensure!(

@@ -23,10 +23,10 @@ use std::thread;
 use anyhow::{Result, ensure};
 
 use crate::programs;
-use crate::replicas::cluster::{PATIENCE, Replicas};
-use crate::replicas::place::Place;
+use crate::replicas::cluster::{Replicas, WAIT_TIMEOUT};
 use crate::replicas::program::NOT_STARTED;
 use crate::replicas::protocol::Ask;
+use crate::replicas::slot::Slot;
 use crate::report::{self, Form, Report};
 
 /// A released commit.
@@ -56,14 +56,14 @@ pub(crate) enum Version {
     /// The programs of the released commit.
     Released,
     /// The programs built from the working tree.
-    Present,
+    Current,
 }
 
 impl Version {
     fn other(self) -> Self {
         match self {
-            Self::Released => Self::Present,
-            Self::Present => Self::Released,
+            Self::Released => Self::Current,
+            Self::Current => Self::Released,
         }
     }
 }
@@ -72,7 +72,7 @@ impl std::fmt::Display for Version {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.write_str(match self {
             Self::Released => "released",
-            Self::Present => "present",
+            Self::Current => "present",
         })
     }
 }
@@ -95,7 +95,7 @@ impl Run {
     fn demo_chat(&self, version: Version) -> PathBuf {
         match version {
             Version::Released => self.released.join("demo-chat"),
-            Version::Present => self.demo_chat.clone(),
+            Version::Current => self.demo_chat.clone(),
         }
     }
 
@@ -104,15 +104,15 @@ impl Run {
         (version == Version::Released).then(|| self.released.join("replica"))
     }
 
-    /// Starts the replica of `version` in `place`, and waits until it runs. It does not switch the cluster's version,
+    /// Starts the replica of `version` in `slot`, and waits until it runs. It does not switch the cluster's version,
     /// so a rollback stays possible.
-    fn start(&self, members: &Replicas, place: &Place, version: Version) -> Result<()> {
-        place.install(self.replica(version));
+    fn start(&self, members: &Replicas, slot: &Slot, version: Version) -> Result<()> {
+        slot.install(self.replica(version));
         match version {
-            Version::Released => members.start(place, &[])?,
-            Version::Present => members.start(place, &["--no-automatic-upgrade"])?,
+            Version::Released => members.start(slot, &[])?,
+            Version::Current => members.start(slot, &["--no-automatic-upgrade"])?,
         }
-        members.wait_running(place).map(drop)
+        members.wait_running(slot).map(drop)
     }
 
     /// Returns `short` with `--quick`, and `long` otherwise.
@@ -168,45 +168,45 @@ fn upgrade(report: &mut Report, released: &Path, release: Release) -> Result<()>
 }
 
 /// Allows these nodes to switch the cluster beyond the released library version, and waits until they have.
-fn switch(run: &Run, members: &Replicas, places: &[Arc<Place>]) -> Result<()> {
-    for place in places {
-        members.insist(place, &Ask::AllowUpgrade)?;
+fn switch(run: &Run, members: &Replicas, slots: &[Arc<Slot>]) -> Result<()> {
+    for slot in slots {
+        members.retry_request(slot, &Ask::AllowUpgrade)?;
     }
-    wait_for_version(members, places, run.release.library_version() + 1)
+    wait_for_version(members, slots, run.release.library_version() + 1)
 }
 
 /// Waits until these nodes use at least this library version.
-fn wait_for_version(members: &Replicas, places: &[Arc<Place>], wanted: u64) -> Result<()> {
-    for place in places {
-        members.wait(&format!("{place} to switch to version {wanted}"), || {
-            let version = place.link.value(Ask::LibraryVersion, PATIENCE).ok()?;
+fn wait_for_version(members: &Replicas, slots: &[Arc<Slot>], wanted: u64) -> Result<()> {
+    for slot in slots {
+        members.wait(&format!("{slot} to switch to version {wanted}"), || {
+            let version = slot.link.value(Ask::LibraryVersion, WAIT_TIMEOUT).ok()?;
             (version >= wanted).then_some(())
         })?;
     }
     Ok(())
 }
 
-/// Starts the second release on the folder in `place`, and waits until it has stopped at the switch.
-fn roll_back_after_switch(run: &Run, members: &Replicas, place: &Place) -> Result<()> {
-    let before = place.status()?.applied;
-    place.kill()?;
-    run.start(members, place, Version::Released)?;
-    members.wait_status(place, "to stop at the switch", |status| {
+/// Starts the second release on the folder in `slot`, and waits until it has stopped at the switch.
+fn roll_back_after_switch(run: &Run, members: &Replicas, slot: &Slot) -> Result<()> {
+    let before = slot.status()?.applied;
+    slot.kill()?;
+    run.start(members, slot, Version::Released)?;
+    members.wait_status(slot, "to stop at the switch", |status| {
         status.commit >= before && status.applied < status.commit
     })?;
     Ok(())
 }
 
-/// Checks that the released program applies nothing beyond the switch in `place`, then upgrades the node again.
-fn is_refused(run: &Run, members: &Replicas, place: &Place) -> Result<()> {
+/// Checks that the released program applies nothing beyond the switch in `slot`, then upgrades the node again.
+fn expect_released_refuses(run: &Run, members: &Replicas, slot: &Slot) -> Result<()> {
     if run.release == Release::Second {
-        roll_back_after_switch(run, members, place)?;
-        place.kill()?;
-        return run.start(members, place, Version::Present);
+        roll_back_after_switch(run, members, slot)?;
+        slot.kill()?;
+        return run.start(members, slot, Version::Current);
     }
-    place.kill()?;
-    place.install(run.replica(Version::Released));
-    members.start(place, &[])?;
-    place.expect_exit(NOT_STARTED, "newer")?;
-    run.start(members, place, Version::Present)
+    slot.kill()?;
+    slot.install(run.replica(Version::Released));
+    members.start(slot, &[])?;
+    slot.expect_exit(NOT_STARTED, "newer")?;
+    run.start(members, slot, Version::Current)
 }

@@ -9,38 +9,38 @@ use anyhow::{Context as _, Result, ensure};
 use super::state::start_three;
 use super::{Run, Version, roll_back_after_switch, wait_for_version};
 use crate::replicas::client::{Session, propose};
-use crate::replicas::cluster::{PATIENCE, Replicas};
+use crate::replicas::cluster::{Replicas, WAIT_TIMEOUT};
 use crate::replicas::machine::Command;
-use crate::replicas::place::Place;
 use crate::replicas::protocol::Ask;
+use crate::replicas::slot::Slot;
 
 /// The timeout of a proposal, which is not retried.
 const TIMEOUT: Duration = Duration::from_secs(30);
 
 pub(super) fn run(run: &Run) -> Result<()> {
     let members = Replicas::new(&run.dir.join("rolled-back"), &[])?;
-    let mut places = start_three(run, &members, Version::Released)?;
+    let mut slots = start_three(run, &members, Version::Released)?;
     let version = run.release.library_version();
-    wait_for_version(&members, &places, version)?;
-    let session = Session::open(&members.links(), PATIENCE)?;
-    for place in &places {
-        place.kill()?;
-        place.install(None);
-        members.start_and_wait(place)?;
+    wait_for_version(&members, &slots, version)?;
+    let session = Session::open(&members.links(), WAIT_TIMEOUT)?;
+    for slot in &slots {
+        slot.kill()?;
+        slot.install(None);
+        members.start_and_wait(slot)?;
     }
-    wait_for_version(&members, &places, version + 1)?;
+    wait_for_version(&members, &slots, version + 1)?;
 
     let old = members.follower()?;
     roll_back_after_switch(run, &members, &old)?;
-    places.retain(|place| place.number != old.number);
+    slots.retain(|slot| slot.number != old.number);
     let rounds = run.form(20, 4);
     for round in 0..rounds {
         let (leader, other) = members.wait("an upgraded leader that both others follow", || {
             let leader = members.leader(None)?;
-            let at = places.iter().position(|at| at.number == leader.number)?;
-            let (status, other) = (leader.link.status().ok()?, &places[1 - at]);
-            let follows = |place: &Place| {
-                let own = place.link.status();
+            let at = slots.iter().position(|at| at.number == leader.number)?;
+            let (status, other) = (leader.link.status().ok()?, &slots[1 - at]);
+            let follows = |slot: &Slot| {
+                let own = slot.link.status();
                 own.is_ok_and(|own| own.leader == Some(status.id) && own.commit >= status.commit)
             };
             (follows(other) && follows(&old)).then_some((leader, other))
@@ -49,7 +49,7 @@ pub(super) fn run(run: &Run) -> Result<()> {
             leader.kill()?;
             "was killed"
         } else {
-            members.insist(&leader, &Ask::Shutdown)?;
+            members.retry_request(&leader, &Ask::Shutdown)?;
             leader.wait_exit()?;
             "shut down"
         };
@@ -61,9 +61,9 @@ pub(super) fn run(run: &Run) -> Result<()> {
     }
 
     old.kill()?;
-    run.start(&members, &old, Version::Present)?;
-    members.converge(PATIENCE)?;
-    let counter = old.link.value(Ask::Counter { stale: true }, PATIENCE)?;
+    run.start(&members, &old, Version::Current)?;
+    members.converge(WAIT_TIMEOUT)?;
+    let counter = old.link.value(Ask::Counter { stale: true }, WAIT_TIMEOUT)?;
     ensure!(
         counter == rounds,
         "{old} has applied {counter} of {rounds} commands after its second upgrade"

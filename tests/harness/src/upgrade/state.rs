@@ -11,53 +11,53 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
 
-use super::{Run, Version, is_refused, switch};
+use super::{Run, Version, expect_released_refuses, switch};
 use crate::random::Random;
 use crate::replicas::client::{Named, Session, propose};
-use crate::replicas::cluster::{PATIENCE, Replicas};
+use crate::replicas::cluster::{Replicas, WAIT_TIMEOUT};
 use crate::replicas::machine::{Command, Response};
 use crate::replicas::marks::{Timeline, under_load};
-use crate::replicas::place::Place;
 use crate::replicas::protocol::Ask;
+use crate::replicas::slot::Slot;
 use crate::report::Report;
 
 /// Frequent snapshots and a short log, so that a node that was offline for a second needs a snapshot.
 const ARGS: [&str; 4] = ["--every-entries", "200", "--margin", "50"];
 /// Enough data for a snapshot to be sent in several pieces.
-const BULK: Command = Command::Fill { chunks: 3, seed: 7 };
+const FILL_COMMAND: Command = Command::Fill { chunks: 3, seed: 7 };
 
 pub(super) fn run(run: &Run, report: &mut Report) -> Result<()> {
     let members = Replicas::new(&run.dir.join("state"), &ARGS)?;
-    let places = start_three(run, &members, Version::Released)?;
-    let session = Session::open(&members.links(), PATIENCE)?;
+    let slots = start_three(run, &members, Version::Released)?;
+    let session = Session::open(&members.links(), WAIT_TIMEOUT)?;
     let mut random = Random::new(run.seed);
     let mut joined = 0;
-    let seen = under_load(&members, &mut random, |timeline, random| {
-        let mut state = State {
+    let stats = under_load(&members, &mut random, |timeline, random| {
+        let mut state = RollingUpgrade {
             run,
             members: &members,
             timeline,
-            places: places
+            slots: slots
                 .into_iter()
                 .map(|at| (at, Version::Released))
                 .collect(),
-            told: Vec::new(),
+            recorded: Vec::new(),
         };
-        state.ask_first(&session)?;
-        let ways = [Version::Present, Version::Released, Version::Present];
-        for to in &ways[..run.form(3, 2)] {
-            joined += state.all(*to, random)?;
+        state.make_first_proposals(&session)?;
+        let targets = [Version::Current, Version::Released, Version::Current];
+        for to in &targets[..run.form(3, 2)] {
+            joined += state.change_all(*to, random)?;
         }
         if !run.quick {
-            state.switches()?;
+            state.switch_version()?;
         }
         Ok(())
     })?;
-    report.say(&format!("state: {joined} joined and left, {seen}"));
+    report.say(&format!("state: {joined} joined and left, {stats}"));
     let figures = &mut report.figures;
-    figures.exactly("state_lost", seen.lost, "count", 0);
-    figures.exactly("state_twice", seen.twice, "count", 0);
-    figures.at_least("state_marks", seen.marks, "count", 500);
+    figures.exactly("state_lost", stats.lost, "count", 0);
+    figures.exactly("state_twice", stats.twice, "count", 0);
+    figures.at_least("state_marks", stats.marks, "count", 500);
     figures.at_least("joined", joined, "count", run.form(12, 2));
     Ok(())
 }
@@ -67,24 +67,24 @@ pub(super) fn start_three(
     run: &Run,
     members: &Replicas,
     version: Version,
-) -> Result<Vec<Arc<Place>>> {
-    let places = (0..3).map(|_| come(run, members, version));
-    let places = places.collect::<Result<Vec<_>>>()?;
-    for place in &places {
-        members.wait_voter(place)?;
+) -> Result<Vec<Arc<Slot>>> {
+    let slots = (0..3).map(|_| add_node(run, members, version));
+    let slots = slots.collect::<Result<Vec<_>>>()?;
+    for slot in &slots {
+        members.wait_voter(slot)?;
     }
-    Ok(places)
+    Ok(slots)
 }
 
 /// Starts one more node. The first node creates the cluster, and later ones join it.
-fn come(run: &Run, members: &Replicas, version: Version) -> Result<Arc<Place>> {
+fn add_node(run: &Run, members: &Replicas, version: Version) -> Result<Arc<Slot>> {
     let addresses = members.addresses();
-    let place = match addresses.is_empty() {
+    let slot = match addresses.is_empty() {
         true => members.add(&["--lead"])?,
         false => members.add(&["--join", &addresses])?,
     };
-    run.start(members, &place, version)?;
-    Ok(place)
+    run.start(members, &slot, version)?;
+    Ok(slot)
 }
 
 /// A committed proposal whose id stays in use, so that the cluster must keep its response.
@@ -95,9 +95,9 @@ pub(super) struct Recorded<'a> {
 }
 
 impl<'a> Recorded<'a> {
-    pub(super) fn propose(place: &Place, session: &'a Session, command: Command) -> Result<Self> {
+    pub(super) fn propose(slot: &Slot, session: &'a Session, command: Command) -> Result<Self> {
         let name = session.name();
-        let response = propose(&place.link, &command, name.now(), PATIENCE)?;
+        let response = propose(&slot.link, &command, name.now(), WAIT_TIMEOUT)?;
         Ok(Self {
             name,
             command,
@@ -106,60 +106,60 @@ impl<'a> Recorded<'a> {
     }
 
     /// Repeats the proposal with the same id, and expects the same index and response.
-    pub(super) fn retry(&self, place: &Place) -> Result<()> {
+    pub(super) fn retry(&self, slot: &Slot) -> Result<()> {
         let (command, first) = (&self.command, self.response);
-        let again = propose(&place.link, command, self.name.now(), PATIENCE)
-            .with_context(|| format!("ask {place} again for {command:?}"))?;
+        let again = propose(&slot.link, command, self.name.now(), WAIT_TIMEOUT)
+            .with_context(|| format!("ask {slot} again for {command:?}"))?;
         ensure!(
             again == first,
-            "{place} answers {command:?} with {again:?}, but the first answer was {first:?}"
+            "{slot} answers {command:?} with {again:?}, but the first answer was {first:?}"
         );
         Ok(())
     }
 }
 
-struct State<'a> {
+struct RollingUpgrade<'a> {
     run: &'a Run,
     members: &'a Replicas,
     timeline: &'a Timeline,
-    places: Vec<(Arc<Place>, Version)>,
+    slots: Vec<(Arc<Slot>, Version)>,
     /// The proposals made before the first version change, with their responses.
-    told: Vec<Recorded<'a>>,
+    recorded: Vec<Recorded<'a>>,
 }
 
-impl<'a> State<'a> {
+impl<'a> RollingUpgrade<'a> {
     /// Makes the proposals that are retried after each version change.
-    fn ask_first(&mut self, session: &'a Session) -> Result<()> {
+    fn make_first_proposals(&mut self, session: &'a Session) -> Result<()> {
         let leader = self.members.wait_leader()?;
-        for command in [BULK, Command::Add(3), Command::Add(4)] {
-            self.told
+        for command in [FILL_COMMAND, Command::Add(3), Command::Add(4)] {
+            self.recorded
                 .push(Recorded::propose(&leader, session, command)?);
         }
         Ok(())
     }
 
-    /// Retries the first proposals at `place`. Equal responses show that none was applied twice.
-    fn ask_again(&self, place: &Place) -> Result<()> {
-        self.told.iter().try_for_each(|first| first.retry(place))
+    /// Retries the first proposals at `slot`. Equal responses show that none was applied twice.
+    fn retry_first_proposals(&self, slot: &Slot) -> Result<()> {
+        self.recorded.iter().try_for_each(|first| first.retry(slot))
     }
 
     /// Changes all nodes to version `to`, one at a time. Returns how many extra nodes joined and left meanwhile.
-    fn all(&mut self, to: Version, random: &mut Random) -> Result<u64> {
+    fn change_all(&mut self, to: Version, random: &mut Random) -> Result<u64> {
         let mut joined = 0;
-        for changed in 0..self.places.len() {
+        for changed in 0..self.slots.len() {
             self.timeline.phase(&format!("{to} {}", changed + 1));
             let leader = self.members.wait_leader()?;
-            let mut left = (0..self.places.len()).filter(|at| self.places[*at].1 != to);
+            let mut left = (0..self.slots.len()).filter(|at| self.slots[*at].1 != to);
             let next = left
                 .clone()
-                .find(|at| self.places[*at].0.number != leader.number);
+                .find(|at| self.slots[*at].0.number != leader.number);
             let at = next.or_else(|| left.next()).context("a node")?;
             self.change(at, to, changed == 0, random)?;
-            let is_mixed = changed + 1 < self.places.len();
+            let is_mixed = changed + 1 < self.slots.len();
             // The short form has only one join in each direction.
             if is_mixed && (!self.run.quick || changed == 0) {
                 for version in [to, to.other()] {
-                    self.joins_and_leaves(version)?;
+                    self.join_and_leave(version)?;
                     joined += 1;
                     if self.run.quick {
                         break;
@@ -171,14 +171,14 @@ impl<'a> State<'a> {
     }
 
     /// Switches the cluster to the new library version once all nodes are upgraded. After that, a rollback must fail.
-    fn switches(&self) -> Result<()> {
+    fn switch_version(&self) -> Result<()> {
         self.timeline.phase("switch");
         switch(self.run, self.members, &self.members.running())?;
         let leader = self.members.wait_leader()?;
-        is_refused(self.run, self.members, &leader)?;
-        for (place, _) in &self.places {
-            self.catches_up(place)?;
-            self.ask_again(place)?;
+        expect_released_refuses(self.run, self.members, &leader)?;
+        for (slot, _) in &self.slots {
+            self.wait_caught_up(slot)?;
+            self.retry_first_proposals(slot)?;
         }
         Ok(())
     }
@@ -191,56 +191,61 @@ impl<'a> State<'a> {
         by_snapshot: bool,
         random: &mut Random,
     ) -> Result<()> {
-        let place = Arc::clone(&self.places[at].0);
+        let slot = Arc::clone(&self.slots[at].0);
         if random.below(2) == 0 {
-            place.kill()?;
+            slot.kill()?;
         } else {
-            self.members.insist(&place, &Ask::Shutdown)?;
-            place.expect_exit(0, "")?;
+            self.members.retry_request(&slot, &Ask::Shutdown)?;
+            slot.expect_exit(0, "")?;
         }
-        self.places[at].1 = to;
+        self.slots[at].1 = to;
         if by_snapshot {
             // An upper bound on the stopped node's last index: each client has at most one uncommitted entry.
-            let has = self.members.wait_leader()?.link.status()?.commit + 20;
+            let last_index = self.members.wait_leader()?.link.status()?.commit + 20;
             self.members
                 .wait("the missed entries to be compacted", || {
                     let metrics = self.members.leader(None)?.link.metrics().ok()?;
-                    (*metrics.get("raft_log_start_index")? > has).then_some(())
+                    (*metrics.get("raft_log_start_index")? > last_index).then_some(())
                 })?;
         }
-        self.run.start(self.members, &place, to)?;
-        self.catches_up(&place)?;
+        self.run.start(self.members, &slot, to)?;
+        self.wait_caught_up(&slot)?;
         if by_snapshot {
-            let received = place.link.metrics()?.get(RECEIVED).copied().unwrap_or(0);
-            let tail = place.tail();
-            ensure!(received > 0, "{place} received no snapshot: {tail}");
+            let received = slot
+                .link
+                .metrics()?
+                .get(SNAPSHOTS_RECEIVED)
+                .copied()
+                .unwrap_or(0);
+            let tail = slot.tail();
+            ensure!(received > 0, "{slot} received no snapshot: {tail}");
         }
-        self.ask_again(&place)
+        self.retry_first_proposals(&slot)
     }
 
     /// Waits until the node has applied what is committed now.
-    fn catches_up(&self, place: &Place) -> Result<()> {
+    fn wait_caught_up(&self, slot: &Slot) -> Result<()> {
         let commit = self.members.wait_leader()?.link.status()?.commit;
         let members = self.members;
-        members.wait_status(place, &format!("to apply {commit}"), |status| {
+        members.wait_status(slot, &format!("to apply {commit}"), |status| {
             status.is_running && status.applied >= commit
         })?;
         Ok(())
     }
 
     /// A node of `version` joins through a leader of the other version, and leaves again.
-    fn joins_and_leaves(&self, version: Version) -> Result<()> {
-        self.led_by(version.other())?;
-        let place = come(self.run, self.members, version)?;
-        self.catches_up(&place)?;
-        self.ask_again(&place)?;
-        self.members.leave(&place)
+    fn join_and_leave(&self, version: Version) -> Result<()> {
+        self.transfer_to_version(version.other())?;
+        let slot = add_node(self.run, self.members, version)?;
+        self.wait_caught_up(&slot)?;
+        self.retry_first_proposals(&slot)?;
+        self.members.leave(&slot)
     }
 
     /// Transfers the leadership to a node of this version.
-    fn led_by(&self, version: Version) -> Result<()> {
-        let of = |place: &Place| self.places.iter().find(|(at, _)| at.number == place.number);
-        let target = self.places.iter().find(|(_, of)| *of == version);
+    fn transfer_to_version(&self, version: Version) -> Result<()> {
+        let of = |slot: &Slot| self.slots.iter().find(|(at, _)| at.number == slot.number);
+        let target = self.slots.iter().find(|(_, of)| *of == version);
         let id = self.members.wait_running(&target.context("a node")?.0)?;
         self.members
             .wait(&format!("a leader of the {version} version"), || {
@@ -257,4 +262,4 @@ impl<'a> State<'a> {
     }
 }
 
-const RECEIVED: &str = "raft_snapshots_total{event=\"received\"}";
+const SNAPSHOTS_RECEIVED: &str = "raft_snapshots_total{event=\"received\"}";

@@ -10,7 +10,7 @@ use anyhow::{Context as _, Result, ensure};
 use processes::{Capture, Hosts, Process, Signal, command, free_ports, lock, tail, wait_for};
 
 use super::client::Link;
-use super::cluster::PATIENCE;
+use super::cluster::WAIT_TIMEOUT;
 use super::protocol::Status;
 use crate::programs;
 
@@ -19,7 +19,7 @@ const PORTS: [u16; 2] = [7001, 7002];
 
 /// The addresses and the folder of one replica, which stay the same when its process restarts.
 #[derive(Debug)]
-pub struct Place {
+pub struct Slot {
     /// The slot's number, starting at 1. If the cluster starts with a fixed list of nodes, this is also the node's id.
     pub number: u64,
     /// The address on which the replica listens for other nodes.
@@ -33,13 +33,13 @@ pub struct Place {
     /// The number of the replica's network namespace, if it has one.
     host: Option<u8>,
     /// The arguments that select the replica's cluster: `--peers`, `--lead` or `--join`.
-    pub(super) comes_by: Vec<String>,
+    pub(super) cluster_args: Vec<String>,
     /// The program of a released version, or `None` for the current version.
     program: Mutex<Option<PathBuf>>,
     process: Mutex<Option<Process>>,
 }
 
-impl Place {
+impl Slot {
     /// Creates a slot in `folder`, on loopback or in its own network namespace.
     pub(super) fn new(folder: &Path, number: u64, hosts: Option<&Hosts>) -> Result<Self> {
         let host = hosts.map(|hosts| (number as u8, hosts.address(number as u8)));
@@ -56,7 +56,7 @@ impl Place {
             control,
             log: folder.join(format!("node{number}.log")),
             host: host.map(|(host, _)| host),
-            comes_by: Vec::new(),
+            cluster_args: Vec::new(),
             program: Mutex::default(),
             process: Mutex::default(),
         })
@@ -134,8 +134,12 @@ impl Place {
     /// Waits until the process exits by itself.
     pub fn wait_exit(&self) -> Result<ExitStatus> {
         ensure!(self.runs(), "{self} is not running");
-        wait_for(PATIENCE, || self.ended())
-            .with_context(|| format!("{self} did not exit within {PATIENCE:?}:\n{}", self.tail()))
+        wait_for(WAIT_TIMEOUT, || self.ended()).with_context(|| {
+            format!(
+                "{self} did not exit within {WAIT_TIMEOUT:?}:\n{}",
+                self.tail()
+            )
+        })
     }
 
     /// Waits until the process exits, and checks its exit code and that the end of its log contains `text`.
@@ -186,8 +190,8 @@ impl Place {
     }
 }
 
-impl std::fmt::Display for Place {
+impl std::fmt::Display for Slot {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(f, "place {}", self.number)
+        write!(f, "slot {}", self.number)
     }
 }
