@@ -261,7 +261,7 @@ impl<P: Ports> Group<P> {
             .node
             .unapplied_bytes
             .set(self.backlog.bytes() as f64);
-        metrics.sample_tls(self.ports.tls_stats());
+        metrics.sample_tls(self.ports.local().tls_stats());
         if let Some(status) = &status {
             metrics.sample_membership(&status.configuration, leading.is_some(), tolerance.as_ref());
         }

@@ -44,9 +44,6 @@ pub(crate) trait Ports: Sized + 'static {
     fn addresses(&self, peer: NodeId) -> Vec<String> {
         self.local().addresses(peer)
     }
-    fn tls_stats(&self) -> Option<raft_net::TlsStats> {
-        self.local().tls_stats()
-    }
     /// What a peer supports, according to its last handshake.
     fn abilities_of(&self, peer: NodeId) -> Option<Abilities> {
         self.local().abilities_of(peer)
