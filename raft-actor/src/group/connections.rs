@@ -285,7 +285,7 @@ impl<P: Ports> Group<P> {
         if self.view.peers.contains_key(&id) || self.view.raft().is_none() {
             return;
         }
-        if let Some(suppressed) = self.refused.line(self.view.now.instant) {
+        if let Some(suppressed) = self.refused.allow_log_line(self.view.now.instant) {
             tracing::debug!(peer = %id, suppressed, "node {id} of this cluster is not in this node's log yet");
         }
         self.connect_to(id, true);

@@ -1,30 +1,23 @@
 //! Counts the messages, connections and snapshots that this node has refused, by reason, and logs a limited number of
 //! them.
 //!
-//! Invariants: refusals cause at most [`LINES_MAX`] log lines in each [`WINDOW`], however many there are. The reasons
+//! Invariants: refusals cause at most ten log lines in ten seconds, however many there are. The reasons
 //! in the metrics are constants of this program, and never received text. Each has its series from the start,
 //! because Prometheus does not count the first value of a series as an increase.
 
 use std::collections::BTreeMap;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use raft_core::{InvalidMessage, NodeId};
-use raft_net::{DecodeError, ListenerStats, Refusal, WhyNotTaken};
+use raft_net::{DecodeError, ListenerStats, LogRateLimiter, Refusal, WhyNotTaken};
 
 use crate::metrics::{Counter, Registry};
-
-/// The time in which at most [`LINES_MAX`] lines are written.
-const WINDOW: Duration = Duration::from_secs(10);
-const LINES_MAX: u32 = 10;
 
 /// See the [module](self).
 pub(crate) struct Refused {
     metrics: Registry,
     counters: BTreeMap<(&'static str, &'static str), Counter>,
-    window: Option<Instant>,
-    lines: u32,
-    /// The number of lines that were suppressed since the last one that was written.
-    suppressed: u64,
+    limiter: LogRateLimiter,
 }
 
 impl Refused {
@@ -32,9 +25,7 @@ impl Refused {
         let mut refused = Self {
             metrics: metrics.clone(),
             counters: BTreeMap::new(),
-            window: None,
-            lines: 0,
-            suppressed: 0,
+            limiter: LogRateLimiter::default(),
         };
         for reason in InvalidMessage::ALL {
             refused.counter("message", reason.name());
@@ -55,7 +46,7 @@ impl Refused {
     /// The protocol has refused a message.
     pub(crate) fn message(&mut self, from: NodeId, reason: InvalidMessage, now: Instant) {
         self.counter("message", reason.name()).increment(1);
-        let Some(suppressed) = self.line(now) else {
+        let Some(suppressed) = self.allow_log_line(now) else {
             return;
         };
         if reason == InvalidMessage::AnotherLeads {
@@ -69,7 +60,7 @@ impl Refused {
     pub(crate) fn refusal(&mut self, from: NodeId, refusal: &Refusal, now: Instant) {
         self.counter("refusal", Refusal::name_of(refusal.number()))
             .increment(1);
-        if let Some(suppressed) = self.line(now) {
+        if let Some(suppressed) = self.allow_log_line(now) {
             tracing::error!(peer = %from, suppressed, "ignored a refusal by node {from}, which had accepted this node before: {refusal}");
         }
     }
@@ -97,29 +88,24 @@ impl Refused {
     }
 
     /// Returns `None` if no line may be written now, and otherwise how many were suppressed since the last one.
-    pub(crate) fn line(&mut self, now: Instant) -> Option<u64> {
-        if self.window.is_none_or(|since| now - since >= WINDOW) {
-            (self.window, self.lines) = (Some(now), 0);
-        }
-        if self.lines == LINES_MAX {
-            self.suppressed += 1;
-            return None;
-        }
-        self.lines += 1;
-        Some(std::mem::take(&mut self.suppressed))
+    pub(crate) fn allow_log_line(&mut self, now: Instant) -> Option<u64> {
+        self.limiter.allow(now)
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use std::time::Duration;
+
     use super::*;
 
     #[test]
     fn a_flood_of_invalid_messages_writes_ten_lines() {
         let mut refused = Refused::new(&Registry::new(NodeId(1)));
         let now = Instant::now();
-        let lines = (0..10_000).filter(|_| refused.line(now).is_some());
+        let lines = (0..10_000).filter(|_| refused.allow_log_line(now).is_some());
         assert_eq!(lines.count(), 10);
-        assert_eq!(refused.line(now + WINDOW), Some(9_990));
+        let later = now + Duration::from_secs(10);
+        assert_eq!(refused.allow_log_line(later), Some(9_990));
     }
 }

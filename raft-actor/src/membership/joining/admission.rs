@@ -137,7 +137,7 @@ impl<P: Ports> Group<P> {
         {
             return;
         }
-        if let Some(suppressed) = self.refused.line(self.view.now.instant) {
+        if let Some(suppressed) = self.refused.allow_log_line(self.view.now.instant) {
             tracing::info!(suppressed, "the node at {} asks to join", request.address);
         }
         let has_switched = self.ports.applied().versions != Versions::default();
@@ -214,7 +214,7 @@ impl<P: Ports> Group<P> {
                 (TOO_OLD, Refusal::Other { number, text })
             }
         };
-        if let Some(suppressed) = self.refused.line(self.view.now.instant) {
+        if let Some(suppressed) = self.refused.allow_log_line(self.view.now.instant) {
             let address = request.address;
             tracing::warn!(suppressed, "refused to admit the node at {address}: {why}");
         }

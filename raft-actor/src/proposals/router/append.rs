@@ -141,7 +141,7 @@ impl<P: Ports> Group<P> {
             return proposals;
         }
         if let Some(member) = member
-            && let Some(suppressed) = self.refused.line(self.view.now.instant)
+            && let Some(suppressed) = self.refused.allow_log_line(self.view.now.instant)
         {
             tracing::warn!(
                 suppressed,
