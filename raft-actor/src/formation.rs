@@ -9,8 +9,8 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use raft_core::membership::Configuration;
-use raft_core::{ClusterId, EntryKind, Incarnation, NodeId, Raft, Recovered};
-use raft_storage::{MetadataUpdate, StorageError};
+use raft_core::{ClusterId, EntryKind, Incarnation, LogIndex, NodeId, Raft, Recovered};
+use raft_storage::{MetadataUpdate, ReadEntries, StorageError};
 use serde::{Deserialize, Serialize};
 
 use crate::NodeFailure;
@@ -219,7 +219,12 @@ impl<P: Ports> Group<P> {
     /// The first entry was committed before this process started, so it is read from the log.
     pub(crate) fn read_first_entry(&mut self) {
         if !std::mem::replace(&mut self.view.is_reading_first_entry, true) {
-            self.ports.start(Task::ReadFirstEntry);
+            let read = ReadEntries {
+                from: LogIndex(1),
+                through: LogIndex(1),
+                bytes_max: 1,
+            };
+            self.ports.start(Task::Read(None, read));
         }
     }
 
@@ -231,7 +236,7 @@ impl<P: Ports> Group<P> {
                 }
             }
             // It was compacted. The snapshot that replaces it names the cluster, too.
-            Err(StorageError::Compacted { .. } | StorageError::Closed) => {}
+            Err(StorageError::Compacted { .. }) => {}
             Err(error) => self.fail(error.into()),
         }
     }

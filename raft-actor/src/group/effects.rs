@@ -83,7 +83,7 @@ impl<P: Ports> Group<P> {
                         through,
                         bytes_max,
                     };
-                    self.ports.start(Task::Read { request, read });
+                    self.ports.start(Task::Read(Some(request), read));
                 }
                 Effect::Appended { first, term, count } if is_request => {
                     proposed = Some(Proposed::Appended { first, term, count });

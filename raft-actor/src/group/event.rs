@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use actix::Message;
-use raft_core::{Entry, NodeId, ReadFailure, RequestId, SnapshotMeta};
+use raft_core::{Entry, NodeId, RequestId, SnapshotMeta};
 use raft_net::{
     Inbound, Inquiry, ListenerStats, PeerCertificate, PeerEvent, SnapshotArrived, SnapshotSent,
 };
@@ -38,11 +38,8 @@ pub(crate) enum Event {
     // From the disk.
     /// A write has become durable, or has failed.
     DiskProgress,
-    EntriesRead {
-        request: RequestId,
-        result: Result<Vec<Entry>, ReadFailure>,
-    },
-    FirstEntryRead(Result<Vec<Entry>, StorageError>),
+    /// The result of [`Task::Read`](crate::group::ports::Task::Read).
+    EntriesRead(Option<RequestId>, Result<Vec<Entry>, StorageError>),
     Recorded(AfterRecord, Result<(), StorageError>),
     SnapshotWritten {
         meta: SnapshotMeta,

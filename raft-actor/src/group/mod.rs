@@ -7,9 +7,8 @@
 //! Read `event` and `ports` first: they describe what can happen to a group, and what it can do. `turn` is the path of
 //! every event, and `effects` the way through the protocol.
 //!
-//! The fields of the group are parts that own their state, such as [`Changes`] and [`ProposalRouter`]. They cannot
-//! reach the protocol, the ports or each other: they read the [`GroupView`], and return what they want done. Only this
-//! folder has methods of `Group`, which connect the parts.
+//! Each feature, such as [`Changes`] or [`ProposalRouter`], keeps its state in a field of the group. The methods of
+//! `Group` that act for it are in the same module as that state.
 //!
 //! Invariants:
 //! - Every event takes the same path: [`Group::handle`]. No handler has to remember what comes before and after it.
@@ -35,8 +34,9 @@ pub(crate) mod turn;
 use std::rc::Rc;
 use std::sync::Arc;
 
-use raft_core::Input;
+use raft_core::{Input, ReadFailure};
 use raft_net::{Frame, Inbound};
+use raft_storage::StorageError;
 
 use crate::NodeFailure;
 use crate::delivery::FromDelivery;
@@ -119,10 +119,15 @@ impl<P: Ports> Group<P> {
             Event::Visit(inquiry) => self.handle_inquiry(inquiry),
             // `handle` has already processed the result of the write.
             Event::DiskProgress => {}
-            Event::EntriesRead { request, result } => {
+            Event::EntriesRead(_, Err(StorageError::Closed)) => {} // The node ends.
+            Event::EntriesRead(Some(request), result) => {
+                let result = result.map_err(|error| match error {
+                    StorageError::Compacted { .. } => ReadFailure::Compacted,
+                    error => ReadFailure::Failed(error.to_string()),
+                });
                 self.step(Input::EntriesRead { request, result });
             }
-            Event::FirstEntryRead(result) => self.first_entry_read(result),
+            Event::EntriesRead(None, result) => self.first_entry_read(result),
             Event::Recorded(then, result) => self.recorded(then, result),
             Event::SnapshotWritten { meta, result, took } => {
                 self.snapshot_written(meta, result, took);

@@ -38,12 +38,6 @@ pub(crate) trait Ports: Sized + 'static {
 
     /// The state against which handshakes are validated.
     fn local(&self) -> &LocalNode;
-    fn list(&mut self, peer: NodeId, address: String) {
-        self.local().list(peer, address);
-    }
-    fn addresses(&self, peer: NodeId) -> Vec<String> {
-        self.local().addresses(peer)
-    }
     /// What a peer supports, according to its last handshake.
     fn abilities_of(&self, peer: NodeId) -> Option<Abilities> {
         self.local().abilities_of(peer)
@@ -99,13 +93,8 @@ pub(crate) enum Wake {
 
 /// Work that takes time.
 pub(crate) enum Task {
-    /// Reads entries of the log for the protocol.
-    Read {
-        request: RequestId,
-        read: ReadEntries,
-    },
-    /// Reads the first entry of the log, which names the cluster.
-    ReadFirstEntry,
+    /// Reads entries for a request of the protocol. Without one, it reads the first entry, which names the cluster.
+    Read(Option<RequestId>, ReadEntries),
     /// Records the cluster or its members on the disk.
     Record {
         record: MetadataUpdate,

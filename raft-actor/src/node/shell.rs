@@ -9,14 +9,12 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use actix::prelude::*;
-use raft_core::{
-    ClusterId, Incarnation, InstallSnapshot, LogIndex, NodeId, Persist, ReadFailure, SnapshotMeta,
-};
+use raft_core::{ClusterId, Incarnation, InstallSnapshot, NodeId, Persist, SnapshotMeta};
 use raft_net::{
     Frame, FrameEncoder, GetListenerStats, Limits, LocalNode, PeerCertificate, PeerConnection,
     PeerSender, Tls, inquire,
 };
-use raft_storage::{LogReads, ReadEntries, Snapshots, StorageError, Write};
+use raft_storage::{LogReads, Snapshots, Write};
 use tokio::sync::watch;
 use tokio::time::{timeout, timeout_at};
 
@@ -127,26 +125,9 @@ impl Ports for Shell {
 
     fn start(&mut self, task: Task) {
         match task {
-            Task::Read { request, read } => {
-                let (sent, node) = (self.reads.send(read), self.node.clone());
-                actix_rt::spawn(async move {
-                    let result = match sent.await {
-                        Ok(Err(StorageError::Closed)) | Err(_) => return, // The node ends.
-                        Ok(result) => result.map_err(|error| match error {
-                            StorageError::Compacted { .. } => ReadFailure::Compacted,
-                            error => ReadFailure::Failed(error.to_string()),
-                        }),
-                    };
-                    node.do_send(Event::EntriesRead { request, result });
-                });
-            }
-            Task::ReadFirstEntry => {
-                let sent = self.reads.send(ReadEntries {
-                    from: LogIndex(1),
-                    through: LogIndex(1),
-                    bytes_max: 1,
-                });
-                self.report(sent, Event::FirstEntryRead);
+            Task::Read(request, read) => {
+                let sent = self.reads.send(read);
+                self.report(sent, move |result| Event::EntriesRead(request, result));
             }
             // If the storage has died, the next tick notices.
             Task::Record { record, then } => {

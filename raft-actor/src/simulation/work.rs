@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use raft_core::{InstallSnapshot, LogIndex, NodeId};
+use raft_core::{InstallSnapshot, NodeId};
 use raft_net::Frame;
 use raft_storage::{DurableWrites, StorageError, WriteResult};
 
@@ -104,17 +104,9 @@ impl Node {
             return;
         };
         let event = match task {
-            Task::Read { request, read } => {
+            Task::Read(request, read) => {
                 let result = self.reader.read(read.from, read.through, read.bytes_max);
-                let result = result.map_err(|error| match error {
-                    StorageError::Compacted { .. } => raft_core::ReadFailure::Compacted,
-                    error => raft_core::ReadFailure::Failed(error.to_string()),
-                });
-                Event::EntriesRead { request, result }
-            }
-            Task::ReadFirstEntry => {
-                let first = LogIndex(1);
-                Event::FirstEntryRead(self.reader.read(first, first, 1))
+                Event::EntriesRead(request, result)
             }
             Task::Record { record, then } => Event::Recorded(then, self.disk.record(record)),
             Task::WriteSnapshot { captured, meta } => Event::SnapshotWritten {

@@ -75,7 +75,7 @@ impl<P: Ports> Group<P> {
             };
             if !self.ports.local().addresses(id).contains(&address) {
                 tracing::info!(peer = %id, "another node has reported the address of node {id}: {address}");
-                self.ports.list(id, address);
+                self.ports.local().list(id, address);
             }
             if is_new {
                 self.accepted(id);
