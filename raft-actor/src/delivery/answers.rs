@@ -1,4 +1,4 @@
-//! Outcomes that are sent together: to callers, to peers, and back to the node.
+//! Collects the outcomes of one batch of entries, for local callers, for peers and for the node.
 
 use std::collections::BTreeMap;
 use std::time::Instant;

@@ -26,14 +26,13 @@ use raft_net::Frame;
 use raft_storage::{ReadEntries, Snapshots};
 
 use super::answers::Answers;
-use super::digests::{Digests, Verdict};
+use super::digests::Digests;
 use super::message::{Apply, FromDelivery, ToDelivery};
 use super::reads::Reads;
 use super::replica::Replica;
 use super::subscription::Log;
 use crate::delivery::lag::Lag;
-use crate::ledger::ApplyProgress;
-use crate::ledger::Settlement;
+use crate::ledger::{ApplyProgress, Settlement};
 use crate::metrics::{DeliveryMetrics, Registry};
 use crate::proposals::router::AnswerSender;
 use crate::proposals::{Proposal, Settled};
@@ -331,17 +330,8 @@ impl<P: ApplierPorts> Applier<P> {
         for (index, digest) in self.digests.answers() {
             self.send_digest(index, digest, false);
         }
-        match self.digests.verdict(&self.voters, now) {
-            Verdict::Fine => {}
-            Verdict::Diverged {
-                index,
-                own,
-                majority,
-            } => self.fail(NodeFailure::Diverged {
-                index,
-                own,
-                majority,
-            }),
+        if let Err(failure) = self.digests.check(&self.voters, now) {
+            self.fail(failure);
         }
     }
 

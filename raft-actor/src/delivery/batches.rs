@@ -1,7 +1,7 @@
 //! Limits the memory of the batches that subscribers have not handled, when there are many subscribers.
 //!
-//! A batch cannot be taken back, and any subscriber may stall. So a batch is small unless it fits into a common budget,
-//! and no subscriber ever waits for that budget.
+//! A batch cannot be taken back once it is sent, and any subscriber may stall. So a large batch needs a permit from a
+//! shared budget. Without one, the subscriber gets a small batch instead of waiting.
 //!
 //! Invariants:
 //! - Without a permit, a batch has about [`SMALL_BYTES`], or a single command.
@@ -17,13 +17,13 @@ use raft_core::LogIndex;
 use crate::Delivered;
 use crate::proposals::{Budget, Permit};
 
-/// With up to this many subscriptions, only the limits of each batch apply.
+/// With up to this many subscriptions, batches need no permit.
 pub(super) const FEW_SUBSCRIPTIONS: usize = 16;
 /// The size of a batch that needs no permit.
 pub(super) const SMALL_BYTES: usize = 48 << 10;
-/// The limit for all larger batches together.
+/// The limit for the total size of all batches that need a permit.
 const BUDGET_BYTES: usize = 32 << 20;
-/// Longer commands are shared instead of copied.
+/// Commands up to this length are copied into a batch. Longer ones are shared.
 const COPIED_BYTES_MAX: usize = 128 << 10;
 
 /// See the [module](self).
@@ -42,18 +42,14 @@ impl AsRef<[u8]> for LongCommand {
 
 impl Default for BatchMemory {
     fn default() -> Self {
-        Self::new()
-    }
-}
-
-impl BatchMemory {
-    pub(crate) fn new() -> Self {
         Self {
             budget: Budget::new(usize::MAX, BUDGET_BYTES),
             long_commands: BTreeMap::new(),
         }
     }
+}
 
+impl BatchMemory {
     /// Reserves room for a large batch.
     pub(super) fn reserve(&self, bytes: usize) -> Option<Permit> {
         self.budget.take(bytes)

@@ -15,9 +15,9 @@ use raft_storage::{LogStorage, MetadataUpdate};
 use crate::SubscribeError;
 use crate::delivery::subscription::Cursor;
 
-/// How often cursors are saved. Each time needs a sync.
+/// How often cursors are saved. Each save needs a disk sync.
 const EVERY: Duration = Duration::from_millis(500);
-/// The limits of the storage.
+/// The storage's limits for the length of a cursor's name and for the number of cursors.
 const NAME_BYTES_MAX: usize = 255;
 const COUNT_MAX: usize = 1000;
 
@@ -127,7 +127,7 @@ impl Cursors {
         (!record.cursors.is_empty()).then(|| self.storage.send(record))
     }
 
-    /// Saves the cursors that have moved, if it is time.
+    /// Saves the cursors that have moved, at most once per [`EVERY`].
     pub(crate) fn keep(&mut self, now: Instant) {
         if now.saturating_duration_since(self.kept_at) < EVERY {
             return;

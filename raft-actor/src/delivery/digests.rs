@@ -16,8 +16,8 @@ use std::time::Instant;
 use disagreement::Disagreement;
 use raft_core::{LogIndex, NodeId};
 
-use crate::HealthWarning;
 use crate::metrics::Registry;
+use crate::{HealthWarning, NodeFailure};
 
 /// The number of entries whose digests are kept. Announcements of older entries are not answered.
 const KEPT: usize = 65_536;
@@ -30,7 +30,7 @@ pub(crate) struct Digests {
     /// The digests of the last entries, up to `last`.
     kept: VecDeque<u128>,
     last: LogIndex,
-    /// The digests that nodes have sent, by entry.
+    /// The digests that each node has reported, by log index.
     said: BTreeMap<LogIndex, BTreeMap<NodeId, u128>>,
     /// The announced entries that this node has not applied yet.
     due: Vec<LogIndex>,
@@ -38,19 +38,6 @@ pub(crate) struct Digests {
     answered: LogIndex,
     announced: LogIndex,
     disagreement: Disagreement,
-}
-
-/// The result of a comparison.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Verdict {
-    /// No problem is known.
-    Fine,
-    /// This node differs from the majority.
-    Diverged {
-        index: LogIndex,
-        own: u128,
-        majority: u128,
-    },
 }
 
 impl Digests {
@@ -67,7 +54,7 @@ impl Digests {
         }
     }
 
-    /// The next entry has been applied.
+    /// Records the digest after the entry at `index`, which was just applied.
     pub(crate) fn push(&mut self, index: LogIndex, digest: u128) {
         if index != self.last.next() {
             self.kept.clear();
@@ -93,7 +80,7 @@ impl Digests {
         Some((self.last, digest))
     }
 
-    /// A node has sent its digest. If `announced`, it also asks for this node's digest.
+    /// Records the digest of a peer. If `announced`, the peer also asks for this node's digest.
     pub(crate) fn heard(&mut self, from: NodeId, index: LogIndex, digest: u128, announced: bool) {
         let too_old = index.0 + KEPT as u64 <= self.last.0;
         let known = self.said.contains_key(&index);
@@ -114,12 +101,11 @@ impl Digests {
         self.said.entry(index).or_default().insert(from, digest);
         while self.said.len() > COMPARED_MAX {
             let ahead = self.said.range(self.last.next()..).next_back().is_some();
-            let gone = if ahead {
-                self.said.pop_last()
+            if ahead {
+                self.said.pop_last();
             } else {
-                self.said.pop_first()
-            };
-            debug_assert!(gone.is_some());
+                self.said.pop_first();
+            }
         }
     }
 
@@ -141,8 +127,15 @@ impl Digests {
         answers
     }
 
-    /// Compares the digests of `voters`. If no majority agrees, this is reported here, and the node continues.
-    pub(crate) fn verdict(&mut self, voters: &BTreeSet<NodeId>, now: Instant) -> Verdict {
+    /// Compares the digests of `voters`. If no majority agrees, this is only reported, and the node continues.
+    ///
+    /// # Errors
+    /// This node differs from the majority.
+    pub(crate) fn check(
+        &mut self,
+        voters: &BTreeSet<NodeId>,
+        now: Instant,
+    ) -> Result<(), NodeFailure> {
         // When all agree, earlier entries do not matter any more, because each digest includes them.
         let agree = |said: &BTreeMap<NodeId, u128>| {
             let mut digests = said.values();
@@ -160,11 +153,11 @@ impl Digests {
             let index = *index;
             match compare(said, self.own, voters) {
                 Compared::Majority { own, majority } if own != majority => {
-                    return Verdict::Diverged {
+                    return Err(NodeFailure::Diverged {
                         index,
                         own,
                         majority,
-                    };
+                    });
                 }
                 Compared::Majority { .. } => (last_agreed, differ) = (Some(index), None),
                 Compared::Differ { decided } => {
@@ -175,7 +168,7 @@ impl Digests {
             }
         }
         self.disagreement.compared(now, last_agreed, differ);
-        Verdict::Fine
+        Ok(())
     }
 
     /// The warning that the replicas differ and no majority agrees, if this is the case.
@@ -184,14 +177,18 @@ impl Digests {
     }
 }
 
-/// The result for one entry.
+/// The result of comparing the digests for one entry.
 enum Compared {
     /// The digest of this node is missing, or too few others are known, and none of them differs.
     Nothing,
-    /// A majority agrees.
-    Majority { own: u128, majority: u128 },
+    Majority {
+        own: u128,
+        majority: u128,
+    },
     /// No majority agrees. If this is not `decided`, the missing voters can still complete one.
-    Differ { decided: bool },
+    Differ {
+        decided: bool,
+    },
 }
 
 fn compare(said: &BTreeMap<NodeId, u128>, own: NodeId, voters: &BTreeSet<NodeId>) -> Compared {
@@ -222,6 +219,13 @@ fn compare(said: &BTreeMap<NodeId, u128>, own: NodeId, voters: &BTreeSet<NodeId>
 mod tests {
     use super::*;
 
+    /// The failure of a node whose digest at entry 9 is 10 instead of 9.
+    const DIVERGED: Result<(), NodeFailure> = Err(NodeFailure::Diverged {
+        index: LogIndex(9),
+        own: 10,
+        majority: 9,
+    });
+
     fn digests(own: u64, through: u64, digest: impl Fn(u64) -> u128) -> Digests {
         let mut digests = Digests::new(NodeId(own), &Registry::new(NodeId(own)));
         for index in 1..=through {
@@ -230,8 +234,8 @@ mod tests {
         digests
     }
 
-    /// Lets three nodes exchange their digests, and returns their verdicts.
-    fn exchange(nodes: &mut [Digests]) -> Vec<Verdict> {
+    /// Lets the nodes exchange their digests, and returns the result of each node's check.
+    fn exchange(nodes: &mut [Digests]) -> Vec<Result<(), NodeFailure>> {
         let mut sent: Vec<(NodeId, LogIndex, u128, bool)> = Vec::new();
         let (index, digest) = nodes[0].announce().unwrap();
         sent.push((nodes[0].own, index, digest, true));
@@ -243,40 +247,21 @@ mod tests {
             }
         }
         let voters = nodes.iter().map(|node| node.own).collect();
-        let verdicts = nodes
-            .iter_mut()
-            .map(|node| node.verdict(&voters, Instant::now()));
-        verdicts.collect()
+        let check = |node: &mut Digests| node.check(&voters, Instant::now());
+        nodes.iter_mut().map(check).collect()
     }
 
     #[test]
     fn only_the_node_that_differs_from_the_majority_has_diverged() {
         let good = |index: u64| u128::from(index);
-        let bad = |index: u64| u128::from(index) + u128::from(index >= 7) * 1000;
-        let mut same = [
-            digests(1, 9, good),
-            digests(2, 9, good),
-            digests(3, 9, good),
-        ];
-        assert_eq!(exchange(&mut same), [Verdict::Fine; 3]);
-        for wrong in 0..3 {
-            let digest = |node: usize| move |i| if node == wrong { bad(i) } else { good(i) };
-            let mut nodes: Vec<_> = (0..3)
-                .map(|n| digests(n as u64 + 1, 9, digest(n)))
-                .collect();
-            for (node, verdict) in exchange(&mut nodes).into_iter().enumerate() {
-                let diverged = Verdict::Diverged {
-                    index: LogIndex(9),
-                    own: bad(9),
-                    majority: good(9),
-                };
-                let expected = if node == wrong {
-                    diverged
-                } else {
-                    Verdict::Fine
-                };
-                assert_eq!(verdict, expected, "node {node} with {wrong} wrong");
-            }
+        let bad = |index: u64| u128::from(index) + u128::from(index >= 7);
+        let mut same = [1, 2, 3].map(|id| digests(id, 9, good));
+        assert!(exchange(&mut same).iter().all(Result::is_ok));
+        for wrong in 1..=3 {
+            let digest = |id| move |i| if id == wrong { bad(i) } else { good(i) };
+            let mut nodes = [1, 2, 3].map(|id| digests(id, 9, digest(id)));
+            let expected = [1, 2, 3].map(|id| if id == wrong { DIVERGED } else { Ok(()) });
+            assert_eq!(exchange(&mut nodes), expected);
         }
     }
 
@@ -295,13 +280,7 @@ mod tests {
                 node.heard(NodeId(2), LogIndex(far), 0, index % 2 == 0);
             }
         }
-        let diverged = Verdict::Diverged {
-            index: LogIndex(9),
-            own: 10,
-            majority: 9,
-        };
-        let verdicts = exchange(&mut nodes);
-        assert_eq!(verdicts, [Verdict::Fine, Verdict::Fine, diverged]);
+        assert_eq!(exchange(&mut nodes), [Ok(()), Ok(()), DIVERGED]);
     }
 
     #[test]
@@ -329,22 +308,21 @@ mod tests {
         let differ =
             |node: u64| move |i: u64| u128::from(i) + u128::from(i >= 7) * u128::from(node);
         let mut nodes = [1, 2, 3].map(|id| digests(id, 6, differ(id)));
-        assert_eq!(exchange(&mut nodes), [Verdict::Fine; 3]);
+        assert!(exchange(&mut nodes).iter().all(Result::is_ok));
         assert!(nodes.iter().all(|node| node.warning().is_none()));
         for through in 7..=9 {
             for (node, id) in nodes.iter_mut().zip(1..) {
                 node.push(LogIndex(through), differ(id)(through));
             }
             // The entries on which they agreed are compared again each time, which must not end a node.
-            assert_eq!(exchange(&mut nodes), [Verdict::Fine; 3]);
+            assert!(exchange(&mut nodes).iter().all(Result::is_ok));
             assert!(nodes.iter().all(|node| node.warning() == warning(6, 7)));
         }
         // The third node gets the state of the first one.
         for (node, id) in nodes.iter_mut().zip([1, 2, 1]) {
             node.push(LogIndex(10), differ(id)(10));
         }
-        let verdicts = exchange(&mut nodes);
-        assert!(matches!(verdicts[1], Verdict::Diverged { .. }));
+        assert!(exchange(&mut nodes)[1].is_err());
         assert!(nodes[0].warning().is_none() && nodes[2].warning().is_none());
     }
 
@@ -354,41 +332,23 @@ mod tests {
         let voters = [1, 2, 3].map(NodeId).into();
         digests.heard(NodeId(2), LogIndex(8), 1000, true);
         digests.answers();
-        assert_eq!(digests.verdict(&voters, Instant::now()), Verdict::Fine);
-        assert!(!digests.disagreement.is_settled());
+        assert_eq!(digests.check(&voters, Instant::now()), Ok(()));
+        assert!(digests.disagreement.differ_since.is_some());
         digests.announce();
         digests.heard(NodeId(3), LogIndex(9), 9, false);
-        assert_eq!(digests.verdict(&voters, Instant::now()), Verdict::Fine);
-        assert!(digests.disagreement.is_settled());
+        assert_eq!(digests.check(&voters, Instant::now()), Ok(()));
+        assert!(digests.disagreement.differ_since.is_none());
     }
 
     #[test]
     fn learners_are_compared_but_do_not_count_for_the_majority() {
         let voters = [1, 2, 3].map(NodeId).into();
-        let good = u128::from;
-        let bad = |index: u64| u128::from(index) + 1;
-        let mut nodes = [
-            digests(1, 9, good),
-            digests(2, 9, good),
-            digests(3, 9, good),
-            digests(4, 9, bad),
-            digests(5, 9, bad),
-            digests(6, 9, bad),
-        ];
+        let digest = |id| move |index| u128::from(index) + u128::from(id > 3);
+        let mut nodes = [1, 2, 3, 4, 5, 6].map(|id| digests(id, 9, digest(id)));
         exchange(&mut nodes);
-        let diverged = Verdict::Diverged {
-            index: LogIndex(9),
-            own: 10,
-            majority: 9,
-        };
-        for (n, node) in nodes.iter_mut().enumerate() {
-            let expected = if n < 3 { Verdict::Fine } else { diverged };
-            assert_eq!(
-                node.verdict(&voters, Instant::now()),
-                expected,
-                "node {}",
-                n + 1
-            );
+        for (node, id) in nodes.iter_mut().zip(1..) {
+            let expected = if id > 3 { DIVERGED } else { Ok(()) };
+            assert_eq!(node.check(&voters, Instant::now()), expected, "node {id}");
         }
     }
 

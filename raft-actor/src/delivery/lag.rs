@@ -33,14 +33,9 @@ impl Lag {
         }
     }
 
-    /// Whether so much waits that further entries must be read from the log when they are applied.
+    /// Whether the limit is reached, so that further entries must be read from the log when they are applied.
     pub(crate) fn is_full(&self) -> bool {
         self.bytes.load(Ordering::Acquire) >= self.bytes_max
-    }
-
-    /// The bytes that wait to be applied.
-    pub(crate) fn bytes(&self) -> usize {
-        self.bytes.load(Ordering::Acquire)
     }
 
     pub(crate) fn handed_over(&self, entries: &[Entry]) {
@@ -55,18 +50,13 @@ impl Lag {
             self.sizes.add(before, entries);
         }
     }
-
-    /// The bytes of entries that were applied since the start.
-    pub(crate) fn applied_bytes(&self) -> u64 {
-        self.applied.load(Ordering::Acquire)
-    }
 }
 
 /// Decides for the group which committed entries wait in memory, and which are read from the log when they are applied
 /// because too many wait.
 pub(crate) struct Backlog {
     lag: Arc<Lag>,
-    /// Entries up to this one are read from the log.
+    /// Committed entries up to this index were not kept in memory, and must be read from the log.
     from_log: LogIndex,
 }
 
@@ -76,7 +66,7 @@ impl Backlog {
         Self { lag, from_log }
     }
 
-    /// Adds committed entries. If there is no room for them, `commit` no longer contains them.
+    /// Counts committed entries. If the memory limit is reached, removes them from `commit` instead.
     pub(crate) fn add(&mut self, commit: &mut Commit) {
         if self.lag.is_full() {
             commit.entries = [].into();
@@ -99,13 +89,13 @@ impl Backlog {
         &self.lag.sizes
     }
 
-    /// The bytes that wait in memory.
+    /// The bytes of the committed entries that wait in memory.
     pub(crate) fn bytes(&self) -> usize {
-        self.lag.bytes()
+        self.lag.bytes.load(Ordering::Acquire)
     }
 
     /// The bytes of entries that were applied since the start.
     pub(crate) fn applied_bytes(&self) -> u64 {
-        self.lag.applied_bytes()
+        self.lag.applied.load(Ordering::Acquire)
     }
 }

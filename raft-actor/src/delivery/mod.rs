@@ -42,7 +42,6 @@ use crate::view::{NotSent, Urgency};
 use crate::{ForgetCursor, NodeFailure, SubscribeError};
 
 pub(crate) use applier::{Applier, ApplierPorts};
-use batches::BatchMemory;
 use cursors::Cursors;
 pub(crate) use message::{
     Apply, Await, Finish, FromDelivery, PartFailed, PeerDigest, Returned, ToDelivery,
@@ -187,7 +186,7 @@ impl Delivery {
             at_start: parts.last,
             subscriptions: Cell::new(0),
             shared: RefCell::new(None),
-            memory: RefCell::new(BatchMemory::new()),
+            memory: RefCell::default(),
             log_reads: Semaphore::new(LOG_READS_MAX),
         };
         let actors = ActorPorts {

@@ -18,7 +18,7 @@ pub(crate) struct Recent {
     bytes_max: usize,
 }
 
-/// Some or all entries of a run, at least one.
+/// A non-empty range of entries that were committed together.
 #[derive(Debug)]
 struct Run {
     entries: Arc<[Entry]>,
@@ -54,7 +54,7 @@ impl Recent {
         self.runs.front().map(Run::first)
     }
 
-    /// Removes all entries, because the next one does not follow them.
+    /// Removes all entries.
     pub(crate) fn clear(&mut self) {
         self.runs.clear();
         self.bytes = 0;
@@ -96,7 +96,7 @@ impl Recent {
         bytes_max: usize,
         mut show: impl FnMut(&Entry),
     ) {
-        // Subscribers almost always read the last run, so this avoids a search in tens of thousands.
+        // Subscribers almost always read the last run, so check it before searching tens of thousands of runs.
         let at = match self.runs.back() {
             Some(last) if last.first() <= from && from <= last.last() => self.runs.len() - 1,
             _ => self.runs.partition_point(|run| run.last() < from),
@@ -125,14 +125,7 @@ mod tests {
     use super::*;
 
     fn run(from: u64, through: u64) -> Arc<[Entry]> {
-        let entry = |i| {
-            Entry::new(
-                Term(1),
-                LogIndex(i),
-                EntryKind::Command,
-                Bytes::from_static(b"x"),
-            )
-        };
+        let entry = |i| Entry::new(Term(1), LogIndex(i), EntryKind::Command, Bytes::from("x"));
         (from..=through).map(entry).collect()
     }
 

@@ -20,7 +20,7 @@ use crate::snapshots::file::{self, Captured, CapturedMachine};
 /// See the [module](self).
 pub(crate) struct Replica {
     machine: Option<Box<dyn Machine>>,
-    /// The cluster to which the state belongs, if a snapshot has named it.
+    /// The id of the cluster to which the state belongs, if a restored snapshot has contained it.
     pub(crate) cluster: Option<ClusterId>,
     pub(crate) ledger: Ledger,
     /// The versions that the program supports.
@@ -34,19 +34,17 @@ enum Waits {
     No,
     /// The next entry switches to versions that the program does not support.
     BeforeSwitch,
-    /// The state has such versions, and the state machine has not received it.
+    /// The stored state has such versions, so it was not restored into the state machine.
     WithoutState,
 }
 
 impl Replica {
     /// A replica that has applied nothing. Without a state machine, commands are only delivered to subscribers.
     pub(crate) fn new(machine: Option<Box<dyn Machine>>) -> Self {
-        let mut machine = machine;
-        let version = |machine: &mut Box<dyn Machine>| machine.bytes().supported_version();
         Self {
             supported: Versions {
                 library: LIBRARY_VERSION,
-                machine: machine.as_mut().map_or(0, version),
+                machine: machine.as_ref().map_or(0, |m| m.supported_version()),
             },
             machine,
             cluster: None,
@@ -65,21 +63,21 @@ impl Replica {
         snapshots: &dyn Snapshots,
         snapshot: Option<LogId>,
     ) -> Result<(), RecoverError> {
-        let own_disk = |error: String| RecoverError::OwnDisk(error);
         if let Some(machine) = &mut self.machine
-            && machine.bytes().is_persistent()
+            && machine.is_persistent()
         {
-            let kept = guarded(|| machine.bytes().load_persisted()).map_err(own_disk)?;
-            let kept = kept.map_err(|error| own_disk(error.to_string()))?;
+            let kept = guarded(|| machine.load_persisted()).map_err(RecoverError::OwnDisk)?;
+            let kept = kept.map_err(|error| RecoverError::OwnDisk(error.to_string()))?;
             if let Some(kept) = kept {
-                let ledger = Ledger::decode(&kept).map_err(|error| own_disk(error.to_string()))?;
+                let ledger = Ledger::decode(&kept)
+                    .map_err(|error| RecoverError::OwnDisk(error.to_string()))?;
                 if snapshot.is_none_or(|last| ledger.applied() >= last) {
                     self.ledger = ledger;
                     if !self.supported.support(self.ledger.versions()) {
                         self.wait(Waits::WithoutState, self.ledger.versions());
                         return Ok(());
                     }
-                    return self.note_version().map_err(own_disk);
+                    return self.note_version().map_err(RecoverError::OwnDisk);
                 }
             }
         }
@@ -87,7 +85,7 @@ impl Replica {
             Some(last) => self
                 .restore(snapshots, last)
                 .map_err(|why| RecoverError::Snapshot { last, why }),
-            None => self.note_version().map_err(own_disk),
+            None => self.note_version().map_err(RecoverError::OwnDisk),
         }
     }
 
@@ -106,7 +104,7 @@ impl Replica {
         let library = self.ledger.versions().library;
         let machine = self.machine.as_mut();
         machine
-            .map(|machine| guarded(|| codec::as_of(library, || call(machine.bytes()))))
+            .map(|machine| guarded(|| codec::as_of(library, || call(machine.as_mut()))))
             .transpose()
     }
 
@@ -158,7 +156,7 @@ impl Replica {
         self.keep().map_err(|failure| failure.to_string())
     }
 
-    /// The last entry that it includes.
+    /// The last applied entry.
     pub(crate) fn applied(&self) -> LogId {
         self.ledger.applied()
     }
@@ -190,7 +188,7 @@ impl Replica {
         self.waits != Waits::No
     }
 
-    /// Whether the next entry switches to versions that the program does not support. Then it is not applied.
+    /// Whether `entry` switches to versions that the program does not support. If so, applying stops before it.
     pub(crate) fn stops_before(&mut self, entry: &Entry) -> bool {
         match Versions::switched_by(entry) {
             Some((_, versions)) if !self.supported.support(versions) => {
@@ -215,12 +213,10 @@ impl Replica {
 
     /// The state machine, for a read that downcasts it to its type.
     pub(crate) fn machine(&self) -> Option<&dyn Any> {
-        self.machine
-            .as_ref()
-            .map(|machine| machine.as_ref().as_any())
+        Some(self.machine.as_deref()?)
     }
 
-    /// Applies the next entry of the log. Returns the settlement of its proposal, if it was one.
+    /// Applies the next entry of the log. Returns the outcome for its proposer, if it is a proposal.
     ///
     /// # Errors
     /// The machine panicked.
@@ -266,8 +262,7 @@ impl Replica {
     /// The state machine could not save it.
     pub(crate) fn keep(&mut self) -> Result<(), NodeFailure> {
         let index = self.applied().index;
-        let is_persistent = |machine: &mut Box<dyn Machine>| machine.bytes().is_persistent();
-        if !self.machine.as_mut().is_some_and(is_persistent) {
+        if !self.machine.as_ref().is_some_and(|m| m.is_persistent()) {
             return Ok(());
         }
         let ledger = self.ledger.encode();
@@ -277,7 +272,7 @@ impl Replica {
             .map_err(|message| NodeFailure::StateMachine { index, message })
     }
 
-    /// Captures the state as it is now.
+    /// Captures the current state for a snapshot.
     ///
     /// # Errors
     /// The machine panicked.

@@ -33,8 +33,7 @@ use tokio::time::{Instant, Sleep, sleep};
 use crate::delivery::Replica;
 use crate::delivery::batches::{BatchMemory, FEW_SUBSCRIPTIONS, SMALL_BYTES};
 use crate::delivery::recent::Recent;
-use crate::ledger::ApplyProgress;
-use crate::ledger::Request;
+use crate::ledger::{ApplyProgress, Request};
 use crate::message::ending::Ending;
 use crate::message::{Compacted, SnapshotReader, Subscriber, SubscriptionEnd};
 use crate::proposals::Permit;
@@ -422,16 +421,15 @@ impl Subscription {
         let from = self.next;
         if !self.log.replica.borrow().has_machine() {
             let gap = Compacted::Gap { from, first };
-            if to.send(gap).await.is_err() {
-                return Err(SubscriptionEnd::SubscriberGone.into());
-            }
+            let sent = to.send(gap).await;
+            sent.map_err(|_| SubscriptionEnd::SubscriberGone)?;
             self.handled(first.prev());
             return Ok(());
         }
         if last.index.next() < first || last.index < from {
             // `LogReads` has reported that the log begins later, but this actor has not received the id of the snapshot
             // that covers the removed entries yet. An older snapshot would lead back, or leave a gap.
-            tokio::time::sleep(std::time::Duration::from_millis(10)).await;
+            sleep(Duration::from_millis(10)).await;
             return Ok(());
         }
         // Opening a file is quick. The subscriber reads it on its own thread.
@@ -439,11 +437,11 @@ impl Subscription {
             Ok(opened) => opened.machine,
             // A newer snapshot may just have replaced this one, and this actor has not received its id yet.
             Err(_) if self.log.begins.get().1 == last && self.is_gone(last) => {
-                tokio::time::sleep(std::time::Duration::from_millis(10)).await;
+                sleep(Duration::from_millis(10)).await;
                 return Ok(());
             }
             Err(_) if self.is_unreadable_now(last) => {
-                tokio::time::sleep(std::time::Duration::from_secs(1)).await;
+                sleep(Duration::from_secs(1)).await;
                 return Ok(());
             }
             Err(why) => {
@@ -456,9 +454,8 @@ impl Subscription {
             return Err(SubscriptionEnd::Compacted { first }.into());
         };
         let snapshot = Compacted::Snapshot(SnapshotReader { last, reading });
-        if to.send(snapshot).await.is_err() {
-            return Err(SubscriptionEnd::SubscriberGone.into());
-        }
+        let sent = to.send(snapshot).await;
+        sent.map_err(|_| SubscriptionEnd::SubscriberGone)?;
         self.handled(last.index);
         Ok(())
     }

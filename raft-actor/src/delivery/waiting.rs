@@ -47,7 +47,7 @@ impl SharedProposals {
     }
 }
 
-/// Ordered by term, and by index within a term.
+/// The proposals whose entries are not applied yet, ordered by term and then by index.
 #[derive(Default)]
 pub(crate) struct WaitingProposals {
     runs: VecDeque<Run>,
@@ -55,7 +55,7 @@ pub(crate) struct WaitingProposals {
     next_deadline: Option<Instant>,
 }
 
-/// Proposals for consecutive entries of one term. Those that were answered leave an empty place.
+/// Proposals for consecutive entries of one term. A proposal that was already answered leaves `None`.
 struct Run {
     first: LogIndex,
     term: Term,
@@ -89,8 +89,8 @@ impl WaitingProposals {
         }
     }
 
-    /// Removes the proposal for the committed entry `id`. Proposals whose places the entry has taken are passed to
-    /// `superseded`: these copies are not in the log, and never will be.
+    /// Removes the proposal for the committed entry `id`. Proposals of earlier terms are passed to `superseded`: their
+    /// entries were overwritten, and will never be committed.
     pub(crate) fn meet(
         &mut self,
         id: LogId,

@@ -1,7 +1,7 @@
 //! The responses to applied commands of all sessions, kept for clients that ask again.
 //!
 //! Invariants:
-//! - Which responses are kept depends only on the log: the oldest index is dropped first, in whichever session it is.
+//! - Which responses are kept depends only on the log: the one with the lowest index is dropped first.
 //! - Empty responses are not stored here, because the outcome says that they are empty ([`window`](super::window)).
 //! - A response is a copy of exactly its length, so it does not keep a larger buffer of the state machine in memory.
 
@@ -27,11 +27,11 @@ pub(super) fn is_empty(answer: &MachineResponse) -> bool {
     answer.as_ref().is_ok_and(Bytes::is_empty)
 }
 
-/// The most bytes for all kept responses, including their overhead.
+/// The memory limit for all stored responses, including their overhead.
 pub(crate) const ANSWERS_BYTES_MAX: usize = 64 << 20;
 
-/// The memory that a response needs in addition to its bytes: its place in the tree, which can be half empty, and its
-/// allocation.
+/// The memory that a response needs in addition to its bytes: its slot in the B-tree, whose nodes can be half empty,
+/// and the header of its allocation.
 pub(crate) const ANSWER_OVERHEAD_BYTES: usize = 112;
 
 /// A response. Clones of the ledger, which snapshots need, share its bytes.

@@ -7,7 +7,7 @@
 //!   distinguishes the data, and two different digests stay different as long as the following entries are the same.
 //! - Every entry changes it, even one without a command, so that nodes that have applied the same index can compare.
 //! - It includes all data of the entry, so it also reveals a log that differs.
-//! - The text of a refusal counts like any other response: it must be the same on every node.
+//! - The text of an error from the state machine is hashed like a response, so it must be the same on every node.
 //! - It finds errors and damage. It does not protect against an attacker, who could compute differences that cancel
 //!   each other out.
 
@@ -26,27 +26,17 @@ pub(super) enum Mark {
     Refused = 2,
     /// The command had been applied before.
     Repeated = 3,
-    /// A session was opened.
     Opened = 4,
-    /// A session was closed.
     Closed = 5,
-    /// A proposal is cancelled.
     Cancelled = 6,
-    /// The session no longer exists.
     SessionExpired = 7,
-    /// The sequence number is too far ahead.
     BeyondWindow = 8,
-    /// The sequence number is below low.
     Acknowledged = 9,
-    /// There are too many sessions.
     TooManySessions = 10,
-    /// The data is not an envelope.
     Malformed = 11,
-    /// A switch of versions.
     Switched = 12,
 }
 
-/// The hash of some bytes.
 pub(super) fn hash(bytes: &[u8]) -> u128 {
     XxHash3_128::oneshot(bytes)
 }
@@ -103,7 +93,7 @@ mod tests {
 
     #[test]
     fn the_factors_are_the_documented_roots() {
-        // As precisely as a floating-point number can tell. The test below checks all bits.
+        // This check has only the precision of an `f64`. The next test checks all bits.
         for (root, factor) in [2_u8, 3, 5, 7, 11].into_iter().zip(FACTORS) {
             let whole = f64::from(root).sqrt();
             let shown = factor as f64 / 2_f64.powi(128);
@@ -129,7 +119,7 @@ mod tests {
     /// Each part of an entry changes the digest, alone and together with others, and digests that differ still differ
     /// after the same entries.
     #[test]
-    fn every_difference_changes_the_digest_for_good() {
+    fn every_difference_changes_the_digest_permanently() {
         let mut digests = Vec::new();
         for index in [1, 2, 1 << 40] {
             for term in [1, 2, 1 << 40] {
@@ -159,7 +149,6 @@ mod tests {
         }
     }
 
-    /// Exchanging two entries changes the digest.
     #[test]
     fn the_order_of_entries_changes_the_digest() {
         let head = |index, data| {

@@ -21,7 +21,7 @@
 
 use std::sync::Arc;
 
-use bytes::Bytes;
+use bytes::{BufMut, Bytes};
 use raft_core::{LogId, LogIndex, Term};
 
 use super::answers::{self, ANSWERS_BYTES_MAX};
@@ -32,9 +32,9 @@ use super::versions::Versions;
 use super::window::{RecordedOutcome, WINDOW, Window};
 use super::{Ledger, MachineResponse, SessionId};
 
-/// The format before the first switch of versions.
+/// The format number until the first version switch.
 const FIRST: u8 = 1;
-/// The format after it.
+/// The format number after the first version switch.
 const SWITCHED: u8 = 2;
 
 const UNKNOWN: u8 = 0;
@@ -47,18 +47,18 @@ const CANCELLED: u8 = 5;
 /// The bytes are not an encoded ledger.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum LedgerDamaged {
-    /// They were written by a newer version of this program.
+    /// A newer program has written the ledger, in this format.
     #[error(
         "the bookkeeping of the snapshot has format {0}, but this program supports only formats up to {SWITCHED}"
     )]
     Version(u8),
-    /// They end too early.
+    /// The bytes end in the middle of this field.
     #[error("the bookkeeping of the snapshot ends in the middle of {0}")]
     Short(&'static str),
     /// There are more bytes after the end.
     #[error("the bookkeeping of the snapshot has {0} unexpected bytes at its end")]
     Long(usize),
-    /// They contain an impossible value.
+    /// A field has a value that no ledger can have.
     #[error("the bookkeeping of the snapshot contains {0}")]
     Impossible(&'static str),
 }
@@ -71,38 +71,38 @@ impl Ledger {
         let mut to = Vec::with_capacity(
             81 + 16 * self.suppressed.ranges.len()
                 + 40 * sessions.iter().len()
-                + 17 * sessions.outcomes()
-                + sessions.answers().bytes(),
+                + 17 * sessions.outcomes
+                + sessions.answers.bytes(),
         );
         if self.versions == Versions::default() {
             to.push(FIRST);
         } else {
             to.push(SWITCHED);
-            to.extend(self.versions.library.to_be_bytes());
-            to.extend(self.versions.machine.to_be_bytes());
+            to.put_u32(self.versions.library);
+            to.put_u32(self.versions.machine);
         }
         put_id(&mut to, self.applied);
-        put(&mut to, self.time_ms);
-        to.extend(self.digest.to_be_bytes());
-        put(&mut to, self.suppressed.from.0);
-        put(&mut to, self.suppressed.ranges.len() as u64);
+        to.put_u64(self.time_ms);
+        to.put_u128(self.digest);
+        to.put_u64(self.suppressed.from.0);
+        to.put_u64(self.suppressed.ranges.len() as u64);
         for (first, last) in &self.suppressed.ranges {
-            put(&mut to, first.0);
-            put(&mut to, last.0);
+            to.put_u64(first.0);
+            to.put_u64(last.0);
         }
-        put(&mut to, sessions.iter().len() as u64);
+        to.put_u64(sessions.iter().len() as u64);
         for (id, session) in sessions.iter() {
-            put(&mut to, id.0);
+            to.put_u64(id.0);
             self.put_session(&mut to, session);
         }
         to
     }
 
     fn put_session(&self, to: &mut Vec<u8>, session: &Session) {
-        put(to, session.timeout_ms);
-        put(to, session.active_ms);
-        put(to, session.window.low);
-        put(to, session.window.outcomes.len() as u64);
+        to.put_u64(session.timeout_ms);
+        to.put_u64(session.active_ms);
+        to.put_u64(session.window.low);
+        to.put_u64(session.window.outcomes.len() as u64);
         for outcome in &session.window.outcomes {
             match *outcome {
                 None => to.push(UNKNOWN),
@@ -111,7 +111,7 @@ impl Ledger {
                     put_id(to, at);
                 }
                 Some(RecordedOutcome::Applied { at, answered }) => {
-                    let kept = self.sessions.answers().get(at.index);
+                    let kept = self.sessions.answers.get(at.index);
                     to.push(match kept {
                         _ if !answered => EMPTY,
                         Some(Ok(_)) => RESPONSE,
@@ -121,7 +121,7 @@ impl Ledger {
                     put_id(to, at);
                     if let (true, Some(answer)) = (answered, kept) {
                         let bytes = answers::bytes(&answer);
-                        put(to, bytes.len() as u64);
+                        to.put_u64(bytes.len() as u64);
                         to.extend(bytes);
                     }
                 }
@@ -167,11 +167,11 @@ impl Ledger {
             }
             let window = from.window(applied.index, &mut answers)?;
             sessions.insert(SessionId(id), timeout_ms, active_ms, window);
-            if sessions.outcomes() > OUTCOMES_MAX + SESSIONS_MAX * OUTCOMES_SURE {
+            if sessions.outcomes > OUTCOMES_MAX + SESSIONS_MAX * OUTCOMES_SURE {
                 return Err(LedgerDamaged::Impossible("too many outcomes"));
             }
         }
-        keep(&mut sessions, &answers)?;
+        store_answers(&mut sessions, &answers)?;
         match from.0.len() {
             0 => Ok(Self {
                 applied,
@@ -196,13 +196,13 @@ impl PartialEq for Ledger {
     }
 }
 
-/// Stores the responses. They must all fit, and none may belong to an outcome whose response was dropped.
-fn keep(
+/// Stores the decoded responses. They must all fit, and none may belong to an outcome whose response was dropped.
+fn store_answers(
     sessions: &mut Sessions,
     answers: &[(LogIndex, Option<MachineResponse>)],
 ) -> Result<(), LedgerDamaged> {
     let twice = LedgerDamaged::Impossible("two answers of one entry");
-    let kept = sessions.answers_mut();
+    let kept = &mut sessions.answers;
     for (index, answer) in answers {
         let Some(answer) = answer else { continue };
         if kept.get(*index).is_some() {
@@ -222,13 +222,9 @@ fn keep(
     Ok(())
 }
 
-fn put(to: &mut Vec<u8>, number: u64) {
-    to.extend(number.to_be_bytes());
-}
-
 fn put_id(to: &mut Vec<u8>, id: LogId) {
-    put(to, id.index.0);
-    put(to, id.term.0);
+    to.put_u64(id.index.0);
+    to.put_u64(id.term.0);
 }
 
 /// The bytes that are not read yet.

@@ -10,7 +10,7 @@
 //! | 4   | Close     | session u64                                 |
 //! | 5   | Cancel    | session u64, sequence u64, low u64          |
 //!
-//! Tag 6 is a [switch of versions](super::versions), which is not a request.
+//! Tag 6 is a [version switch](super::versions), which is not a request.
 //!
 //! Invariants:
 //! - A command has no length field: it ends where the entry ends. Other requests end after their last field. An
@@ -31,9 +31,9 @@ const CANCEL: u8 = 5;
 /// The latest log time. No clock reaches it, and deadlines can still be computed from it.
 pub(crate) const TIME_MAX_MS: u64 = u64::MAX / 2;
 
-/// Tag and log time.
+/// The length of the tag and the log time.
 const HEAD_LEN: usize = 1 + 8;
-/// Session, sequence and low.
+/// The length of the fields `session`, `sequence` and `low`.
 const PROPOSAL_LEN: usize = 3 * 8;
 
 /// The request in an envelope. `C` is the command, which is shared with the entry or borrowed.
@@ -49,7 +49,7 @@ pub(crate) enum Request<C = Bytes> {
         low: u64,
         command: C,
     },
-    /// Open a session. It ends when the log time has passed its last proposal by `timeout_ms`, which is at least 1.
+    /// Open a session. It expires `timeout_ms` of log time after its last proposal. `timeout_ms` is at least 1.
     Open { timeout_ms: u64 },
     /// Close the session now.
     Close { session: SessionId },
@@ -77,7 +77,7 @@ impl<C: AsRef<[u8]>> Request<C> {
 
     /// Appends the envelope.
     pub(crate) fn encode_into(&self, time_ms: u64, to: &mut Vec<u8>) {
-        // In one piece, because each append costs about as much as its bytes.
+        // The fixed fields are appended in one piece, because each append has a noticeable cost.
         let mut fields = [0; HEAD_LEN + PROPOSAL_LEN];
         let mut put = |at: usize, number: u64| {
             fields[at..at + 8].copy_from_slice(&number.to_be_bytes());
@@ -112,7 +112,7 @@ impl<C: AsRef<[u8]>> Request<C> {
 impl Request {
     /// Returns the log time and the request in `data`. The command shares the memory of `data`.
     pub(crate) fn decode(data: &Bytes) -> Result<(u64, Self), Malformed> {
-        let (time_ms, request) = parse(data)?;
+        let (time_ms, request) = Request::parse(data)?;
         let request = match request {
             Request::Plain { command } => Self::Plain {
                 command: data.slice_ref(command),
@@ -130,56 +130,46 @@ impl Request {
     }
 }
 
-impl<'d> Request<&'d [u8]> {
-    /// Returns the log time and the request in `data`.
-    pub(crate) fn parse(data: &'d [u8]) -> Result<(u64, Self), Malformed> {
-        parse(data)
-    }
-}
-
 fn put_proposal(id: ProposalId, low: u64, mut put: impl FnMut(usize, u64)) {
     put(HEAD_LEN, id.session.0);
     put(HEAD_LEN + 8, id.sequence);
     put(HEAD_LEN + 16, low);
 }
 
-fn parse(data: &[u8]) -> Result<(u64, Request<&[u8]>), Malformed> {
-    let (&tag, mut rest) = data.split_first().ok_or(Malformed)?;
-    let time_ms = number(&mut rest)?;
-    if time_ms > TIME_MAX_MS {
-        return Err(Malformed);
-    }
-    let request = match tag {
-        PLAIN => {
-            let command = std::mem::take(&mut rest);
-            Request::Plain { command }
+impl<'d> Request<&'d [u8]> {
+    /// Returns the log time and the request in `data`. The command is borrowed.
+    pub(crate) fn parse(data: &'d [u8]) -> Result<(u64, Self), Malformed> {
+        let (&tag, mut rest) = data.split_first().ok_or(Malformed)?;
+        let time_ms = number(&mut rest)?;
+        if time_ms > TIME_MAX_MS {
+            return Err(Malformed);
         }
-        IN_SESSION => {
-            let (id, low) = proposal(&mut rest)?;
-            let command = std::mem::take(&mut rest);
-            Request::InSession { id, low, command }
-        }
-        OPEN => {
-            let timeout_ms = number(&mut rest)?;
-            if timeout_ms == 0 {
-                return Err(Malformed);
+        let request = match tag {
+            PLAIN => Request::Plain {
+                command: std::mem::take(&mut rest),
+            },
+            IN_SESSION => {
+                let (id, low) = proposal(&mut rest)?;
+                let command = std::mem::take(&mut rest);
+                Request::InSession { id, low, command }
             }
-            Request::Open { timeout_ms }
-        }
-        CLOSE => {
-            let session = SessionId(number(&mut rest)?);
-            Request::Close { session }
-        }
-        CANCEL => {
-            let (id, low) = proposal(&mut rest)?;
-            Request::Cancel { id, low }
-        }
-        _ => return Err(Malformed),
-    };
-    if rest.is_empty() {
-        Ok((time_ms, request))
-    } else {
-        Err(Malformed)
+            OPEN => match number(&mut rest)? {
+                0 => return Err(Malformed),
+                timeout_ms => Request::Open { timeout_ms },
+            },
+            CLOSE => {
+                let session = SessionId(number(&mut rest)?);
+                Request::Close { session }
+            }
+            CANCEL => {
+                let (id, low) = proposal(&mut rest)?;
+                Request::Cancel { id, low }
+            }
+            _ => return Err(Malformed),
+        };
+        rest.is_empty()
+            .then_some((time_ms, request))
+            .ok_or(Malformed)
     }
 }
 

@@ -1,7 +1,7 @@
 //! The checks of `make fuzz` for the ledger and for envelopes. They accept any bytes, and panic if they find an error.
 //! The test applies them to the committed corpus.
 
-use bytes::Bytes;
+use bytes::{Buf, Bytes};
 use raft_core::{Entry, EntryKind, LogId, LogIndex, Term};
 
 use super::{ApplyStep, Ledger, MachineResponse, ProposalId, Request, SessionId, Settlement};
@@ -39,17 +39,15 @@ pub fn ledger(data: &[u8]) {
     }
 }
 
-/// Bytes from which the choices of a test are read.
+/// The remaining input of the fuzzer, which selects what the test does next.
 struct Choices<'a>(&'a [u8]);
 
 impl<'a> Choices<'a> {
     fn byte(&mut self) -> Option<u8> {
-        let (byte, rest) = self.0.split_first()?;
-        self.0 = rest;
-        Some(*byte)
+        self.0.try_get_u8().ok()
     }
 
-    /// A number, which is usually small.
+    /// Reads a number: small in most cases, and sometimes a boundary value.
     fn number(&mut self) -> Option<u64> {
         Some(match self.byte()? {
             255 => u64::MAX,
@@ -62,7 +60,7 @@ impl<'a> Choices<'a> {
 
     /// Reads a length of two bytes, and returns that many of the following bytes, or all that are left.
     fn bytes(&mut self) -> Option<&'a [u8]> {
-        let len = usize::from(u16::from_be_bytes([self.byte()?, self.byte()?]));
+        let len = usize::from(self.0.try_get_u16().ok()?);
         let (bytes, rest) = self.0.split_at(len.min(self.0.len()));
         self.0 = rest;
         Some(bytes)

@@ -6,8 +6,8 @@
 //!
 //! Invariants:
 //! - It depends only on the log: nodes that have applied the same entries have the same ledger, even if they have
-//!   restored different snapshots. Two parts are not replicated: the first entry from which on suppressed commands are
-//!   recorded, which depends on the node's own log, and the order of `deadlines`.
+//!   restored different snapshots. Two parts are not replicated: the first index for which suppressed commands are
+//!   recorded, which depends on the node's own log, and the order of the session deadlines.
 //! - A command of a session is applied at most once while its session exists. Its outcome is final until the client
 //!   confirms it or the session ends.
 //! - The log time never decreases.
@@ -22,7 +22,6 @@ mod envelope;
 #[cfg(feature = "fuzzing")]
 pub mod fuzz;
 mod id;
-mod progress;
 mod sessions;
 mod suppressed;
 mod versions;
@@ -34,25 +33,38 @@ mod tests;
 pub(crate) use answers::MachineResponse;
 pub(crate) use envelope::{Malformed, Request, TIME_MAX_MS};
 pub use id::{ProposalId, SessionId};
-pub(crate) use progress::ApplyProgress;
 pub(crate) use versions::{LIBRARY_VERSION, Versions};
 pub(crate) use window::WINDOW;
 
-use raft_core::{Entry, EntryKind, LogId, LogIndex};
+use raft_core::{Entry, EntryKind, LogId, LogIndex, Term};
 
 use digest::{Head, Mark};
 use sessions::Sessions;
 use suppressed::Suppressed;
 use window::RecordedOutcome;
 
+/// How far a node has applied the log.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct ApplyProgress {
+    /// The index of the last applied entry. `term`, `time_ms` and `versions` are as of that entry.
+    pub(crate) index: LogIndex,
+    pub(crate) term: Term,
+    pub(crate) time_ms: u64,
+    pub(crate) versions: Versions,
+    /// The highest versions that this program supports.
+    pub(crate) supported: Versions,
+    /// Whether applying has stopped because this program is too old for the state or for the next entry.
+    pub(crate) waits_for_program: bool,
+}
+
 /// What to do with a committed entry.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum ApplyStep<'e> {
     /// Apply this command, and pass its response to [`Ledger::ran`] before the next entry.
     Run { command: &'e [u8] },
-    /// Apply and deliver nothing. The proposer receives this settlement.
+    /// The entry has no command to apply or deliver. The proposer receives this outcome.
     Settled(Settlement),
-    /// An entry that the protocol itself has written.
+    /// The entry is not a command: Raft itself has written it.
     Nothing,
     /// The entry has switched the [versions](Ledger::versions), which were `from` before it.
     Switched { from: Versions },
@@ -61,27 +73,35 @@ pub(crate) enum ApplyStep<'e> {
 /// The outcome of an entry, for its proposer.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Settlement {
-    /// The command was applied at `at`: in this entry, or in an earlier copy of it. `answer` is the response from that
-    /// time.
-    Applied { at: LogId, answer: MachineResponse },
+    /// The command was applied at `at`, in this entry or in an earlier copy, and returned `answer`.
+    Applied {
+        at: LogId,
+        answer: MachineResponse,
+    },
     /// The command was applied at `at`, but its response is no longer stored.
-    AnswerForgotten { at: LogId },
-    /// The session is open.
-    Opened { session: SessionId },
-    /// The session is closed.
+    AnswerForgotten {
+        at: LogId,
+    },
+    Opened {
+        session: SessionId,
+    },
     Closed,
     /// The command was cancelled, first at `at`. It was not applied, and never will be.
-    Cancelled { at: LogId },
+    Cancelled {
+        at: LogId,
+    },
     /// The session has expired or was closed, so the outcome is not known any more.
     SessionExpired,
-    /// This copy had no effect, because its sequence number is too far above the session's low, which the client must
-    /// raise first. The limit is 65,536, or 128 while all sessions together have 2,097,152 outcomes.
-    BeyondWindow { low: u64 },
+    /// This copy had no effect, because its sequence number is too far above `low`, the lowest one that the client has
+    /// not confirmed. The limit is 65,536, or 128 while all sessions together have 2,097,152 outcomes.
+    BeyondWindow {
+        low: u64,
+    },
     /// The client has confirmed the outcome before, so it is no longer stored.
     Acknowledged,
     /// No session was opened, because there are 10,000 already.
     TooManySessions,
-    /// The data is not an envelope.
+    /// The entry's data cannot be decoded as a [`Request`].
     Malformed,
 }
 
@@ -104,7 +124,7 @@ impl Settlement {
 /// What the ledger has recorded about a proposal.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Lookup {
-    /// It has an outcome: `Applied`, `AnswerForgotten`, `Cancelled` or `Acknowledged`.
+    /// The proposal has an outcome: `Applied`, `AnswerForgotten`, `Cancelled` or `Acknowledged`.
     Settled(Settlement),
     /// No outcome in the entries that this node has applied. The proposal, or its session, may still come.
     NotYet,
@@ -117,26 +137,13 @@ pub(crate) enum Lookup {
 pub(crate) enum OutOfTurn {
     /// An entry was skipped or passed twice.
     #[error("entry {entry} cannot be applied after entry {applied}")]
-    Gap {
-        /// The last applied entry.
-        applied: LogId,
-        /// The entry that was passed.
-        entry: LogId,
-    },
+    Gap { applied: LogId, entry: LogId },
     /// There is no response to the previous entry yet.
     #[error("entry {entry} cannot be applied while entry {running} is still being applied")]
-    StillRuns {
-        /// The entry that is being applied.
-        running: LogId,
-        /// The entry that was passed.
-        entry: LogId,
-    },
+    StillRuns { running: LogId, entry: LogId },
     /// No command is being applied.
     #[error("received a response, although no entry after entry {applied} is being applied")]
-    NothingRuns {
-        /// The last applied entry.
-        applied: LogId,
-    },
+    NothingRuns { applied: LogId },
 }
 
 /// The command that is being applied, between [`Ledger::begin`] and [`Ledger::ran`].
@@ -197,7 +204,7 @@ impl Ledger {
         self.versions
     }
 
-    /// Begins with the next committed entry.
+    /// Starts to process the next committed entry. If it has a command to apply, [`ran`](Self::ran) must follow.
     ///
     /// # Errors
     ///
@@ -324,17 +331,11 @@ impl Ledger {
         }
     }
 
-    /// Whether the command of a session at `index` was suppressed. Returns false for all other entries. Their data
-    /// shows whether they contain a command.
+    /// Whether the entry at `index` has a command of a session that was not applied, for example as a duplicate.
     ///
-    /// The answer is valid from the [first entry of the log](Self::forget_before) up to the last applied entry.
+    /// The result is valid from the [first entry of the log](Self::forget_before) up to the last applied entry.
     pub(crate) fn is_suppressed(&self, index: LogIndex) -> bool {
         self.suppressed.contains(index)
-    }
-
-    #[cfg(test)]
-    fn suppressed_from(&self) -> LogIndex {
-        self.suppressed.from
     }
 
     /// The log now begins at `first`, so earlier suppressed indexes are not needed any more.

@@ -1,11 +1,10 @@
 //! The open sessions, and the responses that are kept for them.
 //!
 //! Invariants:
-//! - Only the log time ends a session: `timeout_ms` after the last entry that named it. This is checked at the next
-//!   entry with a time, before that entry takes effect.
-//! - `deadlines` contains each session once, at a time that is not after its deadline. An entry that names the session
-//!   moves the deadline, but not this time, which is corrected when it comes. So `deadlines` is not part of the
-//!   replicated state.
+//! - A session expires `timeout_ms` of log time after the last entry that used it. This is checked at the next entry
+//!   with a time, before that entry takes effect.
+//! - `deadlines` contains each session once, at or before its real deadline. Using a session extends its deadline, but
+//!   `deadlines` is corrected only when the old time is reached. So it is not part of the replicated state.
 //! - `outcomes` is the total length of all windows.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -16,10 +15,10 @@ use super::answers::{self, Answers, MachineResponse};
 use super::window::{Place, RecordedOutcome, Window};
 use super::{ProposalId, SessionId, Settlement};
 
-/// The most sessions that can be open.
+/// The maximum number of open sessions.
 pub(crate) const SESSIONS_MAX: usize = 10_000;
 
-/// The most outcomes in all windows together, in addition to those that each session can always have.
+/// The limit for the outcomes of all sessions together. [`OUTCOMES_SURE`] for each session may exceed it.
 pub(crate) const OUTCOMES_MAX: usize = 1 << 21;
 
 /// The number of outcomes that each session can always have.
@@ -28,8 +27,9 @@ pub(crate) const OUTCOMES_SURE: usize = 128;
 #[derive(Clone, Debug)]
 pub(super) struct Session {
     pub(super) timeout_ms: u64,
-    /// The log time of the last entry that named it.
+    /// The log time of the last entry that used the session.
     pub(super) active_ms: u64,
+    /// The time under which the session is listed in `deadlines`.
     filed_ms: u64,
     pub(super) window: Window,
 }
@@ -43,9 +43,9 @@ impl Session {
 #[derive(Clone, Debug, Default)]
 pub(super) struct Sessions {
     open: BTreeMap<SessionId, Session>,
-    deadlines: BTreeSet<(u64, SessionId)>,
-    outcomes: usize,
-    answers: Answers,
+    pub(super) deadlines: BTreeSet<(u64, SessionId)>,
+    pub(super) outcomes: usize,
+    pub(super) answers: Answers,
 }
 
 impl Sessions {
@@ -109,11 +109,11 @@ impl Sessions {
         }
     }
 
-    /// Settles the proposal `id` with `outcome`, at the log time `now_ms`.
+    /// Records `outcome` for the proposal `id`, at the log time `now_ms`.
     ///
     /// # Errors
     ///
-    /// The proposal is settled already, or cannot be. The error is its settlement.
+    /// The proposal already has an outcome, or cannot get one. The error is the result for its proposer.
     pub(super) fn settle(
         &mut self,
         id: ProposalId,
@@ -152,7 +152,7 @@ impl Sessions {
         settled
     }
 
-    /// Records the response to the proposal `id`, which was settled last, at `at`.
+    /// Records the response to the proposal `id`, which was just applied at `at`.
     pub(super) fn answered(&mut self, id: ProposalId, at: LogId, answer: &MachineResponse) {
         if answers::is_empty(answer) {
             return;
@@ -168,7 +168,7 @@ impl Sessions {
         }
     }
 
-    /// The settlement of a proposal in an open session, if it is known.
+    /// The outcome of a proposal in an open session, if it is known.
     pub(super) fn outcome(&self, session: &Session, sequence: u64) -> Option<Settlement> {
         match session.window.place(sequence) {
             Place::Below => Some(Settlement::Acknowledged),
@@ -187,28 +187,9 @@ impl Sessions {
         self.open.iter().map(|(id, session)| (*id, session))
     }
 
-    pub(super) fn answers(&self) -> &Answers {
-        &self.answers
-    }
-
     /// The number of open sessions.
     pub(super) fn count(&self) -> usize {
         self.open.len()
-    }
-
-    pub(super) fn answers_mut(&mut self) -> &mut Answers {
-        &mut self.answers
-    }
-
-    /// The number of entries in `deadlines`.
-    #[cfg(test)]
-    pub(super) fn filed(&self) -> usize {
-        self.deadlines.len()
-    }
-
-    /// The total length of all windows.
-    pub(super) fn outcomes(&self) -> usize {
-        self.outcomes
     }
 }
 

@@ -1,4 +1,4 @@
-//! The entries of the log whose commands were not applied, so that a later replay delivers the same commands.
+//! The log entries whose commands were suppressed (not applied), so that a later replay delivers the same commands.
 //!
 //! Invariant: the ranges are in ascending order, do not touch, and begin at `from` or later. There are never more of
 //! them than entries in the log, because both are removed together.
@@ -9,7 +9,7 @@ use raft_core::LogIndex;
 
 #[derive(Clone, Debug)]
 pub(super) struct Suppressed {
-    /// Earlier entries are no longer known.
+    /// The first index that is still tracked.
     pub(super) from: LogIndex,
     /// The first and last index of each range of suppressed commands.
     pub(super) ranges: VecDeque<(LogIndex, LogIndex)>,
@@ -23,7 +23,7 @@ impl Suppressed {
         }
     }
 
-    /// Adds `index`, which is above all others.
+    /// Adds `index`, which must be higher than all indexes added before.
     pub(super) fn push(&mut self, index: LogIndex) {
         if index < self.from {
             return;
@@ -41,7 +41,7 @@ impl Suppressed {
             .is_some_and(|(first, _)| *first <= index)
     }
 
-    /// Forgets the entries before `first` for good.
+    /// Stops tracking the entries before `first`.
     pub(super) fn forget_before(&mut self, first: LogIndex) {
         self.from = self.from.max(first);
         while self

@@ -19,6 +19,7 @@ struct Log {
     term: u64,
     time_ms: u64,
     entries: Vec<Entry>,
+    /// The indexes of the commands that were applied.
     ran: Vec<u64>,
 }
 
@@ -44,6 +45,16 @@ fn cancel(session: u64, sequence: u64, low: u64) -> Request {
     }
 }
 
+fn plain(command: &'static [u8]) -> Request {
+    let command = Bytes::from_static(command);
+    Request::Plain { command }
+}
+
+fn close(session: u64) -> Request {
+    let session = SessionId(session);
+    Request::Close { session }
+}
+
 fn at(index: u64) -> LogId {
     LogId::new(Term(3), LogIndex(index))
 }
@@ -55,7 +66,6 @@ fn envelope(request: &Request, time_ms: u64) -> Bytes {
     Bytes::from(to)
 }
 
-/// An empty response.
 fn nothing() -> MachineResponse {
     Ok(Bytes::new())
 }
@@ -114,7 +124,7 @@ impl Log {
     }
 }
 
-/// The settlement of a command that was applied at `index`, with the index as its response.
+/// The outcome of a command that was applied at `index`, with the index as its response.
 fn applied(index: u64) -> Settlement {
     Settlement::Applied {
         at: at(index),

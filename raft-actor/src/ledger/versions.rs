@@ -9,7 +9,7 @@
 //! - Programs of the first release do not support this entry. They refuse a folder or a snapshot that contains one, and
 //!   a leader never sends it to them.
 
-use bytes::Bytes;
+use bytes::{Buf, Bytes};
 use raft_core::{Entry, EntryKind};
 
 /// The newest version of the library's own rules that this program knows. Version 1 distinguishes `Some(None)` from
@@ -18,7 +18,7 @@ pub(crate) const LIBRARY_VERSION: u32 = 2;
 
 /// The first byte of the entry's data.
 const SWITCH: u8 = raft_storage::VERSION_SWITCH;
-/// Tag, log time and the two versions.
+/// The length of the tag, the log time and the two versions.
 const SWITCH_LEN: usize = 1 + 8 + 4 + 4;
 
 /// The versions that are in use, or that a program supports. Version 0 is the first release.
@@ -29,7 +29,7 @@ pub(crate) struct Versions {
 }
 
 impl Versions {
-    /// The higher one of each.
+    /// The maximum of each of the two versions.
     pub(crate) fn max(self, other: Self) -> Self {
         Self {
             library: self.library.max(other.library),
@@ -37,7 +37,7 @@ impl Versions {
         }
     }
 
-    /// The lower one of each.
+    /// The minimum of each of the two versions.
     pub(crate) fn min(self, other: Self) -> Self {
         Self {
             library: self.library.min(other.library),
@@ -50,7 +50,7 @@ impl Versions {
         self.library >= others.library && self.machine >= others.machine
     }
 
-    /// The data of the entry that switches to these.
+    /// Encodes the log entry that switches the cluster to these versions.
     pub(crate) fn switch(self, time_ms: u64) -> Bytes {
         let mut data = Vec::with_capacity(SWITCH_LEN);
         data.push(SWITCH);
@@ -68,19 +68,13 @@ impl Versions {
         }
     }
 
-    /// The same, from the data of a command.
+    /// Like [`switched_by`](Self::switched_by), for the data of a command.
     pub(crate) fn parse(data: &[u8]) -> Option<(u64, Self)> {
         // This runs for every command. For most, the first byte shows that it is not a switch.
-        let (_, rest) = data.split_first().filter(|(tag, _)| **tag == SWITCH)?;
-        let (time_ms, rest) = rest.split_first_chunk()?;
-        let (library, rest) = rest.split_first_chunk()?;
-        let (machine, _) = rest.split_first_chunk()?;
-        let versions = Self {
-            library: u32::from_be_bytes(*library),
-            machine: u32::from_be_bytes(*machine),
-        };
-        let time_ms = u64::from_be_bytes(*time_ms);
-        (time_ms <= super::TIME_MAX_MS).then_some((time_ms, versions))
+        let mut rest = data.strip_prefix(&[SWITCH])?;
+        let time_ms = rest.try_get_u64().ok()?;
+        let (library, machine) = (rest.try_get_u32().ok()?, rest.try_get_u32().ok()?);
+        (time_ms <= super::TIME_MAX_MS).then_some((time_ms, Self { library, machine }))
     }
 }
 

@@ -1,7 +1,7 @@
 //! The outcomes of one session's proposals: a ring that begins at the client's lowest outstanding sequence number.
 //!
 //! Invariants:
-//! - `low` never decreases, and is at least 1.
+//! - `low`, the lowest sequence number whose outcome the client has not confirmed, is at least 1 and never decreases.
 //! - `outcomes[i]` belongs to the sequence number `low + i`. There are at most [`WINDOW`] of them, and the last one is
 //!   settled, so numbers without an outcome take room only below one that has an outcome.
 
@@ -9,37 +9,36 @@ use std::collections::VecDeque;
 
 use raft_core::LogId;
 
-/// The number of sequence numbers, from a session's low on, that can have an outcome.
+/// How many sequence numbers can have an outcome, counted from the lowest one that the client has not confirmed.
 pub(crate) const WINDOW: u64 = 65_536;
 
-/// The number of outcomes for which a session keeps its memory, even if it has fewer.
+/// A window never shrinks its capacity below this many outcomes.
 const ROOM_KEPT: usize = 64;
 
 /// The outcome of a proposal, as its session stores it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum RecordedOutcome {
-    /// It was applied at `at`.
+    /// The command was applied at `at`.
     Applied {
         at: LogId,
         /// Whether the response was not empty. It may have been dropped since.
         answered: bool,
     },
-    /// It was cancelled at `at`, before it was applied.
+    /// The command was cancelled at `at`, before it was applied.
     Cancelled { at: LogId },
 }
 
 /// The position of a sequence number relative to the window.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Place {
-    /// Below low.
+    /// The number is below the window: the client has confirmed its outcome.
     Below,
-    /// Within the window.
     Within {
-        /// The distance from low.
+        /// The distance from the start of the window.
         offset: usize,
         outcome: Option<RecordedOutcome>,
     },
-    /// Too far ahead.
+    /// The number is above the window.
     Beyond,
 }
 
@@ -81,7 +80,7 @@ impl Window {
         self.outcomes[offset] = Some(outcome);
     }
 
-    /// Raises low to `low`, if that is higher, and passes the outcomes below it to `forgotten`.
+    /// Moves the start of the window up to `low`, and passes the removed outcomes to `forgotten`.
     pub(super) fn raise_low(&mut self, low: u64, forgotten: impl FnMut(RecordedOutcome)) {
         let Some(up) = low.checked_sub(self.low).filter(|up| *up > 0) else {
             return;
@@ -90,7 +89,7 @@ impl Window {
         let up = usize::try_from(up).unwrap_or(usize::MAX);
         let gone = self.outcomes.drain(..up.min(self.outcomes.len()));
         gone.flatten().for_each(forgotten);
-        // A burst must not keep its memory forever. The usual length may, because the next batch needs it again.
+        // Release the memory of a burst, but keep enough for the next batch of the usual size.
         if self.outcomes.capacity() > ROOM_KEPT.max(4 * self.outcomes.len()) {
             self.outcomes
                 .shrink_to(ROOM_KEPT.max(2 * self.outcomes.len()));

@@ -111,7 +111,7 @@ thread_local! {
     static WRITTEN: Cell<Option<Values>> = const { Cell::new(None) };
 }
 
-/// Returns the check of a state machine. `version` is its current version.
+/// Returns the snapshot check of `machine`, whose current version is `version`.
 pub(crate) fn of(machine: &dyn BytesStateMachine, version: u32) -> SnapshotCheck {
     VERSION.set(version);
     machine.snapshot_check()

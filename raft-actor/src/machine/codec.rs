@@ -42,12 +42,12 @@ const LIMITED: u32 = 2;
 /// The first byte of a MessagePack extension with one byte of data. The type of the extension follows, and then the
 /// data.
 const FIX_EXT_1: u8 = 0xd4;
-/// The type of the extension.
+/// The type number of the MessagePack extension that encodes a `Some` around nil.
 const NESTED_NIL: i8 = 0x6e;
 /// How many bytes of a snapshot stay in memory, in case it must be [decoded again](retry).
 const MAX_KEPT_BYTES: usize = 16 << 20;
 
-/// Set when that was not enough for a snapshot. From then on, all bytes stay in memory until they are decoded.
+/// Set when a snapshot has needed more than [`MAX_KEPT_BYTES`]. From then on, all bytes stay in memory until decoded.
 static KEEP_SNAPSHOTS: AtomicBool = AtomicBool::new(false);
 
 thread_local! {
@@ -125,7 +125,7 @@ pub(crate) fn proposal<C: Serialize + DeserializeOwned>(
     if arrived.is_some_and(|(encoded, found)| found == nils && encoded.nested == nested) {
         return Ok(Propose::new(first));
     }
-    // This compares only numbers, because the order of a `HashMap` can differ.
+    // This compares only the counts of nils, because the order of a `HashMap` can differ.
     if arriving(nested.as_ref().unwrap_or(&first)).is_some_and(|(_, found)| found != nils) {
         return Err(CodecError::Encode(
             "an `Option` in it would be decoded as another value. Use a plain `Option<Option<T>>`, or add \
@@ -136,7 +136,7 @@ pub(crate) fn proposal<C: Serialize + DeserializeOwned>(
     Propose::of(command)
 }
 
-/// The limit of nesting by the rules that this thread [currently uses](as_of).
+/// The nesting limit of the library version that this thread [currently uses](as_of).
 fn max_nesting() -> usize {
     match LIBRARY.get() {
         Some(..LIMITED) => MAX_OLD_NESTING,
@@ -180,7 +180,7 @@ pub(crate) fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, CodecError>
     })
 }
 
-/// Writes a state, piece by piece. The limit of nesting applies in all versions, because it changes no outcome.
+/// Streams a state to `to`. The nesting limit applies in all versions, because it changes no command's outcome.
 ///
 /// # Errors
 /// The value cannot be encoded or written, or is nested too deeply.
@@ -190,7 +190,7 @@ pub(crate) fn write<T: Serialize>(value: &T, to: &mut dyn Write) -> io::Result<(
     written.map(drop).map_err(io::Error::other)
 }
 
-/// Reads a state, piece by piece. It may also read bytes after the value.
+/// Streams a state from `from`. This may also consume bytes after the value.
 ///
 /// # Errors
 /// The value cannot be read, or has another type.

@@ -23,13 +23,12 @@ use crate::CodecError;
 
 mod check;
 pub(crate) mod codec;
-mod guarded;
 pub(crate) mod stack;
 mod undecodable;
 
 pub use check::SnapshotCheck;
 pub(crate) use check::{of as snapshot_check_of, written as write_and_check};
-pub(crate) use guarded::guarded;
+pub(crate) use stack::guarded;
 
 /// A state that every node replicates. You define the types of its commands and responses. All nodes apply the same
 /// commands in the same order, each to its own copy of the state.
@@ -195,27 +194,20 @@ pub trait StateMachine: Send + 'static {
         StateMachine::keep(self, through, ledger)
     }
 
-    /// The old name of [`is_persistent`](Self::is_persistent). If a program still implements it, the default
-    /// `is_persistent` calls it.
+    // The old names of the three methods above, whose defaults call them for programs that still implement them.
+    #[doc(hidden)]
     #[deprecated(note = "use `is_persistent`")]
     fn has_own_disk(&self) -> bool {
         false
     }
 
-    /// The old name of [`load_persisted`](Self::load_persisted). If a program still implements it, the default
-    /// `load_persisted` calls it.
-    ///
-    /// # Errors
-    /// Those of [`load_persisted`](Self::load_persisted).
+    #[doc(hidden)]
     #[deprecated(note = "use `load_persisted`")]
     fn kept(&mut self) -> io::Result<Option<Bytes>> {
         Ok(None)
     }
 
-    /// The old name of [`persist`](Self::persist). If a program still implements it, the default `persist` calls it.
-    ///
-    /// # Errors
-    /// Those of [`persist`](Self::persist).
+    #[doc(hidden)]
     #[deprecated(note = "use `persist`")]
     fn keep(&mut self, through: LogIndex, ledger: &[u8]) -> io::Result<()> {
         let _ = (through, ledger);
@@ -303,27 +295,19 @@ pub trait BytesStateMachine: Send + 'static {
         self.keep(through, ledger)
     }
 
-    /// The old name of [`is_persistent`](Self::is_persistent). If a program still implements it, the default
-    /// `is_persistent` calls it.
+    #[doc(hidden)]
     #[deprecated(note = "use `is_persistent`")]
     fn has_own_disk(&self) -> bool {
         false
     }
 
-    /// The old name of [`load_persisted`](Self::load_persisted). If a program still implements it, the default
-    /// `load_persisted` calls it.
-    ///
-    /// # Errors
-    /// Those of [`load_persisted`](Self::load_persisted).
+    #[doc(hidden)]
     #[deprecated(note = "use `load_persisted`")]
     fn kept(&mut self) -> io::Result<Option<Bytes>> {
         Ok(None)
     }
 
-    /// The old name of [`persist`](Self::persist). If a program still implements it, the default `persist` calls it.
-    ///
-    /// # Errors
-    /// Those of [`persist`](Self::persist).
+    #[doc(hidden)]
     #[deprecated(note = "use `persist`")]
     fn keep(&mut self, through: LogIndex, ledger: &[u8]) -> io::Result<()> {
         let _ = (through, ledger);
@@ -547,21 +531,10 @@ impl Known {
     }
 }
 
-/// A state machine of any type.
-pub(crate) trait Machine: Send {
-    fn bytes(&mut self) -> &mut dyn BytesStateMachine;
-    fn as_any(&self) -> &dyn Any;
-}
+/// A state machine that can be downcast to its concrete type.
+pub(crate) trait Machine: BytesStateMachine + Any {}
 
-impl<M: BytesStateMachine> Machine for M {
-    fn bytes(&mut self) -> &mut dyn BytesStateMachine {
-        self
-    }
-
-    fn as_any(&self) -> &dyn Any {
-        self
-    }
-}
+impl<M: BytesStateMachine> Machine for M {}
 
 #[cfg(test)]
 mod tests {

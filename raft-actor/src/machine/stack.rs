@@ -4,6 +4,7 @@
 //! Invariant: the size of a thread's stack affects only the speed, never the outcome of a command.
 
 use std::cell::Cell;
+use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 /// How many levels a value may have. Each struct, list, map, `Some`, newtype and enum variant around a value is one
@@ -19,7 +20,7 @@ const MACHINE_LEVEL_BYTES: usize = 4 << 10;
 /// The stack that one level may need to be cloned or dropped, in bytes.
 const DROP_LEVEL_BYTES: usize = 256;
 
-/// The levels of the deepest value that this process has encoded or decoded. A state machine may still contain it.
+/// The deepest nesting that this process has encoded or decoded. A state machine may still contain such a value.
 static DEEPEST: AtomicUsize = AtomicUsize::new(0);
 
 /// Runs `call` on a new stack if fewer than `bytes` are left on this one. Only the used part of it occupies memory.
@@ -32,9 +33,18 @@ fn remaining() -> usize {
     stacker::remaining_stack().unwrap_or(0)
 }
 
-/// Runs code of the program with enough stack for the deepest value so far. Calls within it need no further stack.
+/// Runs the program's code with enough stack for the deepest value so far. Nested calls allocate no further stack.
 pub(crate) fn for_machine<R>(call: impl FnOnce() -> R) -> R {
     reserve(DEEPEST.load(Ordering::Relaxed) * MACHINE_LEVEL_BYTES, call)
+}
+
+/// Runs the program's code like [`for_machine`], and turns a panic into an error.
+pub(crate) fn guarded<T>(call: impl FnOnce() -> T) -> Result<T, String> {
+    catch_unwind(AssertUnwindSafe(|| for_machine(call))).map_err(|panic| {
+        let text = panic.downcast_ref::<&str>().copied();
+        let text = text.or_else(|| panic.downcast_ref().map(String::as_str));
+        format!("panicked: {}", text.unwrap_or("without a message"))
+    })
 }
 
 /// Runs `call` with enough stack to encode or decode [`MAX_NESTING`] levels. This takes a few system calls.
@@ -53,12 +63,12 @@ impl<T> Drop for Deep<T> {
     }
 }
 
-/// The limit for a value that is returned to a thread of the program, which must be able to drop it.
+/// The nesting limit for a value that is returned to the program, whose thread needs enough stack to drop it.
 pub(super) fn caller_limit() -> usize {
     (remaining() / DROP_LEVEL_BYTES).clamp(MAX_NESTING, MAX_OLD_NESTING)
 }
 
-/// Limits the levels of one value.
+/// Tracks and limits the nesting depth of one value.
 pub(super) struct Depth {
     limit: usize,
     deepest: Cell<usize>,

@@ -5,12 +5,11 @@
 //! ids, and after [`NO_ROOM`] it tries again.
 //!
 //! Invariants:
-//! - Each number is used for one command only.
-//! - The cluster learns that a number is done only when the outcome is known here. Other numbers stay outstanding, so
-//!   that their outcomes can be looked up while the session exists.
+//! - Each sequence number is used for one command only.
+//! - This node confirms a sequence number to the cluster only when it knows the outcome. Other numbers stay
+//!   outstanding, so that their outcomes can be looked up while the session exists.
 
 use std::collections::VecDeque;
-use std::ops::Range;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
@@ -18,7 +17,7 @@ use std::time::{Duration, Instant};
 use crate::ledger::WINDOW;
 use crate::{ProposalId, ProposeError, SessionId, UnknownCause};
 
-/// How many numbers the node uses, counted from the lowest outstanding one.
+/// How many sequence numbers the node may use, counted from the lowest outstanding one.
 const OUTSTANDING_MAX: u64 = WINDOW;
 
 /// The pause after the cluster had no room for a session. Each attempt is an entry of the log.
@@ -26,7 +25,7 @@ const NO_ROOM: Duration = Duration::from_secs(30);
 
 /// See the [module](self).
 pub(crate) struct OwnSession {
-    /// After so long without use, the session may have expired.
+    /// After this time without use, the session may have expired.
     trust: Duration,
     state: State,
     /// The last error that was logged.
@@ -34,12 +33,12 @@ pub(crate) struct OwnSession {
 }
 
 enum State {
-    /// There is no session.
     None,
-    /// It is being opened.
     Opening,
-    /// The cluster has no room for one.
-    NoRoom { until: Instant },
+    /// The cluster had no room for another session. The node tries again at `until`.
+    NoRoom {
+        until: Instant,
+    },
     Open {
         id: SessionId,
         next: u64,
@@ -49,55 +48,30 @@ enum State {
     },
 }
 
-/// The numbers whose outcomes are not known.
+/// The sequence numbers of a session whose outcomes are not known.
 #[derive(Debug)]
 pub(crate) struct Outstanding {
     /// The lowest outstanding number. It is written under the lock, and read without it, once for each proposal.
     low: AtomicU64,
-    /// Whether the lowest outstanding number and each one after it is done.
+    /// For each sequence number from `low` on, whether its outcome is known.
     done: Mutex<VecDeque<bool>>,
 }
 
-/// One outstanding number. If the ticket is dropped, it stays outstanding.
+/// One outstanding sequence number. It stays outstanding if the ticket is dropped without [`done`](Self::done).
 #[derive(Debug)]
 pub(crate) struct Ticket {
     sequence: u64,
     outstanding: Arc<Outstanding>,
 }
 
-/// The id of a proposal.
+/// The id for a proposal, and the ticket with which its outcome is confirmed.
 pub(crate) struct Named {
     pub(crate) id: ProposalId,
     pub(crate) ticket: Ticket,
 }
 
-/// Ids for proposals. The caller must use all of them, because the others would stay outstanding.
-pub(crate) struct Names {
-    session: SessionId,
-    sequences: Range<u64>,
-    outstanding: Arc<Outstanding>,
-}
-
-impl Iterator for Names {
-    type Item = Named;
-
-    fn next(&mut self) -> Option<Named> {
-        let sequence = self.sequences.next()?;
-        Some(Named {
-            id: ProposalId {
-                session: self.session,
-                sequence,
-            },
-            ticket: Ticket {
-                sequence,
-                outstanding: Arc::clone(&self.outstanding),
-            },
-        })
-    }
-}
-
 impl OwnSession {
-    /// `timeout` is that of its sessions.
+    /// `timeout` is the time after which the cluster expires an unused session.
     pub(crate) fn new(timeout: Duration) -> Self {
         Self {
             // The log time does not run faster than this clock, and a proposal may take a while to reach the log.
@@ -115,7 +89,7 @@ impl OwnSession {
         !matches!(self.state, State::NoRoom { .. })
     }
 
-    /// The session could not be opened. The same error is logged once until there is a session.
+    /// Records that the session could not be opened. The same error is logged only once until there is a session.
     pub(crate) fn failed(&mut self, error: ProposeError, now: Instant) {
         let is_full = error == ProposeError::TooManySessions;
         self.state = if is_full {
@@ -149,9 +123,13 @@ impl OwnSession {
         self.reported = Some(error);
     }
 
-    /// Ids for the next `count` proposals, or for as many as there is room for. `None` without a session. If there are
-    /// too few, the session is not used any more.
-    pub(crate) fn names(&mut self, now: Instant, count: usize) -> Option<Names> {
+    /// Assigns ids for up to `count` proposals, or returns `None` without a session. The caller must use all of them,
+    /// because the others would stay outstanding. If fewer than `count` are left, the session is not used any more.
+    pub(crate) fn names(
+        &mut self,
+        now: Instant,
+        count: usize,
+    ) -> Option<impl Iterator<Item = Named> + use<>> {
         let State::Open {
             id,
             next,
@@ -168,18 +146,20 @@ impl OwnSession {
         *used = now;
         let end = *next + count as u64;
         let room = outstanding.low() + OUTSTANDING_MAX;
-        let names = Names {
-            session: *id,
-            sequences: *next..end.min(room),
-            outstanding: Arc::clone(outstanding),
-        };
-        *next = names.sequences.end;
-        let named = names.sequences.clone().map(|_| false);
-        outstanding.done().extend(named);
+        let sequences = *next..end.min(room);
+        *next = sequences.end;
+        outstanding.done().extend(sequences.clone().map(|_| false));
+        let (session, outstanding) = (*id, Arc::clone(outstanding));
         if end > room {
             self.state = State::None;
         }
-        Some(names)
+        Some(sequences.map(move |sequence| Named {
+            id: ProposalId { session, sequence },
+            ticket: Ticket {
+                sequence,
+                outstanding: Arc::clone(&outstanding),
+            },
+        }))
     }
 
     /// Whether a session must be opened. If so, the caller must open it.
@@ -191,7 +171,6 @@ impl OwnSession {
         must
     }
 
-    /// The session is open.
     pub(crate) fn opened(&mut self, id: SessionId, now: Instant) {
         self.reported = None;
         self.state = State::Open {
@@ -205,7 +184,7 @@ impl OwnSession {
         };
     }
 
-    /// The cluster does not know this session any more.
+    /// Stops using `session`, which the cluster has expired.
     pub(crate) fn expired(&mut self, session: SessionId) {
         if matches!(&self.state, State::Open { id, .. } if *id == session) {
             self.state = State::None;
@@ -229,7 +208,7 @@ impl Ticket {
         self.outstanding.low()
     }
 
-    /// The outcome is known.
+    /// Records that the outcome is known, so that the cluster may forget it.
     pub(crate) fn done(self) {
         let mut done = self.outstanding.done();
         let mut low = self.outstanding.low();
@@ -275,7 +254,7 @@ mod tests {
     }
 
     #[test]
-    fn low_follows_known_outcomes_and_stops_at_unknown_ones() {
+    fn the_lowest_outstanding_number_follows_known_outcomes_and_stops_at_unknown_ones() {
         let mut own = open();
         let now = Instant::now();
         let mut names: Vec<_> = (0..4).map(|_| name(&mut own, now).unwrap()).collect();
@@ -289,8 +268,7 @@ mod tests {
         names.pop().unwrap().ticket.done();
         assert_eq!(last.low(), 3);
         drop(third);
-        let low = |ticket: &Ticket| ticket.low();
-        assert_eq!(low(&last), 3);
+        assert_eq!(last.low(), 3);
         last.done();
         assert_eq!(name(&mut own, now).unwrap().ticket.low(), 3);
     }

@@ -165,17 +165,11 @@ impl<P: ApplierPorts> Applier<P> {
         let mut answers = self.answers();
         let covered = self.lag.proposals.lock().take_through(last.index);
         for proposal in covered {
-            match proposal
-                .id()
-                .map(|id| self.replica.borrow().ledger.lookup(id))
-            {
-                Some(Lookup::Settled(settlement)) => answers.settled(
-                    proposal,
-                    Settled {
-                        at: last,
-                        settlement,
-                    },
-                ),
+            let (at, replica) = (last, self.replica.borrow());
+            match proposal.id().map(|id| replica.ledger.lookup(id)) {
+                Some(Lookup::Settled(settlement)) => {
+                    answers.settled(proposal, Settled { at, settlement })
+                }
                 _ => answers.may_be_applied(proposal, UnknownCause::Compacted),
             }
         }

@@ -1,6 +1,6 @@
 //! Reports that the replicas differ and that no majority of them agrees.
 //!
-//! Every node reports it, because none can tell which state is right: in one log line with a reminder each
+//! Every node reports it, because none can know which state is right: in one log line with a reminder each
 //! [`REMINDER`], in a [health warning](HealthWarning::ReplicasDiffer) and in a metric. The problem is over when a
 //! majority agrees on a later entry.
 
@@ -18,25 +18,14 @@ const SILENCE: Duration = Duration::from_secs(10);
 
 /// See the [module](self).
 pub(super) struct Disagreement {
-    /// 1 while it is reported.
+    /// The gauge is 1 while a disagreement is reported.
     replicas_differ: Gauge,
     /// The last entry on which a majority agreed, as far as this process knows.
     agreed: LogIndex,
     /// When voters began to differ.
-    differ_since: Option<Instant>,
-    found: Option<ReportedDifference>,
-}
-
-struct ReportedDifference {
-    differ: Differ,
-    reported: Instant,
-}
-
-/// Where the replicas began to differ: after the entry `agreed`, and at `index` at the latest.
-#[derive(Clone, Copy)]
-struct Differ {
-    agreed: LogIndex,
-    index: LogIndex,
+    pub(super) differ_since: Option<Instant>,
+    /// The current warning, and when it was last logged.
+    reported: Option<(HealthWarning, Instant)>,
 }
 
 impl Disagreement {
@@ -47,7 +36,7 @@ impl Disagreement {
             replicas_differ,
             agreed: LogIndex::ZERO,
             differ_since: None,
-            found: None,
+            reported: None,
         }
     }
 
@@ -62,7 +51,7 @@ impl Disagreement {
     ) {
         if let Some(index) = agreed.filter(|index| *index > self.agreed) {
             self.agreed = index;
-            if self.found.take().is_some() {
+            if self.reported.take().is_some() {
                 self.replicas_differ.set(0.0);
                 tracing::info!(%index, "a majority of the replicas agrees again");
             }
@@ -78,43 +67,28 @@ impl Disagreement {
         if !decided && now.saturating_duration_since(since) < SILENCE {
             return;
         }
-        match &mut self.found {
+        match &mut self.reported {
             None => {
                 let agreed = self.agreed;
-                let (differ, reported) = (Differ { agreed, index }, now);
-                self.found = Some(ReportedDifference { differ, reported });
+                let warning = HealthWarning::ReplicasDiffer { agreed, index };
+                self.reported = Some((warning, now));
                 self.replicas_differ.set(1.0);
                 tracing::error!(
                     "{}. The usual cause is a state machine that does not depend on the log alone: its responses or its state \
                      follow the iteration order of a HashMap, the time or random numbers",
-                    differ.warning()
+                    warning
                 );
             }
-            Some(found) if now.saturating_duration_since(found.reported) >= REMINDER => {
-                found.reported = now;
-                tracing::error!("the problem persists: {}", found.differ.warning());
+            Some((warning, logged)) if now.saturating_duration_since(*logged) >= REMINDER => {
+                *logged = now;
+                tracing::error!("the problem persists: {warning}");
             }
             Some(_) => {}
         }
     }
 
-    /// Whether no voters differ.
-    #[cfg(test)]
-    pub(super) fn is_settled(&self) -> bool {
-        self.differ_since.is_none()
-    }
-
     pub(super) fn warning(&self) -> Option<HealthWarning> {
-        self.found.as_ref().map(|found| found.differ.warning())
-    }
-}
-
-impl Differ {
-    fn warning(self) -> HealthWarning {
-        HealthWarning::ReplicasDiffer {
-            agreed: self.agreed,
-            index: self.index,
-        }
+        self.reported.map(|(warning, _)| warning)
     }
 }
 
@@ -135,7 +109,7 @@ mod tests {
             (Disagreement::new(&Registry::new(NodeId(1))), Instant::now());
         disagreement.compared(start, Some(LogIndex(7)), None);
         disagreement.differ(LogIndex(9), true, start);
-        let reported = |disagreement: &Disagreement| disagreement.found.as_ref().unwrap().reported;
+        let reported = |disagreement: &Disagreement| disagreement.reported.as_ref().unwrap().1;
         // Ten comparisons per second.
         for tenths in 1..36_000 {
             let now = start + Duration::from_millis(100 * tenths);

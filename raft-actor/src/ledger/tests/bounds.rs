@@ -23,11 +23,11 @@ fn a_window_has_65536_sequence_numbers() {
     assert_eq!(log.ledger.lookup(id(s, 1 + WINDOW)), Lookup::NotYet);
     assert!(log.ledger.is_suppressed(LogIndex(2)));
     assert_eq!(log.apply(&in_session(s, WINDOW, 1)), applied(4));
-    // The same command is applied when low has moved.
+    // The same command is applied once the window has moved.
     assert_eq!(log.apply(&in_session(s, 1 + WINDOW, 2)), applied(5));
     assert_eq!(log.apply(&in_session(s, 2 + WINDOW, 2)), beyond(2));
     assert_eq!(log.apply(&in_session(s, u64::MAX, u64::MAX)), applied(7));
-    assert_eq!(log.ledger.sessions.outcomes(), 1);
+    assert_eq!(log.ledger.sessions.outcomes, 1);
     assert_eq!(log.ledger, restored(&log.ledger));
 }
 
@@ -40,7 +40,7 @@ fn all_windows_together_are_limited_and_each_has_a_minimum() {
     for s in others {
         log.apply(&in_session(*s, WINDOW, 1));
     }
-    assert_eq!(log.ledger.sessions.outcomes(), OUTCOMES_MAX);
+    assert_eq!(log.ledger.sessions.outcomes, OUTCOMES_MAX);
     let sure = OUTCOMES_SURE as u64;
     let beyond = Settlement::BeyondWindow { low: 1 };
     assert_eq!(log.apply(&in_session(*last, sure + 1, 1)), beyond);
@@ -49,9 +49,7 @@ fn all_windows_together_are_limited_and_each_has_a_minimum() {
     assert_eq!(log.apply(&in_session(*last, sure + 1, 1)), beyond);
     // A proposal that does not extend its window needs no room.
     assert_eq!(log.apply(&in_session(others[0], 1, 1)), applied(index + 2));
-    log.apply(&Request::Close {
-        session: SessionId(others[0]),
-    });
+    log.apply(&close(others[0]));
     assert_eq!(
         log.apply(&in_session(*last, sure + 1, 1)),
         applied(index + 4)
@@ -69,9 +67,7 @@ fn there_are_at_most_10000_sessions() {
     assert_eq!(log.apply(&open), Settlement::TooManySessions);
     log.ledger = restored(&log.ledger);
     assert_eq!(log.apply(&open), Settlement::TooManySessions);
-    log.apply(&Request::Close {
-        session: SessionId(77),
-    });
+    log.apply(&close(77));
     log.open(5000);
     assert_eq!(log.apply(&open), Settlement::TooManySessions);
     log.at(6000).open(5000);
@@ -158,9 +154,7 @@ fn closed_sessions_leave_no_deadlines() {
     let mut log = Log::new();
     for _ in 0..100 {
         let s = log.open(u64::MAX);
-        log.apply(&Request::Close {
-            session: SessionId(s),
-        });
+        log.apply(&close(s));
     }
-    assert_eq!(log.ledger.sessions.filed(), 0);
+    assert_eq!(log.ledger.sessions.deadlines.len(), 0);
 }

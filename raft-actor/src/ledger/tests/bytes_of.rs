@@ -18,18 +18,8 @@ fn unhex(hex: &str) -> Bytes {
 fn envelopes() -> [(Request, &'static str); 6] {
     let command = Bytes::from_static(b"hi");
     [
-        (
-            Request::Plain {
-                command: command.clone(),
-            },
-            "01 0000000000000102 6869",
-        ),
-        (
-            Request::Plain {
-                command: Bytes::new(),
-            },
-            "01 0000000000000102",
-        ),
+        (plain(b"hi"), "01 0000000000000102 6869"),
+        (plain(b""), "01 0000000000000102"),
         (
             Request::InSession {
                 id: id(7, 300),
@@ -42,12 +32,7 @@ fn envelopes() -> [(Request, &'static str); 6] {
             Request::Open { timeout_ms: 60_000 },
             "03 0000000000000102 000000000000ea60",
         ),
-        (
-            Request::Close {
-                session: SessionId(7),
-            },
-            "04 0000000000000102 0000000000000007",
-        ),
+        (close(7), "04 0000000000000102 0000000000000007"),
         (
             cancel(7, 300, 299),
             "05 0000000000000102 0000000000000007 000000000000012c 000000000000012b",

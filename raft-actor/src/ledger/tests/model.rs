@@ -21,7 +21,7 @@ enum Op {
     Close {
         session: usize,
     },
-    /// A proposal or its cancellation. Its sequence number is the session's low minus 3, plus `ahead`.
+    /// A proposal or its cancellation. Its sequence number is the start of the session's window minus 3, plus `ahead`.
     Propose {
         session: usize,
         ahead: u64,
@@ -34,15 +34,16 @@ enum Op {
     Malformed,
     /// The leader's clock advances by so many milliseconds.
     Wait(u64),
-    /// An entry with a log time of long ago.
+    /// An entry whose time is earlier than the log time.
     Late,
     Term,
     /// The node restarts, and restores its ledger.
     Restore,
-    /// The log is compacted: this share of it, in 1/256, is removed.
+    /// Compacts this many 256ths of the log.
     Compact(u8),
 }
 
+/// The lowest unconfirmed sequence number that a proposal states, relative to its own number.
 #[derive(Clone, Copy, Debug)]
 enum Low {
     Silent,
@@ -88,10 +89,9 @@ fn op(big: bool) -> impl Strategy<Value = Op> {
     ]
 }
 
-/// An entry that was applied.
 struct Done {
     at: LogId,
-    /// The log time after it.
+    /// The log time after this entry.
     time_ms: u64,
     request: Option<Request>,
     answer: Option<MachineResponse>,
@@ -177,7 +177,7 @@ impl Model {
         })
     }
 
-    /// The expected settlement of an entry, or `None` if its command must be applied.
+    /// The expected outcome of an entry, or `None` if its command must be applied.
     fn judge(&self, request: &Request, at: LogId, now_ms: u64) -> Option<Settlement> {
         match request {
             Request::Plain { .. } => None,
@@ -339,10 +339,7 @@ impl Run {
                 };
                 self.command(request, answer);
             }
-            Op::Plain => {
-                let command = Bytes::from_static(b"plain");
-                self.command(Request::Plain { command }, nothing());
-            }
+            Op::Plain => self.command(plain(b"plain"), nothing()),
             Op::Noop => self.other(EntryKind::Noop, Bytes::new()),
             Op::Malformed => self.other(EntryKind::Command, Bytes::from_static(b"\xffno")),
             Op::Wait(ms) => self.log.time_ms += ms,

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use super::*;
 
 fn suppressed(log: &Log) -> Vec<u64> {
-    let known = log.ledger.suppressed_from().0..=log.ledger.applied().index.0;
+    let known = log.ledger.suppressed.from.0..=log.ledger.applied().index.0;
     known
         .filter(|index| log.ledger.is_suppressed(LogIndex(*index)))
         .collect()
@@ -38,9 +38,7 @@ fn sequence_numbers_can_arrive_in_any_order() {
 #[test]
 fn a_command_without_an_id_is_applied_each_time() {
     let mut log = Log::new();
-    let plain = Request::Plain {
-        command: Bytes::from_static(b"again"),
-    };
+    let plain = plain(b"again");
     assert_eq!(log.apply(&plain), applied(1));
     assert_eq!(log.apply(&plain), applied(2));
     assert_eq!(suppressed(&log), [0_u64; 0]);
@@ -71,13 +69,13 @@ fn cancelled_commands_are_never_applied_and_applied_ones_never_cancelled() {
     assert_eq!(log.apply(&cancel(s, 2, 1)), applied(5));
     assert_eq!(log.apply(&in_session(s, 2, 1)), applied(5));
     assert_eq!(log.ran, [5]);
-    // Cancellations are not commands, so they are not among the suppressed ones.
+    // The cancellations themselves are not commands, so they do not count as suppressed.
     assert_eq!(suppressed(&log), [3, 7]);
     assert_eq!(log.ledger.lookup(id(s, 1)), Lookup::Settled(cancelled));
 }
 
 #[test]
-fn outcomes_below_low_are_forgotten_and_low_never_decreases() {
+fn confirmed_outcomes_are_forgotten_and_the_window_never_moves_back() {
     let mut log = Log::new();
     let s = log.open(5000);
     for sequence in 1..=3 {
@@ -91,13 +89,13 @@ fn outcomes_below_low_are_forgotten_and_low_never_decreases() {
     assert_eq!(log.apply(&cancel(s, 1, 1)), Settlement::Acknowledged);
     let acknowledged = Lookup::Settled(Settlement::Acknowledged);
     assert_eq!(log.ledger.lookup(id(s, 2)), acknowledged);
-    assert_eq!(log.ledger.sessions.answers().bytes(), {
+    assert_eq!(log.ledger.sessions.answers.bytes(), {
         2 * (1 + answers::ANSWER_OVERHEAD_BYTES)
     });
 }
 
 #[test]
-fn a_proposal_is_never_below_its_own_low() {
+fn a_proposal_cannot_confirm_its_own_outcome() {
     let mut log = Log::new();
     let s = log.open(5000);
     assert_eq!(log.apply(&in_session(s, 7, 100)), applied(2));
@@ -113,7 +111,7 @@ fn only_the_log_time_ends_a_session() {
     let mut log = Log::new();
     let s = log.at(1000).open(500);
     log.at(1499).apply(&in_session(s, 1, 1));
-    // Each entry that names the session extends it to 500 ms from then, whatever the outcome of the entry.
+    // Each entry that uses the session extends it to 500 ms from then, whatever the outcome of the entry.
     log.at(1998).apply(&in_session(s, 1, 1));
     log.at(2497).apply(&cancel(s, 1, 1));
     assert_eq!(log.at(2996).apply(&in_session(s, 2, 1)), applied(5));
@@ -144,14 +142,12 @@ fn a_closed_session_is_removed_with_its_responses() {
     let mut log = Log::new();
     let s = log.open(5000);
     log.apply(&in_session(s, 1, 1));
-    let close = Request::Close {
-        session: SessionId(s),
-    };
+    let close = close(s);
     assert_eq!(log.apply(&close), Settlement::Closed);
     assert_eq!(log.apply(&close), Settlement::Closed);
     assert_eq!(log.apply(&in_session(s, 1, 1)), Settlement::SessionExpired);
-    assert_eq!(log.ledger.sessions.answers().bytes(), 0);
-    assert_eq!(log.ledger.sessions.outcomes(), 0);
+    assert_eq!(log.ledger.sessions.answers.bytes(), 0);
+    assert_eq!(log.ledger.sessions.outcomes, 0);
     assert_eq!(log.ran, [2]);
 }
 
@@ -181,7 +177,7 @@ fn suppressed_indexes_are_forgotten_with_the_log() {
     assert_eq!(suppressed(&log), [5, 6, 8]);
     assert!(!log.ledger.is_suppressed(LogIndex(4)));
     log.ledger.forget_before(LogIndex(2));
-    assert_eq!(log.ledger.suppressed_from(), LogIndex(5));
+    assert_eq!(log.ledger.suppressed.from, LogIndex(5));
     log.ledger.forget_before(LogIndex(7));
     assert_eq!(suppressed(&log), [8]);
     // The log can begin after the last applied entry, for example after an installed snapshot.
@@ -240,17 +236,11 @@ fn calls_in_the_wrong_order_change_nothing() {
     assert_eq!(log.ledger.ran(nothing()), Err(nothing_runs));
     assert_eq!(log.ledger, before);
 
-    let command = Bytes::from_static(b"a");
-    let data = envelope(
-        &Request::Plain {
-            command: command.clone(),
-        },
-        9,
-    );
+    let data = envelope(&plain(b"a"), 9);
     let entry = Entry::new(Term(3), LogIndex(2), EntryKind::Command, data);
     assert_eq!(
         log.ledger.begin(&entry),
-        Ok(ApplyStep::Run { command: &command })
+        Ok(ApplyStep::Run { command: b"a" })
     );
     assert_eq!(log.ledger.applied(), at(1));
     let still_runs = OutOfTurn::StillRuns {

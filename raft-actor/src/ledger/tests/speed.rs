@@ -65,9 +65,7 @@ fn of_256_bytes(sessions: u64, outstanding: u64) -> impl Fn(u64) -> Request {
 #[ignore = "measures; by itself and in release"]
 fn an_entry_takes_less_than_a_microsecond() {
     let some = Ok(Bytes::from_static(b"an answer of 24 bytes ok"));
-    let plain = |_| Request::Plain {
-        command: Bytes::from_static(&[7; 256]),
-    };
+    let plain = |_| plain(&[7; 256]);
     let all = [
         measure("plain", 0, plain, &some),
         measure("1 session, no answer", 1, of_256_bytes(1, 16), &nothing()),

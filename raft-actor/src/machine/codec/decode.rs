@@ -22,14 +22,14 @@ use super::retry;
 use super::source::Source;
 use crate::machine::stack::Depth;
 
-/// What happens to the extension for a `Some` around nil.
+/// How the decoder treats the MessagePack extension that encodes a `Some` around nil.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Somes {
-    /// It is not recognised.
+    /// The extension is not recognised.
     Unknown,
-    /// The type must accept all its `Some`s.
+    /// The target type must accept all `Some`s that the extension counts.
     Exact,
-    /// A type that does not accept them all gets fewer.
+    /// If the target type does not accept all `Some`s, the decoder retries with fewer.
     Fitted,
 }
 
@@ -77,7 +77,7 @@ enum At {
     Start,
     /// The first byte of the value was read, and is not nil.
     Behind,
-    /// The value is a part of an extension of the program's own, which contains no options.
+    /// The value is inside a MessagePack extension that the program defines, which contains no options.
     Extension,
 }
 
@@ -103,7 +103,7 @@ impl<'c, 's, T> Nested<'c, 's, T> {
         }
     }
 
-    /// Wraps something on the next level, which is at `at` unless it is part of an extension.
+    /// Wraps `inner` one nesting level deeper. Its position is `at`, unless it is inside an extension.
     fn part<U>(&self, inner: U, at: At) -> Nested<'c, 's, U> {
         let mut part = self.wrap(inner);
         part.level += 1;
@@ -270,7 +270,7 @@ impl<'de, T: DeserializeSeed<'de>> DeserializeSeed<'de> for Nested<'_, '_, T> {
     }
 }
 
-/// A part whose type is known. Unlike a seed, a type can be tried with several numbers of `Some`s.
+/// Decodes a part whose type is known. Unlike a serde seed, a type can be tried with several numbers of `Some`s.
 struct Typed<'c, 's, T>(Nested<'c, 's, PhantomData<T>>);
 
 impl<'de, T: Deserialize<'de>> DeserializeSeed<'de> for Typed<'_, '_, T> {

@@ -16,12 +16,12 @@ use serde::ser::{
 use super::NESTED_NIL;
 use crate::machine::stack::Depth;
 
-/// Counts what plain MessagePack cannot distinguish in a value.
+/// The numbers of `None`s, units and `Some`s around them in a value. Plain MessagePack writes all of them as nil.
 #[derive(Clone, Copy, Default, PartialEq, Eq)]
 pub(super) struct Nils {
     pub(super) nones: usize,
     pub(super) units: usize,
-    /// The `Some`s directly around them.
+    /// The `Some`s directly around a `None` or a unit.
     pub(super) somes: usize,
 }
 
@@ -111,7 +111,7 @@ macro_rules! forward {
     };
 }
 
-/// `$levels` is 1 for a variant, which is a level around its tuple or struct.
+/// Implements the methods that begin a compound value. `$levels` is 1 for an enum variant, which adds a nesting level.
 macro_rules! compound {
     ($($method:ident($($name:ident: $type:ty),*) -> $compound:ident + $levels:literal,)*) => {
         $(type $compound = Nested<'c, S::$compound>;
@@ -203,15 +203,16 @@ impl<'c, S: Serializer> Serializer for Nested<'c, S> {
     }
 }
 
-macro_rules! of_values {
-    ($($compound:ident: $method:ident,)*) => {
+/// Implements the traits that write the parts of a compound value. Each part is one level deeper than the value.
+macro_rules! forward_parts {
+    ($($compound:ident: $($method:ident($($key:ident)?))+,)*) => {
         $(impl<C: $compound> $compound for Nested<'_, C> {
             type Ok = C::Ok;
             type Error = C::Error;
 
-            fn $method<T: Serialize + ?Sized>(&mut self, value: &T) -> Result<(), C::Error> {
-                self.inner.$method(&self.part(value, 0))
-            }
+            $(fn $method<T: Serialize + ?Sized>(&mut self, $($key: &'static str,)? value: &T) -> Result<(), C::Error> {
+                self.inner.$method($($key,)? &self.part(value, 0))
+            })+
 
             fn end(self) -> Result<C::Ok, C::Error> {
                 self.inner.end()
@@ -220,56 +221,12 @@ macro_rules! of_values {
     };
 }
 
-of_values! {
-    SerializeSeq: serialize_element,
-    SerializeTuple: serialize_element,
-    SerializeTupleStruct: serialize_field,
-    SerializeTupleVariant: serialize_field,
-}
-
-macro_rules! of_fields {
-    ($($compound:ident,)*) => {
-        $(impl<C: $compound> $compound for Nested<'_, C> {
-            type Ok = C::Ok;
-            type Error = C::Error;
-
-            fn serialize_field<T: Serialize + ?Sized>(
-                &mut self,
-                key: &'static str,
-                value: &T,
-            ) -> Result<(), C::Error> {
-                self.inner.serialize_field(key, &self.part(value, 0))
-            }
-
-            fn skip_field(&mut self, key: &'static str) -> Result<(), C::Error> {
-                self.inner.skip_field(key)
-            }
-
-            fn end(self) -> Result<C::Ok, C::Error> {
-                self.inner.end()
-            }
-        })*
-    };
-}
-
-of_fields! {
-    SerializeStruct,
-    SerializeStructVariant,
-}
-
-impl<C: SerializeMap> SerializeMap for Nested<'_, C> {
-    type Ok = C::Ok;
-    type Error = C::Error;
-
-    fn serialize_key<T: Serialize + ?Sized>(&mut self, key: &T) -> Result<(), C::Error> {
-        self.inner.serialize_key(&self.part(key, 0))
-    }
-
-    fn serialize_value<T: Serialize + ?Sized>(&mut self, value: &T) -> Result<(), C::Error> {
-        self.inner.serialize_value(&self.part(value, 0))
-    }
-
-    fn end(self) -> Result<C::Ok, C::Error> {
-        self.inner.end()
-    }
+forward_parts! {
+    SerializeSeq: serialize_element(),
+    SerializeTuple: serialize_element(),
+    SerializeTupleStruct: serialize_field(),
+    SerializeTupleVariant: serialize_field(),
+    SerializeStruct: serialize_field(key),
+    SerializeStructVariant: serialize_field(key),
+    SerializeMap: serialize_key() serialize_value(),
 }

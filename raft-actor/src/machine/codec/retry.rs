@@ -8,9 +8,9 @@
 
 use super::source::{BufferedNil, Source};
 
-/// How often the value is decoded to find the fields.
+/// The maximum number of decoding attempts to find the fields that add a `Some`.
 const MAX_ATTEMPTS: usize = 256;
-/// How many bytes are decoded to distinguish fields that have the same name.
+/// The limit for the bytes that are decoded again to distinguish fields with the same name.
 const MAX_SINGLE_BYTES: usize = 4 << 20;
 
 /// Returns the value with as many `Some`s as its type accepts. The first call of `decode` has failed.

@@ -22,26 +22,26 @@ pub(super) struct Source<'a>(pub(super) RefCell<Input<'a>>);
 pub(super) struct Input<'a> {
     from: Option<BufReader<&'a mut dyn Read>>,
     pub(super) bytes: Cow<'a, [u8]>,
-    /// The number of `bytes` that were already read.
+    /// The position of the next unread byte in `bytes`.
     pub(super) read: usize,
     /// How many bytes of a stream are kept after they were read.
     max_kept: usize,
-    /// Whether `bytes` no longer begin with the value.
+    /// Whether the start of the value was discarded, so that it cannot be decoded again.
     pub(super) truncated: bool,
     /// Where the last key of a map begins.
     key: usize,
     /// Whether serde has buffered a `Some` around nil.
     pub(super) has_buffered: bool,
-    /// In further attempts, the positions of the buffered nils that keep all their `Some`s.
+    /// During a retry, the positions of the buffered nils that keep all their `Some`s.
     pub(super) unchanged: Option<HashSet<usize>>,
-    /// The buffered nils of such an attempt.
+    /// The nils that serde has buffered during the current retry.
     pub(super) buffered: Vec<BufferedNil>,
 }
 
 /// A nil with `Some`s around it, which serde buffers before it knows the type.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct BufferedNil {
-    /// Its level and its key. Nils with the same ones usually have the same type.
+    /// The nesting level and the map key. Nils that agree in both usually have the same type.
     pub(super) field: (usize, Vec<u8>),
     pub(super) position: usize,
 }
@@ -72,7 +72,7 @@ impl<'a> Source<'a> {
         }
     }
 
-    /// Reads the [`nested_nil`](Self::nested_nil).
+    /// Consumes the bytes that [`nested_nil`](Self::nested_nil) has found.
     pub(super) fn skip_nil(&self) {
         self.0.borrow_mut().read += EXTENSION_LEN;
     }
@@ -98,7 +98,7 @@ impl<'a> Source<'a> {
         !unchanged.contains(&position)
     }
 
-    /// Begins another attempt.
+    /// Returns to the first byte, for another decoding attempt.
     pub(super) fn rewind(&self) {
         let input = &mut *self.0.borrow_mut();
         (input.read, input.key, input.max_kept) = (0, 0, usize::MAX);
