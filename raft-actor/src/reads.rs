@@ -1,9 +1,9 @@
 //! Reads that wait to be confirmed. They are linearizable on every node, and need no log entry (thesis §6.4).
 //!
-//! A read is passed to the protocol repeatedly until it is confirmed or its time is up. Then it waits with the
+//! A read is passed to Raft repeatedly until it is confirmed or times out. Then it waits in the
 //! [`Applier`](crate::delivery::Applier) until this node has applied enough.
 //!
-//! Limit: [`READS_MAX`] reads on each node. Further ones fail with `Busy`.
+//! Limit: [`MAX_READS`] reads on each node. Further ones fail with `Busy`.
 
 use std::any::Any;
 use std::collections::BTreeMap;
@@ -26,8 +26,8 @@ use crate::proposals::{Budget, Settled, committed, node_ended};
 use crate::view::Lifecycle;
 use crate::{Committed, ProposeError, ReadError, UnknownCause};
 
-/// The most reads that wait on one node.
-const READS_MAX: usize = 10_000;
+/// The limit for the reads that wait on one node.
+const MAX_READS: usize = 10_000;
 
 /// The reply to a read, and the job for the node unless the read was refused at once.
 type Accepted<T, E = ReadError> = (DeferredReply<Result<T, E>>, Option<ReadJob>);
@@ -41,7 +41,7 @@ pub(crate) struct Reading {
 impl Reading {
     pub(crate) fn new(timeout: Duration) -> Self {
         Self {
-            budget: Budget::new(READS_MAX, usize::MAX),
+            budget: Budget::new(MAX_READS, usize::MAX),
             timeout,
         }
     }
@@ -60,11 +60,11 @@ impl Reading {
         };
         let (reply, answer) = deferred_reply(on_drop);
         let job = ReadJob {
-            waits_for_birth: timeout.is_none(),
+            timeout_starts_after_formation: timeout.is_none(),
             consistency,
             since,
             deadline: since + timeout.unwrap_or(self.timeout).min(TIMEOUT_MAX),
-            obstacle: ReadTimeoutReason::NoLeader,
+            timeout_reason: ReadTimeoutReason::NoLeader,
             run: Box::new(move |replica| answer.give(run(replica))),
             _permit: permit,
         };
@@ -131,11 +131,11 @@ impl Reading {
 /// The reads that are not answered yet.
 #[derive(Default)]
 pub(crate) struct PendingReads {
-    /// Reads that have arrived since the last question to the protocol. They are confirmed together.
+    /// Reads that have arrived since the last `ReadIndex` request. They are confirmed together.
     gathered: Vec<ReadJob>,
-    /// Reads that the protocol is confirming. Those that arrived together have one id.
-    asked: BTreeMap<ReadId, Vec<ReadJob>>,
-    /// Reads that the protocol is asked about again.
+    /// Reads that Raft is confirming. Those that arrived together have one id.
+    confirming: BTreeMap<ReadId, Vec<ReadJob>>,
+    /// Reads that Raft could not confirm. They are retried at the next tick.
     waiting: Vec<ReadJob>,
     /// Reads that were passed to the applier.
     applying: Vec<ReadTimeouts>,
@@ -143,28 +143,28 @@ pub(crate) struct PendingReads {
 }
 
 impl PendingReads {
-    /// Assigns one id to `jobs`, under which the protocol confirms them.
-    fn ask(&mut self, jobs: Vec<ReadJob>) -> ReadId {
+    /// Assigns one id to `jobs`, under which Raft confirms them.
+    fn begin_confirming(&mut self, jobs: Vec<ReadJob>) -> ReadId {
         self.last += 1;
         let read = ReadId(self.last);
-        self.asked.insert(read, jobs);
+        self.confirming.insert(read, jobs);
         read
     }
 
     /// Removes and returns the reads with these ids, except those that have timed out.
-    fn confirmed(&mut self, reads: Vec<ReadId>) -> Vec<ReadJob> {
-        let asked = &mut self.asked;
+    fn take_confirmed(&mut self, reads: Vec<ReadId>) -> Vec<ReadJob> {
+        let confirming = &mut self.confirming;
         reads
             .into_iter()
-            .filter_map(|read| asked.remove(&read))
+            .filter_map(|read| confirming.remove(&read))
             .flatten()
             .collect()
     }
 
-    /// The protocol cannot confirm these reads at the moment.
+    /// Schedules a retry for reads that Raft cannot confirm at the moment.
     pub(crate) fn failed(&mut self, reads: Vec<ReadId>, reason: &Rejection) {
-        for mut job in self.confirmed(reads) {
-            job.obstacle = match reason {
+        for mut job in self.take_confirmed(reads) {
+            job.timeout_reason = match reason {
                 Rejection::ReadTimedOut => ReadTimeoutReason::NotConfirmed,
                 _ => ReadTimeoutReason::NoLeader,
             };
@@ -172,19 +172,20 @@ impl PendingReads {
         }
     }
 
-    /// Answers the reads whose time is up, and returns those about which the protocol is asked again. While the cluster
-    /// forms, reads without a timeout of their own continue to wait.
+    /// Fails the reads whose deadline has passed, and returns those to retry. While the cluster forms, reads without a
+    /// timeout of their own continue to wait.
     fn expire(&mut self, now: Instant, is_forming: bool) -> Vec<ReadJob> {
-        let is_late =
-            |job: &mut ReadJob| job.deadline <= now && !(is_forming && job.waits_for_birth);
+        let is_late = |job: &mut ReadJob| {
+            job.deadline <= now && !(is_forming && job.timeout_starts_after_formation)
+        };
         let mut late: Vec<_> = self.waiting.extract_if(.., is_late).collect();
-        self.asked.retain(|_, jobs| {
+        self.confirming.retain(|_, jobs| {
             late.extend(jobs.extract_if(.., is_late));
             !jobs.is_empty()
         });
         self.applying.retain(|reads| reads.expire(now));
         for job in late {
-            job.late(now);
+            job.time_out(now);
         }
         match is_forming {
             true => Vec::new(),
@@ -192,10 +193,10 @@ impl PendingReads {
         }
     }
 
-    /// A new cluster has formed. The time before that does not count towards the timeouts of reads.
+    /// Restarts the default timeouts, because the time until a new cluster has formed does not count.
     pub(crate) fn restart_timeouts(&mut self, now: Instant) {
         let waiting = self.waiting.iter_mut().chain(&mut self.gathered);
-        for job in waiting.filter(|job| job.waits_for_birth) {
+        for job in waiting.filter(|job| job.timeout_starts_after_formation) {
             let timeout = job.deadline.saturating_duration_since(job.since);
             (job.since, job.deadline) = (now, now + timeout);
         }
@@ -203,10 +204,10 @@ impl PendingReads {
 
     /// Refuses all reads.
     pub(crate) fn end(&mut self, error: &ReadError) {
-        let asked = std::mem::take(&mut self.asked).into_values().flatten();
+        let confirming = std::mem::take(&mut self.confirming).into_values().flatten();
         let waiting = std::mem::take(&mut self.waiting);
         let gathered = std::mem::take(&mut self.gathered);
-        for job in asked.chain(waiting).chain(gathered) {
+        for job in confirming.chain(waiting).chain(gathered) {
             job.refuse(error.clone());
         }
     }
@@ -221,7 +222,7 @@ impl<P: Ports> Group<P> {
         }
     }
 
-    /// Asks the protocol for the index that the gathered reads need. They share one round of heartbeats.
+    /// Asks Raft for the read index of the queued reads. They share one round of heartbeats.
     pub(crate) fn confirm_reads(&mut self) {
         let mut jobs = std::mem::take(&mut self.pending_reads.gathered);
         if self.queue.is_open() {
@@ -236,7 +237,7 @@ impl<P: Ports> Group<P> {
         }
         let error = match &self.view.life {
             Lifecycle::Running(_) => {
-                let read = self.pending_reads.ask(jobs);
+                let read = self.pending_reads.begin_confirming(jobs);
                 self.step(Input::ReadIndex(read));
                 return;
             }
@@ -249,13 +250,13 @@ impl<P: Ports> Group<P> {
         }
     }
 
-    /// The protocol has confirmed reads.
+    /// Passes reads that Raft has confirmed to the applier.
     pub(crate) fn read_ready(&mut self, ready: ReadReady) {
-        let jobs = self.pending_reads.confirmed(ready.reads);
+        let jobs = self.pending_reads.take_confirmed(ready.reads);
         if jobs.is_empty() {
             return; // Their time was up.
         }
-        let lease = |ticks| self.clock.began().saturating_add(duration_of(ticks));
+        let lease = |ticks| self.clock.began().saturating_add(ticks_to_duration(ticks));
         let until = ready.lease_until_ticks.map(lease);
         self.run_reads(ReadsReady::new(ready.index, until, jobs));
     }
@@ -265,13 +266,13 @@ impl<P: Ports> Group<P> {
         self.ports.deliver(ToDelivery::Reads(ready));
     }
 
-    /// The lease on which these reads relied has ended.
+    /// Confirms reads again, because the lease on which they relied has ended.
     pub(crate) fn confirm_again(&mut self, jobs: Vec<ReadJob>) {
         self.pending_reads.waiting.extend(jobs);
         self.check_reads();
     }
 
-    /// Answers the reads whose time is up, and asks again about the others.
+    /// Fails the reads whose deadline has passed, and retries the unconfirmed ones.
     pub(crate) fn check_reads(&mut self) {
         let is_forming = matches!(self.view.life, Lifecycle::Forming { .. });
         let now = self.view.now.instant;
@@ -282,7 +283,7 @@ impl<P: Ports> Group<P> {
 }
 
 /// Converts ticks to a duration, even if the node has run for years.
-fn duration_of(ticks: u64) -> Duration {
+fn ticks_to_duration(ticks: u64) -> Duration {
     Duration::from_millis(ticks.saturating_mul(TICK.as_millis() as u64))
 }
 
@@ -295,7 +296,7 @@ mod tests {
 
     const TIMEOUT: Duration = Duration::from_secs(10);
 
-    /// One read, and the error with which it is answered.
+    /// Creates one read, and the channel that receives its error.
     fn read(now: Instant) -> (Vec<ReadJob>, Receiver<Option<ReadError>>) {
         let (sender, caller) = channel();
         let run = move |replica: Result<&Replica, ReadError>| sender.send(replica.err());
@@ -307,21 +308,21 @@ mod tests {
     #[test]
     fn a_read_is_not_confirmed_by_a_round_that_began_before_it() {
         let (mut reads, now) = (PendingReads::default(), Instant::now());
-        let first = reads.ask(read(now).0);
-        reads.ask(read(now + TIMEOUT).0);
-        let confirmed = reads.confirmed(vec![first]);
-        let since: Vec<_> = confirmed.iter().map(|job| job.since).collect();
+        let first = reads.begin_confirming(read(now).0);
+        reads.begin_confirming(read(now + TIMEOUT).0);
+        let take_confirmed = reads.take_confirmed(vec![first]);
+        let since: Vec<_> = take_confirmed.iter().map(|job| job.since).collect();
         assert_eq!(since, [now]);
     }
 
     #[test]
     fn reads_are_tried_again_until_their_time_is_up() {
         let (mut reads, now) = (PendingReads::default(), Instant::now());
-        let [waiting, failed, asked, applying] = [now; 4].map(read);
+        let [waiting, failed, confirming, applying] = [now; 4].map(read);
         reads.waiting.extend(waiting.0);
-        let id = reads.ask(failed.0);
+        let id = reads.begin_confirming(failed.0);
         reads.failed(vec![id], &Rejection::ReadTimedOut);
-        reads.ask(asked.0);
+        reads.begin_confirming(confirming.0);
         let ready = ReadsReady::new(LogIndex(1), None, applying.0);
         reads.applying.push(ready.timeouts());
 
@@ -332,7 +333,7 @@ mod tests {
         for (caller, why) in [
             (waiting.1, ReadTimeoutReason::NoLeader),
             (failed.1, ReadTimeoutReason::NotConfirmed),
-            (asked.1, ReadTimeoutReason::NoLeader),
+            (confirming.1, ReadTimeoutReason::NoLeader),
             (applying.1, ReadTimeoutReason::Behind),
         ] {
             let waited = TIMEOUT;
@@ -345,7 +346,7 @@ mod tests {
     fn a_failure_ends_the_reads_that_wait() {
         let mut reads = PendingReads::default();
         let (jobs, caller) = read(Instant::now());
-        reads.ask(jobs);
+        reads.begin_confirming(jobs);
         let error = ReadError::Failed(NodeFailure::Storage("the disk is full".to_owned()));
         reads.end(&error);
         assert_eq!(caller.try_recv(), Ok(Some(error)));
@@ -354,6 +355,6 @@ mod tests {
     #[test]
     fn leases_end_on_time_after_years() {
         let years = 20 * 365 * 24 * 60 * 60;
-        assert_eq!(duration_of(years * 100), Duration::from_secs(years));
+        assert_eq!(ticks_to_duration(years * 100), Duration::from_secs(years));
     }
 }

@@ -8,7 +8,7 @@ use raft_net::Answer;
 
 use super::message::Returned;
 use crate::ledger::Settlement;
-use crate::proposals::{OneLook, Proposal, ProposalOutcome, Settled};
+use crate::proposals::{BatchClock, Proposal, ProposalOutcome, Settled};
 use crate::{ProposeError, UnknownCause};
 
 /// Answers the callers in this process, and collects the answers for peers and the proposals for the node.
@@ -16,19 +16,19 @@ use crate::{ProposeError, UnknownCause};
 /// Callers are answered one after another at the end of a turn. So a caller with several proposals finds all answers
 /// when it wakes up, and does not go to sleep between them.
 pub(super) struct Answers {
-    clock: OneLook,
+    clock: BatchClock,
     /// The answers for peers that have forwarded proposals.
     pub(super) peers: BTreeMap<NodeId, Vec<Answer>>,
     /// The proposals for the node to send again.
-    pub(super) back: Vec<Returned>,
+    pub(super) returned: Vec<Returned>,
 }
 
 impl Answers {
     pub(super) fn new(now: Instant) -> Self {
         Self {
-            clock: OneLook::new(now),
+            clock: BatchClock::new(now),
             peers: BTreeMap::new(),
-            back: Vec::new(),
+            returned: Vec::new(),
         }
     }
 
@@ -39,13 +39,13 @@ impl Answers {
     }
 
     pub(super) fn settled(&mut self, proposal: Proposal, settled: Settled) {
-        let may_go_on = proposal.ticket.is_some()
+        let may_retry = proposal.ticket.is_some()
             && matches!(
                 settled.settlement,
                 Settlement::SessionExpired | Settlement::BeyondWindow { .. }
             );
-        if may_go_on {
-            self.back.push(Returned::Settled(proposal, settled));
+        if may_retry {
+            self.returned.push(Returned::Settled(proposal, settled));
         } else {
             self.give(proposal, Ok(settled));
         }
@@ -55,13 +55,13 @@ impl Answers {
         if proposal.is_of_peer() {
             self.give(proposal, Err(ProposeError::Superseded));
         } else {
-            self.back.push(Returned::Superseded(proposal));
+            self.returned.push(Returned::Superseded(proposal));
         }
     }
 
     pub(super) fn may_be_applied(&mut self, proposal: Proposal, cause: UnknownCause) {
         if proposal.may_be_sent_again() {
-            self.back.push(Returned::Unsure(proposal));
+            self.returned.push(Returned::Unsure(proposal));
         } else {
             let error = proposal.unknown(cause);
             self.give(proposal, Err(error));

@@ -9,9 +9,9 @@
 //! - A proposal gets the outcome that the ledger returns when its entry is applied. It is superseded only when an entry
 //!   of another term is applied in its place.
 //! - A program that does not support the current versions applies nothing. The node waits for a newer program.
-//! - Applying yields after [`MAX_TURN_TIME`], so other messages wait no longer than for that and one command.
+//! - Applying yields after [`MAX_TURN_TIME`], so other messages wait at most for that time plus one command.
 //!
-//! Limit: the node limits the committed entries that wait in memory. Beyond that, it passes only their index.
+//! Limit: the node limits the memory of committed entries that wait. Beyond that, it passes only the commit index.
 
 mod applying;
 
@@ -28,7 +28,7 @@ use raft_storage::{ReadEntries, Snapshots};
 use super::answers::Answers;
 use super::digests::Digests;
 use super::message::{Apply, FromDelivery, ToDelivery};
-use super::reads::Reads;
+use super::reads::WaitingReads;
 use super::replica::Replica;
 use super::subscription::Log;
 use crate::delivery::lag::Lag;
@@ -41,11 +41,11 @@ use crate::{NodeFailure, UnknownCause};
 
 /// The shortest pause between two announcements of a digest.
 const MIN_ANNOUNCE_INTERVAL: Duration = Duration::from_millis(100);
-/// The time that one turn spends on applying.
+/// How long the applier works before it yields to other messages. Such a period is a *turn*.
 pub(super) const MAX_TURN_TIME: Duration = Duration::from_millis(5);
 /// The clock is read after the first, second, fourth and eighth entry, and then after every 16th.
 const CLOCK_CHECK_STRIDE: usize = 16;
-/// Entries that are read from the log at once, in bytes.
+/// The limit for one read of log entries, in bytes.
 const MAX_READ_BYTES: usize = 1 << 20;
 
 /// What an [`Applier`] needs from the world outside it. No method waits or calls back.
@@ -57,7 +57,6 @@ pub(crate) trait ApplierPorts {
     /// The time on the same clock as [`Now::boot`](crate::view::Now::boot).
     fn boot_time(&self) -> Duration;
     fn send(&mut self, to: &Self::Link, frame: Frame) -> Result<(), NotSent>;
-    /// Sends something to the node.
     fn send_to_node(&mut self, message: FromDelivery);
     /// Reports that no more entries can be applied.
     fn fail(&mut self, failure: NodeFailure);
@@ -67,13 +66,13 @@ pub(crate) trait ApplierPorts {
     fn resume_later(&mut self);
     /// Calls [`Applier::apply_committed`] after a moment, because the log does not have the entries yet.
     fn retry_later(&mut self);
-    /// The view of the log that the subscriptions share.
+    /// The state that the subscriptions share: recent entries, and the start of the log.
     fn log(&self) -> &Log;
-    /// Publishes how far commands are applied.
+    /// Publishes how far the log is applied.
     fn publish(&mut self, progress: ApplyProgress);
 }
 
-/// If the applier's thread has died, the callers learn that the node has ended.
+/// Drops the waiting proposals, so that their callers learn that the node has ended, even if this thread has died.
 impl<P: ApplierPorts> Drop for Applier<P> {
     fn drop(&mut self) {
         self.lag.proposals.lock().take(|_| true);
@@ -88,24 +87,24 @@ pub(crate) struct Applier<P: ApplierPorts> {
     snapshots: Arc<dyn Snapshots>,
     peers: BTreeMap<NodeId, P::Link>,
     voters: BTreeSet<NodeId>,
-    /// Committed entries that are not applied yet, as far as they are in memory.
-    ready: VecDeque<Arc<[Entry]>>,
-    /// The last committed entry.
+    /// The committed entries that are in memory and not applied yet.
+    committed_runs: VecDeque<Arc<[Entry]>>,
+    /// The index of the last committed entry.
     target: LogIndex,
     /// Whether entries are being read from the log.
     reading: bool,
     is_resume_scheduled: bool,
     answer_sender: AnswerSender,
-    waiting_reads: Reads,
+    waiting_reads: WaitingReads,
     pub(super) digests: Digests,
     is_leader: bool,
     announced_at: Instant,
     pub(super) metrics: DeliveryMetrics,
     /// The progress that was published last.
     published: ApplyProgress,
-    /// Whether it has failed, or the node is ending.
+    /// Whether applying has failed, or the node is ending.
     pub(super) ended: bool,
-    /// Whether the callers run on the same thread.
+    /// Whether the callers of proposals run on the applier's thread.
     shares_caller_thread: bool,
 }
 
@@ -128,12 +127,12 @@ impl<P: ApplierPorts> Applier<P> {
             snapshots,
             peers: BTreeMap::new(),
             voters: BTreeSet::new(),
-            ready: VecDeque::new(),
+            committed_runs: VecDeque::new(),
             target: published.index,
             reading: false,
             is_resume_scheduled: false,
             answer_sender: AnswerSender::default(),
-            waiting_reads: Reads::default(),
+            waiting_reads: WaitingReads::default(),
             digests: Digests::new(id, metrics),
             is_leader: false,
             metrics: DeliveryMetrics::new(metrics),
@@ -160,11 +159,11 @@ impl<P: ApplierPorts> Applier<P> {
             ToDelivery::LeadershipChanged { leads } => self.set_leader(leads),
             ToDelivery::Peers { links, voters } => (self.peers, self.voters) = (links, voters),
             ToDelivery::LogBegins(log) => self.set_log_start(log.first, log.snapshot),
-            // After the end, a dropped read answers its caller with `ReadError::NodeEnded`.
+            // Once the applier has ended, the rest is dropped. A dropped read fails with `ReadError::NodeEnded`.
             _ if self.ended => {}
             ToDelivery::Digest(peer) => {
                 self.digests
-                    .heard(peer.from, peer.index, peer.digest, peer.announced);
+                    .record_peer_digest(peer.from, peer.index, peer.digest, peer.announced);
                 self.compare_digests(self.ports.now());
             }
             ToDelivery::Capture => self.capture(),
@@ -183,7 +182,7 @@ impl<P: ApplierPorts> Applier<P> {
                 for commit in commits {
                     self.target = self.target.max(commit.through);
                     if !commit.entries.is_empty() {
-                        self.ready.push_back(commit.entries);
+                        self.committed_runs.push_back(commit.entries);
                     }
                 }
             }
@@ -203,7 +202,7 @@ impl<P: ApplierPorts> Applier<P> {
 
     fn set_leader(&mut self, is_leader: bool) {
         if self.is_leader && !is_leader {
-            // The next leader may have these entries or not. The node sends them again, and they are applied once.
+            // The next leader may or may not have these entries. The node sends them again, and they are applied once.
             let mut answers = self.answers();
             for proposal in self.lag.proposals.lock().take(Proposal::may_be_sent_again) {
                 answers.may_be_applied(proposal, UnknownCause::NodeEnded);
@@ -215,8 +214,7 @@ impl<P: ApplierPorts> Applier<P> {
 
     /// Captures the state for a snapshot.
     fn capture(&mut self) {
-        // If the state machine does not have the state that belongs to the ledger, both must not be captured together.
-        // The node waits for a newer program, and takes its next snapshot then.
+        // A program that is too old has not restored the state machine, so the state would not match the ledger.
         if !self.replica.borrow().has_state() {
             return self.ports.send_to_node(FromDelivery::NotCaptured);
         }
@@ -238,7 +236,7 @@ impl<P: ApplierPorts> Applier<P> {
             answers.give(proposal, Err(error));
         }
         self.send_answers(answers);
-        self.waiting_reads = Reads::default();
+        self.waiting_reads = WaitingReads::default();
     }
 
     fn answers(&self) -> Answers {
@@ -269,17 +267,17 @@ impl<P: ApplierPorts> Applier<P> {
         if self.ended {
             // The state must not be read if applying has failed or the replica differs. Dropping the reads answers
             // their callers with `ReadError::NodeEnded`.
-            self.waiting_reads = Reads::default();
+            self.waiting_reads = WaitingReads::default();
             return;
         }
         let ports = &mut self.ports;
-        let (again, are_left) = self
+        let (again, has_more) = self
             .waiting_reads
             .answer(&self.replica.borrow(), || ports.boot_time());
         if !again.is_empty() {
             self.ports.send_to_node(FromDelivery::Reads(again));
         }
-        if are_left {
+        if has_more {
             self.resume_later();
         }
     }
@@ -298,8 +296,8 @@ impl<P: ApplierPorts> Applier<P> {
         let mut answers = self.answers();
         let mut waiting = self.lag.proposals.lock();
         for (at, settlement) in settled {
-            let met = waiting.meet(at, |other| answers.superseded(other));
-            match (met, settlement) {
+            let proposal = waiting.take_committed(at, |other| answers.superseded(other));
+            match (proposal, settlement) {
                 (Some(proposal), Some(settlement)) => {
                     answers.settled(proposal, Settled { at, settlement });
                 }
@@ -313,7 +311,7 @@ impl<P: ApplierPorts> Applier<P> {
 
     /// Announces a digest, and compares those of the peers. Called every 50 ms.
     pub(crate) fn sweep(&mut self) {
-        // This reports answers that were dropped.
+        // An empty batch still notifies peers of earlier answers that were dropped.
         self.send_answers(self.answers());
         let now = self.ports.now();
         if self.is_leader
@@ -347,15 +345,15 @@ impl<P: ApplierPorts> Applier<P> {
         }
     }
 
-    /// Sends peers the outcomes of the proposals that they have forwarded, and returns others to the node.
+    /// Sends peers the outcomes of their forwarded proposals, and returns unfinished proposals to the node.
     fn send_answers(&mut self, answers: Answers) {
         self.answer_sender.send(answers.peers, |id, frame| {
             let link = self.peers.get(&id).ok_or(NotSent::Dropped)?;
             self.ports.send(link, frame)
         });
-        if !answers.back.is_empty() {
+        if !answers.returned.is_empty() {
             self.ports
-                .send_to_node(FromDelivery::Returned(answers.back));
+                .send_to_node(FromDelivery::Returned(answers.returned));
         }
     }
 

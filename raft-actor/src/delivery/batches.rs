@@ -4,7 +4,7 @@
 //! shared budget. Without one, the subscriber gets a small batch instead of waiting.
 //!
 //! Invariants:
-//! - Without a permit, a batch has about [`SMALL_BYTES`], or a single command.
+//! - Without a permit, a batch has about [`SMALL_BATCH_BYTES`], or a single command.
 //! - A batch keeps no buffers of other entries in memory: its short commands are copied.
 //! - Subscribers that read the same long command from the log share it.
 
@@ -18,13 +18,13 @@ use crate::Delivered;
 use crate::proposals::{Budget, Permit};
 
 /// With up to this many subscriptions, batches need no permit.
-pub(super) const FEW_SUBSCRIPTIONS: usize = 16;
+pub(super) const MAX_SUBSCRIPTIONS_WITHOUT_BUDGET: usize = 16;
 /// The size of a batch that needs no permit.
-pub(super) const SMALL_BYTES: usize = 48 << 10;
+pub(super) const SMALL_BATCH_BYTES: usize = 48 << 10;
 /// The limit for the total size of all batches that need a permit.
-const BUDGET_BYTES: usize = 32 << 20;
+const MAX_LARGE_BATCH_TOTAL_BYTES: usize = 32 << 20;
 /// Commands up to this length are copied into a batch. Longer ones are shared.
-const COPIED_BYTES_MAX: usize = 128 << 10;
+const MAX_COPIED_BYTES: usize = 128 << 10;
 
 /// See the [module](self).
 pub(crate) struct BatchMemory {
@@ -43,7 +43,7 @@ impl AsRef<[u8]> for LongCommand {
 impl Default for BatchMemory {
     fn default() -> Self {
         Self {
-            budget: Budget::new(usize::MAX, BUDGET_BYTES),
+            budget: Budget::new(usize::MAX, MAX_LARGE_BATCH_TOTAL_BYTES),
             long_commands: BTreeMap::new(),
         }
     }
@@ -63,7 +63,7 @@ impl BatchMemory {
         reserved: Option<Permit>,
     ) -> Option<Permit> {
         // The entry that has reached the limit may be far longer than the limit.
-        let is_long = |event: &Delivered| event.command.len() > COPIED_BYTES_MAX;
+        let is_long = |event: &Delivered| event.command.len() > MAX_COPIED_BYTES;
         if reserved.is_none()
             && events.len() > 1
             && let Some(long) = events.pop_if(|event| is_long(event))
@@ -84,7 +84,7 @@ impl BatchMemory {
             };
         }
         // The batch may have turned out smaller than what was reserved, or larger by its last entry.
-        let reserved = reserved.filter(|_| bytes > SMALL_BYTES)?;
+        let reserved = reserved.filter(|_| bytes > SMALL_BATCH_BYTES)?;
         Some(reserved.resize(bytes))
     }
 

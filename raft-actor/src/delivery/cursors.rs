@@ -16,19 +16,19 @@ use crate::SubscribeError;
 use crate::delivery::subscription::Cursor;
 
 /// How often cursors are saved. Each save needs a disk sync.
-const EVERY: Duration = Duration::from_millis(500);
+const SAVE_INTERVAL: Duration = Duration::from_millis(500);
 /// The storage's limits for the length of a cursor's name and for the number of cursors.
-const NAME_BYTES_MAX: usize = 255;
-const COUNT_MAX: usize = 1000;
+const MAX_NAME_BYTES: usize = 255;
+const MAX_CURSORS: usize = 1000;
 
 /// See the [module](self).
 pub(crate) struct Cursors {
-    cursors: BTreeMap<String, Kept>,
+    cursors: BTreeMap<String, CursorState>,
     storage: Addr<LogStorage>,
-    kept_at: Instant,
+    saved_at: Instant,
 }
 
-struct Kept {
+struct CursorState {
     at: Rc<Cell<LogIndex>>,
     /// The position on the disk, or `None` if this cursor is not there yet.
     on_disk: Option<LogIndex>,
@@ -36,17 +36,17 @@ struct Kept {
 
 impl Cursors {
     pub(crate) fn new(cursors: BTreeMap<String, LogIndex>, storage: Addr<LogStorage>) -> Self {
-        let kept = |(name, at): (String, LogIndex)| {
-            let kept = Kept {
+        let state = |(name, at): (String, LogIndex)| {
+            let state = CursorState {
                 at: Rc::new(Cell::new(at)),
                 on_disk: Some(at),
             };
-            (name, kept)
+            (name, state)
         };
         Self {
-            cursors: cursors.into_iter().map(kept).collect(),
+            cursors: cursors.into_iter().map(state).collect(),
             storage,
-            kept_at: Instant::now(),
+            saved_at: Instant::now(),
         }
     }
 
@@ -56,30 +56,33 @@ impl Cursors {
             name: name.to_owned(),
             why,
         };
-        if name.is_empty() || name.len() > NAME_BYTES_MAX {
+        if name.is_empty() || name.len() > MAX_NAME_BYTES {
             let len = name.len();
             return Err(refused(format!(
-                "its name has {len} bytes, but must have from 1 to {NAME_BYTES_MAX}"
+                "its name has {len} bytes, but must have from 1 to {MAX_NAME_BYTES}"
             )));
         }
-        if !self.cursors.contains_key(name) && self.cursors.len() >= COUNT_MAX {
+        if !self.cursors.contains_key(name) && self.cursors.len() >= MAX_CURSORS {
             return Err(refused(format!(
-                "there are already {COUNT_MAX} cursors, which is the limit"
+                "there are already {MAX_CURSORS} cursors, which is the limit"
             )));
         }
-        let kept = self.cursors.entry(name.to_owned()).or_insert_with(|| Kept {
-            at: Rc::new(Cell::new(LogIndex::ZERO)),
-            on_disk: None,
-        });
-        if Rc::strong_count(&kept.at) > 1 {
+        let state = self
+            .cursors
+            .entry(name.to_owned())
+            .or_insert_with(|| CursorState {
+                at: Rc::new(Cell::new(LogIndex::ZERO)),
+                on_disk: None,
+            });
+        if Rc::strong_count(&state.at) > 1 {
             return Err(SubscribeError::CursorInUse(name.to_owned()));
         }
-        Ok(Cursor(Rc::clone(&kept.at)))
+        Ok(Cursor(Rc::clone(&state.at)))
     }
 
     /// Deletes the cursor with this name.
     pub(crate) fn forget(&mut self, name: String) -> ResponseFuture<Result<(), SubscribeError>> {
-        let in_use = |kept: &Kept| Rc::strong_count(&kept.at) > 1;
+        let in_use = |state: &CursorState| Rc::strong_count(&state.at) > 1;
         if self.cursors.get(&name).is_some_and(in_use) {
             return Box::pin(std::future::ready(Err(SubscribeError::CursorInUse(name))));
         }
@@ -103,23 +106,23 @@ impl Cursors {
     }
 
     /// The cursors that have moved since they were saved.
-    fn moved(&mut self) -> BTreeMap<String, Option<LogIndex>> {
-        let mut moved = BTreeMap::new();
-        for (name, kept) in &mut self.cursors {
-            let at = kept.at.get();
-            if kept
+    fn take_changes(&mut self) -> BTreeMap<String, Option<LogIndex>> {
+        let mut take_changes = BTreeMap::new();
+        for (name, state) in &mut self.cursors {
+            let at = state.at.get();
+            if state
                 .on_disk
                 .map_or(at > LogIndex::ZERO, |on_disk| on_disk != at)
             {
-                kept.on_disk = Some(at);
-                moved.insert(name.clone(), Some(at));
+                state.on_disk = Some(at);
+                take_changes.insert(name.clone(), Some(at));
             }
         }
-        moved
+        take_changes
     }
 
     fn record(&mut self) -> Option<Request<LogStorage, MetadataUpdate>> {
-        let cursors = self.moved();
+        let cursors = self.take_changes();
         let record = MetadataUpdate {
             cursors,
             ..MetadataUpdate::default()
@@ -127,12 +130,12 @@ impl Cursors {
         (!record.cursors.is_empty()).then(|| self.storage.send(record))
     }
 
-    /// Saves the cursors that have moved, at most once per [`EVERY`].
-    pub(crate) fn keep(&mut self, now: Instant) {
-        if now.saturating_duration_since(self.kept_at) < EVERY {
+    /// Saves the cursors that have moved, at most once per [`SAVE_INTERVAL`].
+    pub(crate) fn save_if_due(&mut self, now: Instant) {
+        if now.saturating_duration_since(self.saved_at) < SAVE_INTERVAL {
             return;
         }
-        self.kept_at = now;
+        self.saved_at = now;
         if let Some(sent) = self.record() {
             // If this fails, the storage reports it to the node.
             actix_rt::spawn(async move { drop(sent.await) });
@@ -140,7 +143,7 @@ impl Cursors {
     }
 
     /// Saves all cursors that have moved, before the node ends.
-    pub(crate) fn keep_all(&mut self) -> impl Future<Output = ()> + use<> {
+    pub(crate) fn save_all(&mut self) -> impl Future<Output = ()> + use<> {
         let sent = self.record();
         async move {
             if let Some(sent) = sent {

@@ -4,9 +4,9 @@
 //! entry to all. A node that differs from a majority has diverged: its state machine does not depend on the log alone,
 //! or its memory is damaged. If no majority agrees, all nodes report it.
 //!
-//! Limits: the digests of the last [`KEPT`] entries, and those that others have sent for the last [`COMPARED_MAX`]
-//! announced entries. The digests of the entries that are furthest ahead are dropped first, so a node cannot prevent
-//! the comparison by sending digests of entries that never come.
+//! Limits: the digests of the last [`MAX_OWN_DIGESTS`] entries, and those that others have sent for the last
+//! [`MAX_COMPARED_ENTRIES`] announced entries. The digests of the entries that are furthest ahead are dropped first, so
+//! a node cannot prevent the comparison by sending digests of entries that never come.
 
 mod disagreement;
 
@@ -20,20 +20,20 @@ use crate::metrics::Registry;
 use crate::{HealthWarning, NodeFailure};
 
 /// The number of entries whose digests are kept. Announcements of older entries are not answered.
-const KEPT: usize = 65_536;
+const MAX_OWN_DIGESTS: usize = 65_536;
 /// The number of entries for which the digests of others are kept.
-const COMPARED_MAX: usize = 64;
+const MAX_COMPARED_ENTRIES: usize = 64;
 
 /// See the [module](self).
 pub(crate) struct Digests {
     own: NodeId,
     /// The digests of the last entries, up to `last`.
-    kept: VecDeque<u128>,
+    own_digests: VecDeque<u128>,
     last: LogIndex,
     /// The digests that each node has reported, by log index.
-    said: BTreeMap<LogIndex, BTreeMap<NodeId, u128>>,
+    reported: BTreeMap<LogIndex, BTreeMap<NodeId, u128>>,
     /// The announced entries that this node has not applied yet.
-    due: Vec<LogIndex>,
+    unanswered: Vec<LogIndex>,
     /// The highest entry for which this node has sent its digest. It goes to all nodes, so once is enough.
     answered: LogIndex,
     announced: LogIndex,
@@ -44,10 +44,10 @@ impl Digests {
     pub(crate) fn new(own: NodeId, metrics: &Registry) -> Self {
         Self {
             own,
-            kept: VecDeque::new(),
+            own_digests: VecDeque::new(),
             last: LogIndex::ZERO,
-            said: BTreeMap::new(),
-            due: Vec::new(),
+            reported: BTreeMap::new(),
+            unanswered: Vec::new(),
             answered: LogIndex::ZERO,
             announced: LogIndex::ZERO,
             disagreement: Disagreement::new(metrics),
@@ -57,70 +57,80 @@ impl Digests {
     /// Records the digest after the entry at `index`, which was just applied.
     pub(crate) fn push(&mut self, index: LogIndex, digest: u128) {
         if index != self.last.next() {
-            self.kept.clear();
+            self.own_digests.clear();
         }
         self.last = index;
-        self.kept.push_back(digest);
-        if self.kept.len() > KEPT {
-            self.kept.pop_front();
+        self.own_digests.push_back(digest);
+        if self.own_digests.len() > MAX_OWN_DIGESTS {
+            self.own_digests.pop_front();
         }
     }
 
     fn at(&self, index: LogIndex) -> Option<u128> {
-        let back = usize::try_from(self.last.0.checked_sub(index.0)?).ok()?;
-        let at = self.kept.len().checked_sub(back + 1)?;
-        self.kept.get(at).copied()
+        let returned = usize::try_from(self.last.0.checked_sub(index.0)?).ok()?;
+        let at = self.own_digests.len().checked_sub(returned + 1)?;
+        self.own_digests.get(at).copied()
     }
 
     /// The digest that the leader announces next, if it has applied anything since the last announcement.
     pub(crate) fn announce(&mut self) -> Option<(LogIndex, u128)> {
         let digest = self.at(self.last).filter(|_| self.last > self.announced)?;
         self.announced = self.last;
-        self.note(self.own, self.last, digest);
+        self.record(self.own, self.last, digest);
         Some((self.last, digest))
     }
 
     /// Records the digest of a peer. If `announced`, the peer also asks for this node's digest.
-    pub(crate) fn heard(&mut self, from: NodeId, index: LogIndex, digest: u128, announced: bool) {
-        let too_old = index.0 + KEPT as u64 <= self.last.0;
-        let known = self.said.contains_key(&index);
-        if too_old || (!announced && !known && self.said.len() >= COMPARED_MAX) {
+    pub(crate) fn record_peer_digest(
+        &mut self,
+        from: NodeId,
+        index: LogIndex,
+        digest: u128,
+        announced: bool,
+    ) {
+        let too_old = index.0 + MAX_OWN_DIGESTS as u64 <= self.last.0;
+        let known = self.reported.contains_key(&index);
+        if too_old || (!announced && !known && self.reported.len() >= MAX_COMPARED_ENTRIES) {
             return;
         }
-        self.note(from, index, digest);
-        if announced && index > self.answered && !self.due.contains(&index) {
-            self.due.push(index);
-            if self.due.len() > COMPARED_MAX {
-                self.due.sort_unstable();
-                self.due.pop();
+        self.record(from, index, digest);
+        if announced && index > self.answered && !self.unanswered.contains(&index) {
+            self.unanswered.push(index);
+            if self.unanswered.len() > MAX_COMPARED_ENTRIES {
+                self.unanswered.sort_unstable();
+                self.unanswered.pop();
             }
         }
     }
 
-    fn note(&mut self, from: NodeId, index: LogIndex, digest: u128) {
-        self.said.entry(index).or_default().insert(from, digest);
-        while self.said.len() > COMPARED_MAX {
-            let ahead = self.said.range(self.last.next()..).next_back().is_some();
+    fn record(&mut self, from: NodeId, index: LogIndex, digest: u128) {
+        self.reported.entry(index).or_default().insert(from, digest);
+        while self.reported.len() > MAX_COMPARED_ENTRIES {
+            let ahead = self
+                .reported
+                .range(self.last.next()..)
+                .next_back()
+                .is_some();
             if ahead {
-                self.said.pop_last();
+                self.reported.pop_last();
             } else {
-                self.said.pop_first();
+                self.reported.pop_first();
             }
         }
     }
 
     /// The digests that this node must send now, because their entries were announced and are applied.
     pub(crate) fn answers(&mut self) -> Vec<(LogIndex, u128)> {
-        let due = std::mem::take(&mut self.due);
+        let unanswered = std::mem::take(&mut self.unanswered);
         let mut answers = Vec::new();
-        for index in due {
+        for index in unanswered {
             if index > self.last {
-                self.due.push(index);
+                self.unanswered.push(index);
                 continue;
             }
             self.answered = self.answered.max(index);
             if let Some(digest) = self.at(index) {
-                self.note(self.own, index, digest);
+                self.record(self.own, index, digest);
                 answers.push((index, digest));
             }
         }
@@ -137,37 +147,38 @@ impl Digests {
         now: Instant,
     ) -> Result<(), NodeFailure> {
         // When all agree, earlier entries do not matter any more, because each digest includes them.
-        let agree = |said: &BTreeMap<NodeId, u128>| {
-            let mut digests = said.values();
+        let agree = |reported: &BTreeMap<NodeId, u128>| {
+            let mut digests = reported.values();
             let first = digests.next();
-            let all_spoke = voters.iter().all(|voter| said.contains_key(voter));
-            all_spoke && digests.all(|digest| Some(digest) == first)
+            let all_reported = voters.iter().all(|voter| reported.contains_key(voter));
+            all_reported && digests.all(|digest| Some(digest) == first)
         };
-        let agreed = self.said.iter().rfind(|(_, said)| agree(said));
+        let agreed = self.reported.iter().rfind(|(_, reported)| agree(reported));
         if let Some(index) = agreed.map(|(index, _)| *index) {
-            self.said = self.said.split_off(&index);
+            self.reported = self.reported.split_off(&index);
         }
         // A majority that agrees on an entry also agrees on all entries before it.
         let (mut last_agreed, mut differ) = (None, None);
-        for (index, said) in &self.said {
+        for (index, reported) in &self.reported {
             let index = *index;
-            match compare(said, self.own, voters) {
-                Compared::Majority { own, majority } if own != majority => {
+            match compare(reported, self.own, voters) {
+                Comparison::Majority { own, majority } if own != majority => {
                     return Err(NodeFailure::Diverged {
                         index,
                         own,
                         majority,
                     });
                 }
-                Compared::Majority { .. } => (last_agreed, differ) = (Some(index), None),
-                Compared::Differ { decided } => {
+                Comparison::Majority { .. } => (last_agreed, differ) = (Some(index), None),
+                Comparison::Differ { decided } => {
                     let before = differ.filter(|(_, before)| *before || !decided);
                     differ = before.or(Some((index, decided)));
                 }
-                Compared::Nothing => {}
+                Comparison::Inconclusive => {}
             }
         }
-        self.disagreement.compared(now, last_agreed, differ);
+        self.disagreement
+            .record_comparison(now, last_agreed, differ);
         Ok(())
     }
 
@@ -178,9 +189,9 @@ impl Digests {
 }
 
 /// The result of comparing the digests for one entry.
-enum Compared {
+enum Comparison {
     /// The digest of this node is missing, or too few others are known, and none of them differs.
-    Nothing,
+    Inconclusive,
     Majority {
         own: u128,
         majority: u128,
@@ -191,27 +202,31 @@ enum Compared {
     },
 }
 
-fn compare(said: &BTreeMap<NodeId, u128>, own: NodeId, voters: &BTreeSet<NodeId>) -> Compared {
-    let Some(own) = said.get(&own).copied() else {
-        return Compared::Nothing;
+fn compare(
+    reported: &BTreeMap<NodeId, u128>,
+    own: NodeId,
+    voters: &BTreeSet<NodeId>,
+) -> Comparison {
+    let Some(own) = reported.get(&own).copied() else {
+        return Comparison::Inconclusive;
     };
     let voted: Vec<u128> = voters
         .iter()
-        .filter_map(|voter| said.get(voter).copied())
+        .filter_map(|voter| reported.get(voter).copied())
         .collect();
-    let count = |digest: u128| voted.iter().filter(|said| **said == digest).count();
+    let count = |digest: u128| voted.iter().filter(|reported| **reported == digest).count();
     let Some(majority) = voted.iter().copied().max_by_key(|digest| count(*digest)) else {
-        return Compared::Nothing;
+        return Comparison::Inconclusive;
     };
-    let silent = voters.len() - voted.len();
+    let missing = voters.len() - voted.len();
     let needed = raft_core::quorum::majority(voters.len());
     if count(majority) >= needed {
-        Compared::Majority { own, majority }
+        Comparison::Majority { own, majority }
     } else if voted.iter().any(|digest| *digest != own) {
-        let decided = count(majority) + silent < needed;
-        Compared::Differ { decided }
+        let decided = count(majority) + missing < needed;
+        Comparison::Differ { decided }
     } else {
-        Compared::Nothing
+        Comparison::Inconclusive
     }
 }
 
@@ -241,7 +256,7 @@ mod tests {
         sent.push((nodes[0].own, index, digest, true));
         while let Some((from, index, digest, announced)) = sent.pop() {
             for node in nodes.iter_mut().filter(|node| node.own != from) {
-                node.heard(from, index, digest, announced);
+                node.record_peer_digest(from, index, digest, announced);
                 let answers = node.answers();
                 sent.extend(answers.into_iter().map(|(i, d)| (node.own, i, d, false)));
             }
@@ -277,7 +292,7 @@ mod tests {
         for node in &mut nodes {
             for index in 0..1000 {
                 let far = LogIndex(1 << 62).0 + index;
-                node.heard(NodeId(2), LogIndex(far), 0, index % 2 == 0);
+                node.record_peer_digest(NodeId(2), LogIndex(far), 0, index % 2 == 0);
             }
         }
         assert_eq!(exchange(&mut nodes), [Ok(()), Ok(()), DIVERGED]);
@@ -287,14 +302,14 @@ mod tests {
     fn repeated_announcements_are_answered_once() {
         let mut digests = digests(1, 9, u128::from);
         for _ in 0..3 {
-            digests.heard(NodeId(2), LogIndex(9), 9, true);
-            digests.heard(NodeId(2), LogIndex(8), 8, true);
+            digests.record_peer_digest(NodeId(2), LogIndex(9), 9, true);
+            digests.record_peer_digest(NodeId(2), LogIndex(8), 8, true);
         }
         let mut answers = digests.answers();
         answers.sort_unstable();
         assert_eq!(answers, [(LogIndex(8), 8), (LogIndex(9), 9)]);
-        digests.heard(NodeId(2), LogIndex(9), 9, true);
-        digests.heard(NodeId(2), LogIndex(7), 7, true);
+        digests.record_peer_digest(NodeId(2), LogIndex(9), 9, true);
+        digests.record_peer_digest(NodeId(2), LogIndex(7), 7, true);
         assert_eq!(digests.answers(), []);
     }
 
@@ -330,12 +345,12 @@ mod tests {
     fn a_later_entry_decides_when_digests_are_missing() {
         let mut digests = digests(1, 9, u128::from);
         let voters = [1, 2, 3].map(NodeId).into();
-        digests.heard(NodeId(2), LogIndex(8), 1000, true);
+        digests.record_peer_digest(NodeId(2), LogIndex(8), 1000, true);
         digests.answers();
         assert_eq!(digests.check(&voters, Instant::now()), Ok(()));
         assert!(digests.disagreement.differ_since.is_some());
         digests.announce();
-        digests.heard(NodeId(3), LogIndex(9), 9, false);
+        digests.record_peer_digest(NodeId(3), LogIndex(9), 9, false);
         assert_eq!(digests.check(&voters, Instant::now()), Ok(()));
         assert!(digests.disagreement.differ_since.is_none());
     }
@@ -355,7 +370,7 @@ mod tests {
     #[test]
     fn a_node_that_is_behind_answers_when_it_has_caught_up() {
         let mut late = digests(2, 5, u128::from);
-        late.heard(NodeId(1), LogIndex(7), 7, true);
+        late.record_peer_digest(NodeId(1), LogIndex(7), 7, true);
         assert_eq!(late.answers(), []);
         late.push(LogIndex(6), 6);
         late.push(LogIndex(7), 7);
@@ -363,12 +378,16 @@ mod tests {
         assert_eq!(late.answers(), []);
         // A restored snapshot leaves a gap, and the digests before the gap are no longer known.
         late.push(LogIndex(70_000), 1);
-        late.heard(NodeId(1), LogIndex(69_000), 7, true);
+        late.record_peer_digest(NodeId(1), LogIndex(69_000), 7, true);
         assert_eq!(late.answers(), []);
-        let kept = late.said.len();
+        let own_digests = late.reported.len();
         for index in 0..1000 {
-            late.heard(NodeId(3), LogIndex(80_000 + index), 0, index % 2 == 0);
+            late.record_peer_digest(NodeId(3), LogIndex(80_000 + index), 0, index % 2 == 0);
         }
-        assert!(late.said.len() <= COMPARED_MAX && late.due.len() <= COMPARED_MAX && kept < 4);
+        assert!(
+            late.reported.len() <= MAX_COMPARED_ENTRIES
+                && late.unanswered.len() <= MAX_COMPARED_ENTRIES
+                && own_digests < 4
+        );
     }
 }

@@ -82,13 +82,13 @@ impl Handler<Subscribe> for Delivery {
             Subscription::new(self.log(), progress, next, message.to, message.compacted);
         (subscription.cursor, subscription.first_request) = (cursor, message.first_request);
         let ending = subscription.ending.clone();
-        self.positions.push(Rc::downgrade(&subscription.stands_at));
+        self.positions.push(Rc::downgrade(&subscription.position));
         let delivery = ctx.address();
         self.subscriptions.retain(|task| !task.is_finished());
         self.subscriptions.push(actix_rt::spawn(async move {
             if let Err(error) = subscription.run().await {
                 // This ends the node. If `Delivery` has stopped, the node is already ending.
-                delivery.do_send(Unreadable(error));
+                delivery.do_send(LogReadFailed(error));
             }
         }));
         Ok(crate::Subscription { next, ending })
@@ -106,12 +106,12 @@ impl Handler<ForgetCursor> for Delivery {
 /// A subscription could not read the log.
 #[derive(Message)]
 #[rtype(result = "()")]
-struct Unreadable(NodeFailure);
+struct LogReadFailed(NodeFailure);
 
-impl Handler<Unreadable> for Delivery {
+impl Handler<LogReadFailed> for Delivery {
     type Result = ();
 
-    fn handle(&mut self, Unreadable(failure): Unreadable, _: &mut Self::Context) {
+    fn handle(&mut self, LogReadFailed(failure): LogReadFailed, _: &mut Self::Context) {
         self.applier.fail(failure);
     }
 }
@@ -125,7 +125,7 @@ impl Handler<Finish> for Delivery {
         for task in self.subscriptions.drain(..) {
             task.abort();
         }
-        let kept = self.cursors.keep_all().into_actor(self);
+        let kept = self.cursors.save_all().into_actor(self);
         Box::pin(kept.map(|(), _, ctx| ctx.stop()))
     }
 }

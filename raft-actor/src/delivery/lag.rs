@@ -38,7 +38,7 @@ impl Lag {
         self.bytes.load(Ordering::Acquire) >= self.bytes_max
     }
 
-    pub(crate) fn handed_over(&self, entries: &[Entry]) {
+    pub(crate) fn add_pending(&self, entries: &[Entry]) {
         self.bytes.fetch_add(bytes(entries), Ordering::AcqRel);
     }
 
@@ -72,7 +72,7 @@ impl Backlog {
             commit.entries = [].into();
             self.from_log = commit.through;
         } else {
-            self.lag.handed_over(&commit.entries);
+            self.lag.add_pending(&commit.entries);
         }
     }
 

@@ -18,7 +18,7 @@ use crate::snapshots::file::Captured;
 pub(crate) struct PartFailed(pub(crate) NodeFailure);
 
 /// Proposals that this leader has appended, from `first` on, in `term`.
-pub(crate) struct Await {
+pub(crate) struct AppendedProposals {
     pub(crate) first: LogIndex,
     pub(crate) term: Term,
     pub(crate) proposals: Vec<Proposal>,
@@ -51,7 +51,7 @@ pub(crate) enum ToDelivery<L> {
 pub(crate) enum Apply {
     /// More entries are committed.
     Commits(Vec<Commit>),
-    /// A snapshot replaces the state, and everything that was handed over before.
+    /// A snapshot replaces the state, and all entries that were sent to the applier before it.
     Restore(SnapshotMeta),
 }
 
@@ -65,28 +65,28 @@ pub(crate) struct PeerDigest {
     pub(crate) _permit: OwnedSemaphorePermit,
 }
 
-/// The node ends. All callers are answered, and the cursors are saved before the reply.
+/// Ends the actor. It answers all callers and saves the cursors before it replies.
 #[derive(Message)]
 #[rtype(result = "()")]
 pub(crate) struct Finish;
 
-/// A message to the node.
+/// A message from the applier to the node.
 #[derive(Message)]
 #[rtype(result = "()")]
 pub(crate) enum FromDelivery {
     /// Proposals without a final outcome, for the node to send again.
     Returned(Vec<Returned>),
-    /// The state for a snapshot.
+    /// The captured state, to be written to a snapshot.
     Captured(Box<Captured>),
     /// The state cannot be captured, because this program does not support its version.
     NotCaptured,
-    /// A snapshot was restored, which belongs to this cluster.
+    /// A restored snapshot has contained this cluster id.
     Cluster(ClusterId),
     /// The lease for these reads has ended, so they must be confirmed again.
     Reads(Vec<ReadJob>),
 }
 
-/// A proposal without a final outcome.
+/// A proposal that the applier returns to the node, which answers it or sends it again.
 pub(crate) enum Returned {
     Superseded(Proposal),
     Unsure(Proposal),

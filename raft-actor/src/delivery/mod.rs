@@ -44,15 +44,15 @@ use crate::{ForgetCursor, NodeFailure, SubscribeError};
 pub(crate) use applier::{Applier, ApplierPorts};
 use cursors::Cursors;
 pub(crate) use message::{
-    Apply, Await, Finish, FromDelivery, PartFailed, PeerDigest, Returned, ToDelivery,
+    AppendedProposals, Apply, Finish, FromDelivery, PartFailed, PeerDigest, Returned, ToDelivery,
 };
 pub(crate) use reads::{ReadJob, ReadTimeouts, ReadsReady};
 pub(crate) use replica::{RecoverError, Replica};
 
-/// Committed entries kept in memory for subscribers, in bytes.
-const RECENT_BYTES_MAX: usize = 8 << 20;
-/// The most subscriptions that read the log at a time. Their reads need memory, and delay those of the protocol.
-const LOG_READS_MAX: usize = 4;
+/// The limit for the applied entries that stay in memory for subscribers, in bytes.
+const MAX_RECENT_BYTES: usize = 8 << 20;
+/// How many subscriptions may read the log at a time. Their reads need memory, and delay those of Raft.
+const MAX_LOG_READS: usize = 4;
 /// How often cursors are saved, and digests announced.
 const SWEEP_INTERVAL: Duration = Duration::from_millis(50);
 /// `Delivery` stops when its node has been gone for this long. An orderly shutdown takes less.
@@ -70,11 +70,11 @@ pub(crate) enum Thread {
     Nodes,
     /// A thread of its own, which ends with the actor.
     Own,
-    /// The thread that the configuration specifies.
+    /// A thread that the configuration specifies.
     Given,
 }
 
-/// What `Delivery` consists of.
+/// The arguments for creating a [`Delivery`].
 pub(crate) struct DeliveryParts {
     pub(crate) id: NodeId,
     pub(crate) metrics: Registry,
@@ -89,7 +89,7 @@ pub(crate) struct DeliveryParts {
     pub(crate) encoder: FrameEncoder,
     /// The first entry of the log.
     pub(crate) first: LogIndex,
-    /// The snapshot before it.
+    /// The last entry of the snapshot that precedes the log.
     pub(crate) snapshot: LogId,
     /// The last entry of the log when the node was started.
     pub(crate) last: LogIndex,
@@ -104,7 +104,7 @@ pub(crate) struct Delivery {
     /// The positions of the current subscriptions.
     positions: Vec<Weak<Cell<LogIndex>>>,
     thread: Thread,
-    /// When this actor first noticed that the node is gone without having stopped it.
+    /// When this actor first noticed that the node's actor had disappeared without stopping it.
     orphaned_since: Option<Instant>,
 }
 
@@ -178,7 +178,7 @@ impl Delivery {
     pub(crate) fn new(parts: DeliveryParts, thread: Thread) -> Self {
         let replica = Rc::new(RefCell::new(parts.replica));
         let log = Log {
-            recent: RefCell::new(Recent::new(RECENT_BYTES_MAX)),
+            recent: RefCell::new(Recent::new(MAX_RECENT_BYTES)),
             replica: Rc::clone(&replica),
             snapshots: Arc::clone(&parts.snapshots),
             reads: parts.reads,
@@ -187,7 +187,7 @@ impl Delivery {
             subscriptions: Cell::new(0),
             shared: RefCell::new(None),
             memory: RefCell::default(),
-            log_reads: Semaphore::new(LOG_READS_MAX),
+            log_reads: Semaphore::new(MAX_LOG_READS),
         };
         let actors = ActorPorts {
             #[cfg(feature = "simulation")]
@@ -256,13 +256,12 @@ impl Delivery {
         self.applier.sweep();
         self.run_deferred(ctx);
         if !self.applier.ended {
-            self.cursors.keep(Instant::now());
+            self.cursors.save_if_due(Instant::now());
         }
         self.update_metrics();
     }
 
-    /// Whether the node has been gone for a while without having ended this actor, for example together with its
-    /// thread.
+    /// Whether the node's actor has been gone for [`ORPHAN_TIMEOUT`], for example because its thread has ended.
     fn is_orphaned(&mut self) -> bool {
         if self.applier.ports.node.connected() {
             return false;

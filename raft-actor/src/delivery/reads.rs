@@ -1,4 +1,4 @@
-//! Reads that wait until enough of the log is applied here.
+//! Confirmed reads that wait until this node has applied enough of the log.
 
 use std::collections::VecDeque;
 use std::sync::{Arc, Mutex, Weak};
@@ -19,22 +19,22 @@ pub(crate) type RunRead = Box<dyn FnOnce(Result<&Replica, ReadError>) + Send>;
 
 /// One read. If it is dropped, its caller receives `ReadError::NodeEnded`.
 pub(crate) struct ReadJob {
-    /// Whether its timeout begins only when a new cluster has formed, because the caller has not set one.
-    pub(crate) waits_for_birth: bool,
+    /// Whether the timeout starts only once a new cluster has formed. This applies if the caller has not set one.
+    pub(crate) timeout_starts_after_formation: bool,
     pub(crate) consistency: Consistency,
     pub(crate) since: Instant,
     pub(crate) deadline: Instant,
     /// What the read waits for. The timeout error contains it.
-    pub(crate) obstacle: ReadTimeoutReason,
+    pub(crate) timeout_reason: ReadTimeoutReason,
     pub(crate) run: RunRead,
     pub(crate) _permit: Permit,
 }
 
 impl ReadJob {
-    /// Answers the caller that the read has timed out.
-    pub(crate) fn late(self, now: Instant) {
+    /// Answers the caller with a timeout error.
+    pub(crate) fn time_out(self, now: Instant) {
         let waited = now.saturating_duration_since(self.since);
-        let why = self.obstacle;
+        let why = self.timeout_reason;
         (self.run)(Err(ReadError::TimedOut { waited, why }));
     }
 
@@ -43,7 +43,7 @@ impl ReadJob {
     }
 }
 
-/// Reads that can run when this index is applied.
+/// Reads that can run once the entry at `index` is applied.
 pub(crate) struct ReadsReady {
     pub(crate) index: LogIndex,
     /// When the lease on which the reads rely ends, on the clock of [`Now::boot`](crate::view::Now::boot).
@@ -51,8 +51,7 @@ pub(crate) struct ReadsReady {
     jobs: Arc<Mutex<VecDeque<ReadJob>>>,
 }
 
-/// The reads of a [`ReadsReady`] that have not run yet. The node ends them when their time is up, because the applier
-/// may be blocked.
+/// The reads of a [`ReadsReady`] that have not run yet. The node times them out, because the applier may be blocked.
 pub(crate) struct ReadTimeouts(Weak<Mutex<VecDeque<ReadJob>>>);
 
 impl ReadsReady {
@@ -71,7 +70,7 @@ impl ReadsReady {
 }
 
 impl ReadTimeouts {
-    /// Answers the reads whose time is up. Returns whether any are left.
+    /// Fails the reads whose deadline has passed. Returns whether any are left.
     pub(crate) fn expire(&self, now: Instant) -> bool {
         let Some(jobs) = self.0.upgrade() else {
             return false;
@@ -79,8 +78,8 @@ impl ReadTimeouts {
         let mut jobs = lock(&jobs);
         for mut job in std::mem::take(&mut *jobs) {
             if job.deadline <= now {
-                job.obstacle = ReadTimeoutReason::Behind;
-                job.late(now);
+                job.timeout_reason = ReadTimeoutReason::Behind;
+                job.time_out(now);
             } else {
                 jobs.push_back(job);
             }
@@ -91,22 +90,22 @@ impl ReadTimeouts {
 
 /// See the [module](self).
 #[derive(Default)]
-pub(crate) struct Reads(Vec<ReadsReady>);
+pub(crate) struct WaitingReads(Vec<ReadsReady>);
 
-impl Reads {
+impl WaitingReads {
     pub(crate) fn add(&mut self, ready: ReadsReady) {
         self.0.push(ready);
     }
 
-    /// Runs the reads for which `replica` has applied enough, for [`MAX_TURN_TIME`] at most. Returns those whose lease has
-    /// ended, and whether some are left.
+    /// Runs the reads for which `replica` has applied enough, for at most [`MAX_TURN_TIME`]. Returns the reads whose
+    /// lease has ended, and whether runnable reads are left.
     pub(crate) fn answer(
         &mut self,
         replica: &Replica,
         boot_time: impl Fn() -> Duration,
     ) -> (Vec<ReadJob>, bool) {
         self.0.retain(|ready| !lock(&ready.jobs).is_empty());
-        // Without a state, reads wait until they time out.
+        // If the program is too old to restore the state, reads wait until they time out.
         if self.0.is_empty() || !replica.has_state() {
             return (Vec::new(), false);
         }
@@ -163,17 +162,17 @@ mod tests {
 
         let now = Instant::now();
         let job = ReadJob {
-            waits_for_birth: false,
+            timeout_starts_after_formation: false,
             consistency: Consistency::Linearizable,
             since: now,
             deadline: now,
-            obstacle: ReadTimeoutReason::Behind,
+            timeout_reason: ReadTimeoutReason::Behind,
             run: Box::new(|_| panic!("the state was not restored")),
             _permit: Budget::new(1, 0).take(0).unwrap(),
         };
-        let mut reads = Reads::default();
+        let mut reads = WaitingReads::default();
         reads.add(ReadsReady::new(last.index, None, vec![job]));
-        let (again, are_left) = reads.answer(&replica, Duration::default);
-        assert!(again.is_empty() && !are_left);
+        let (again, has_more) = reads.answer(&replica, Duration::default);
+        assert!(again.is_empty() && !has_more);
     }
 }

@@ -86,7 +86,7 @@ impl Recent {
         }
     }
 
-    /// Passes the entries from `from` to `through` to `show`, up to `count_max` and up to the one that reaches
+    /// Passes the entries from `from` to `through` to `consume`, up to `count_max` and up to the one that reaches
     /// `bytes_max`. Passes none if the entry at `from` is not in memory.
     pub(crate) fn read(
         &self,
@@ -94,7 +94,7 @@ impl Recent {
         through: LogIndex,
         count_max: usize,
         bytes_max: usize,
-        mut show: impl FnMut(&Entry),
+        mut consume: impl FnMut(&Entry),
     ) {
         // Subscribers almost always read the last run, so check it before searching tens of thousands of runs.
         let at = match self.runs.back() {
@@ -112,7 +112,7 @@ impl Recent {
                 break;
             }
             bytes += entry.size_bytes();
-            show(entry);
+            consume(entry);
         }
     }
 }

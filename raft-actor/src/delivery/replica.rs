@@ -11,7 +11,7 @@ use raft_storage::Snapshots;
 
 use crate::NodeFailure;
 use crate::ledger::ApplyProgress;
-use crate::ledger::{ApplyStep, LIBRARY_VERSION, Ledger, OutOfTurn, Settlement, Versions};
+use crate::ledger::{ApplyStep, LIBRARY_VERSION, Ledger, OutOfOrder, Settlement, Versions};
 use crate::machine::guarded;
 use crate::machine::stack::Deep;
 use crate::machine::{BytesStateMachine, EntryContext, Machine, codec, snapshot_check_of, stack};
@@ -25,12 +25,12 @@ pub(crate) struct Replica {
     pub(crate) ledger: Ledger,
     /// The versions that the program supports.
     supported: Versions,
-    waits: Waits,
+    stall: Stall,
 }
 
 /// Whether the program is too old to continue.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Waits {
+enum Stall {
     No,
     /// The next entry switches to versions that the program does not support.
     BeforeSwitch,
@@ -49,7 +49,7 @@ impl Replica {
             machine,
             cluster: None,
             ledger: Ledger::new(),
-            waits: Waits::No,
+            stall: Stall::No,
         }
     }
 
@@ -66,18 +66,18 @@ impl Replica {
         if let Some(machine) = &mut self.machine
             && machine.is_persistent()
         {
-            let kept = guarded(|| machine.load_persisted()).map_err(RecoverError::OwnDisk)?;
-            let kept = kept.map_err(|error| RecoverError::OwnDisk(error.to_string()))?;
-            if let Some(kept) = kept {
-                let ledger = Ledger::decode(&kept)
+            let persisted = guarded(|| machine.load_persisted()).map_err(RecoverError::OwnDisk)?;
+            let persisted = persisted.map_err(|error| RecoverError::OwnDisk(error.to_string()))?;
+            if let Some(persisted) = persisted {
+                let ledger = Ledger::decode(&persisted)
                     .map_err(|error| RecoverError::OwnDisk(error.to_string()))?;
                 if snapshot.is_none_or(|last| ledger.applied() >= last) {
                     self.ledger = ledger;
                     if !self.supported.support(self.ledger.versions()) {
-                        self.wait(Waits::WithoutState, self.ledger.versions());
+                        self.wait(Stall::WithoutState, self.ledger.versions());
                         return Ok(());
                     }
-                    return self.note_version().map_err(RecoverError::OwnDisk);
+                    return self.notify_version().map_err(RecoverError::OwnDisk);
                 }
             }
         }
@@ -85,12 +85,12 @@ impl Replica {
             Some(last) => self
                 .restore(snapshots, last)
                 .map_err(|why| RecoverError::Snapshot { last, why }),
-            None => self.note_version().map_err(RecoverError::OwnDisk),
+            None => self.notify_version().map_err(RecoverError::OwnDisk),
         }
     }
 
     /// Passes the current version to the state machine.
-    fn note_version(&mut self) -> Result<(), String> {
+    fn notify_version(&mut self) -> Result<(), String> {
         let version = self.ledger.versions().machine;
         self.call(|machine| machine.version_changed(version, version))
             .map(drop)
@@ -143,17 +143,17 @@ impl Replica {
         self.cluster = opened.cluster.or(self.cluster);
         let versions = self.ledger.versions();
         if !self.supported.support(versions) {
-            self.wait(Waits::WithoutState, versions);
+            self.wait(Stall::WithoutState, versions);
             return Ok(());
         }
         if let Some(mut reading) = opened.machine {
             // The state machine may need the version to read the state, which may then replace the version.
-            self.note_version()?;
+            self.notify_version()?;
             let restored = self.call(|machine| machine.restore(&mut reading))?;
             restored.transpose().map_err(|error| error.to_string())?;
-            self.note_version()?;
+            self.notify_version()?;
         }
-        self.keep().map_err(|failure| failure.to_string())
+        self.persist().map_err(|failure| failure.to_string())
     }
 
     /// The last applied entry.
@@ -180,27 +180,27 @@ impl Replica {
 
     /// Whether the state machine has the state that belongs to the ledger, so that it can be read.
     pub(crate) fn has_state(&self) -> bool {
-        self.waits != Waits::WithoutState
+        self.stall != Stall::WithoutState
     }
 
     /// Whether nothing is applied until a newer program is started.
     pub(crate) fn waits_for_program(&self) -> bool {
-        self.waits != Waits::No
+        self.stall != Stall::No
     }
 
     /// Whether `entry` switches to versions that the program does not support. If so, applying stops before it.
     pub(crate) fn stops_before(&mut self, entry: &Entry) -> bool {
         match Versions::switched_by(entry) {
             Some((_, versions)) if !self.supported.support(versions) => {
-                self.wait(Waits::BeforeSwitch, versions);
+                self.wait(Stall::BeforeSwitch, versions);
                 true
             }
             _ => false,
         }
     }
 
-    fn wait(&mut self, waits: Waits, needed: Versions) {
-        if self.waits == Waits::No {
+    fn wait(&mut self, stall: Stall, needed: Versions) {
+        if self.stall == Stall::No {
             let (index, supported) = (self.applied().index, self.supported);
             tracing::error!(
                 %index,
@@ -208,7 +208,7 @@ impl Replica {
                  this node with the newer program. Until then, it stores the log and votes, but answers no reads"
             );
         }
-        self.waits = waits;
+        self.stall = stall;
     }
 
     /// The state machine, for a read that downcasts it to its type.
@@ -222,7 +222,7 @@ impl Replica {
     /// The machine panicked.
     pub(crate) fn apply(&mut self, entry: &Entry) -> Result<Option<Settlement>, NodeFailure> {
         let bug =
-            |error: OutOfTurn| NodeFailure::Violation(Violation::Invariant(error.to_string()));
+            |error: OutOfOrder| NodeFailure::Violation(Violation::Invariant(error.to_string()));
         let index = entry.id.index;
         let panicked = |message| NodeFailure::StateMachinePanicked { index, message };
         match self.ledger.begin(entry).map_err(bug)? {
@@ -237,9 +237,11 @@ impl Replica {
                 }
                 Ok(None)
             }
-            ApplyStep::Run { .. } if self.machine.is_none() => {
-                self.ledger.ran(Ok(Bytes::new())).map(Some).map_err(bug)
-            }
+            ApplyStep::Run { .. } if self.machine.is_none() => self
+                .ledger
+                .record_response(Ok(Bytes::new()))
+                .map(Some)
+                .map_err(bug),
             ApplyStep::Run { command } => {
                 let command = entry.data.slice_ref(command);
                 let at = EntryContext {
@@ -251,7 +253,7 @@ impl Replica {
                 let answer = answer.map_err(panicked)?;
                 let answer = answer.unwrap_or_else(|| Ok(Bytes::new()));
                 let answer = answer.map_err(Into::into);
-                self.ledger.ran(answer).map(Some).map_err(bug)
+                self.ledger.record_response(answer).map(Some).map_err(bug)
             }
         }
     }
@@ -260,15 +262,17 @@ impl Replica {
     ///
     /// # Errors
     /// The state machine could not save it.
-    pub(crate) fn keep(&mut self) -> Result<(), NodeFailure> {
+    pub(crate) fn persist(&mut self) -> Result<(), NodeFailure> {
         let index = self.applied().index;
         if !self.machine.as_ref().is_some_and(|m| m.is_persistent()) {
             return Ok(());
         }
         let ledger = self.ledger.encode();
-        let kept = self.call(|machine| machine.persist(index, &ledger));
-        let kept = kept.and_then(|kept| kept.transpose().map_err(|error| error.to_string()));
-        kept.map(drop)
+        let persisted = self.call(|machine| machine.persist(index, &ledger));
+        let persisted = persisted
+            .and_then(|persisted| persisted.transpose().map_err(|error| error.to_string()));
+        persisted
+            .map(drop)
             .map_err(|message| NodeFailure::StateMachine { index, message })
     }
 

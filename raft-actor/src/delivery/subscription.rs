@@ -4,9 +4,8 @@
 //! passes one batch to the subscriber, and continues when that is handled. So each subscriber needs at most one batch
 //! of memory in addition to what all share, and a slow one does not delay others. [`BatchMemory`] limits the sum.
 //!
-//! Whether a batch is handled is checked when the next one is ready, because waking up for it would cost the thread of
-//! the node as much as the batch itself. With a cursor, the task waits for it at once, because the position must be
-//! saved.
+//! The task checks that a batch was handled only when the next one is ready, because an extra wakeup would cost as much
+//! as the batch itself. With a cursor, the task waits for the batch at once, because the position must be saved.
 //!
 //! Invariants:
 //! - Subscribers receive each applied command once, in log order. The ledger records for each entry in the log whether
@@ -31,7 +30,7 @@ use tokio::task::yield_now;
 use tokio::time::{Instant, Sleep, sleep};
 
 use crate::delivery::Replica;
-use crate::delivery::batches::{BatchMemory, FEW_SUBSCRIPTIONS, SMALL_BYTES};
+use crate::delivery::batches::{BatchMemory, MAX_SUBSCRIPTIONS_WITHOUT_BUDGET, SMALL_BATCH_BYTES};
 use crate::delivery::recent::Recent;
 use crate::ledger::{ApplyProgress, Request};
 use crate::message::ending::Ending;
@@ -40,20 +39,20 @@ use crate::proposals::Permit;
 use crate::snapshots::file;
 use crate::{Delivered, DeliveredBatch, NodeFailure};
 
-/// The most events that a subscriber of single events has not handled.
-const SINGLE_MAX: usize = 64;
-/// The most events in a batch. Batches must be large enough that a subscriber keeps up on a busy thread: if it falls
+/// The limit for unhandled events, if a subscriber receives them one by one.
+const MAX_SINGLE_EVENTS: usize = 64;
+/// The limit for events in a batch. It must be large enough that a subscriber keeps up on a busy thread: if it falls
 /// behind the entries in memory, it has to read the log and becomes even slower. With a quarter of this, the
 /// subscribers of 4,096 clients in one process fell behind the beginning of the log.
-const BATCH_MAX: usize = 16_384;
-/// With a cursor, the subscriber receives the whole last batch again after a crash.
-const CURSOR_BATCH_MAX: usize = 512;
-/// The most bytes in a batch. The entry that reaches this is the last one.
-const BATCH_BYTES_MAX: usize = 4 << 20;
-/// The same with a cursor, or for single events.
-const FEW_BYTES_MAX: usize = 256 << 10;
+const MAX_BATCH_EVENTS: usize = 16_384;
+/// The limit for events in a batch with a cursor. It is low because the last batch is delivered again after a crash.
+const MAX_CURSOR_BATCH_EVENTS: usize = 512;
+/// The limit for the bytes of a batch. The entry that reaches it is still included.
+const MAX_BATCH_BYTES: usize = 4 << 20;
+/// The limit for the bytes of a batch with a cursor, or of unhandled single events.
+const MAX_SHORT_BATCH_BYTES: usize = 256 << 10;
 /// After this time without new entries, the task checks whether the last batch is handled.
-const LOOK_AGAIN: Duration = Duration::from_millis(5);
+const IDLE_CHECK_INTERVAL: Duration = Duration::from_millis(5);
 
 /// What all subscriptions of a node share.
 pub(crate) struct Log {
@@ -61,14 +60,12 @@ pub(crate) struct Log {
     pub(crate) replica: Rc<RefCell<Replica>>,
     pub(crate) snapshots: Arc<dyn Snapshots>,
     pub(crate) reads: Addr<LogReads>,
-    /// The first entry of the log, and the snapshot before it.
+    /// The first index of the log, and the last entry of the snapshot that precedes it.
     pub(crate) begins: Cell<(LogIndex, LogId)>,
     /// The last entry of the log when the node was started. Entries up to it may have been delivered before.
     pub(crate) at_start: LogIndex,
-    /// The number of subscriptions.
     pub(crate) subscriptions: Cell<usize>,
-    /// The last batch that was made for one of several subscribers, for others at the same position. It contains no
-    /// replayed entries.
+    /// The last batch that was built, for reuse by other subscribers at the same position. It has no replayed entries.
     pub(crate) shared: RefCell<Option<Batch>>,
     pub(crate) memory: RefCell<BatchMemory>,
     pub(crate) log_reads: Semaphore,
@@ -76,7 +73,7 @@ pub(crate) struct Log {
 
 impl Log {
     fn has_many_subscriptions(&self) -> bool {
-        self.subscriptions.get() > FEW_SUBSCRIPTIONS
+        self.subscriptions.get() > MAX_SUBSCRIPTIONS_WITHOUT_BUDGET
     }
 
     /// The log now begins at `first`, after this snapshot. Returns the first entry for which the ledger must still know
@@ -88,7 +85,7 @@ impl Log {
     }
 }
 
-/// The events of the entries from `from` to `last`. Not every entry has an event.
+/// The events for the log entries from `from` to `last`. Only applied commands become events.
 #[derive(Clone)]
 pub(crate) struct Batch {
     from: LogIndex,
@@ -101,22 +98,22 @@ pub(crate) struct Subscription {
     to: Subscriber,
     compacted: Option<Recipient<Compacted>>,
     next: LogIndex,
-    /// How far the log was applied when the subscription began.
+    /// Entries up to this index are marked as replays: they were applied or stored before the subscription began.
     replays_through: LogIndex,
     pub(crate) cursor: Option<Cursor>,
     progress: watch::Receiver<ApplyProgress>,
     log: Rc<Log>,
     pub(crate) ending: Ending,
-    /// The last batch, and its last entry.
-    handed: Option<(Handed, LogIndex)>,
-    /// The permit of that batch, if it needs one.
+    /// The batch that was sent last, and the index of its last entry.
+    in_flight: Option<(BatchHandled, LogIndex)>,
+    /// The memory permit of the batch in flight, if it needs one.
     permit: Option<Rc<Permit>>,
-    /// Whether the subscriber has handled anything. Until then, it gets no permit.
+    /// Whether the subscriber has handled a batch. Until then, it gets only small batches.
     has_handled: bool,
     /// See [`Subscribe::first_request`](crate::Subscribe::first_request).
     pub(crate) first_request: Option<oneshot::Receiver<()>>,
-    /// The position, to measure how far the subscriber is behind.
-    pub(crate) stands_at: Rc<Cell<LogIndex>>,
+    /// The last handled index, for the metric of how far the subscriber is behind.
+    pub(crate) position: Rc<Cell<LogIndex>>,
 }
 
 /// The position of a named subscriber. While it exists, the name cannot be used again.
@@ -124,13 +121,13 @@ pub(crate) struct Subscription {
 pub(crate) struct Cursor(pub(crate) Rc<Cell<LogIndex>>);
 
 impl Cursor {
-    /// The first entry that was not handled.
+    /// The first entry that the subscriber has not handled.
     pub(crate) fn next(&self) -> LogIndex {
         self.0.get().next()
     }
 }
 
-/// If the task is dropped, the subscription has ended.
+/// Dropping the task ends the subscription.
 impl Drop for Subscription {
     fn drop(&mut self) {
         let subscriptions = &self.log.subscriptions;
@@ -181,11 +178,11 @@ impl Subscription {
             progress,
             log: Rc::clone(log),
             ending: Ending::default(),
-            handed: None,
+            in_flight: None,
             permit: None,
             has_handled: false,
             first_request: None,
-            stands_at: Rc::new(Cell::new(next.prev())),
+            position: Rc::new(Cell::new(next.prev())),
         }
     }
     /// Serves the subscriber until it is gone, cancels the subscription, or the node ends.
@@ -211,31 +208,33 @@ impl Subscription {
     }
 
     async fn serve(&mut self) -> Stop {
-        // One timer for all batches, because setting a new one each time would wake the thread of the timers.
-        let mut look_again = pin!(sleep(LOOK_AGAIN));
+        // One timer serves all batches, because creating a timer each time would wake the timer thread.
+        let mut idle_check = pin!(sleep(IDLE_CHECK_INTERVAL));
         loop {
-            if let Err(stop) = self.hand_over_next(look_again.as_mut()).await {
+            if let Err(stop) = self.deliver_next_batch(idle_check.as_mut()).await {
                 return stop;
             }
         }
     }
 
-    async fn hand_over_next(&mut self, mut look_again: Pin<&mut Sleep>) -> Result<(), Stop> {
+    async fn deliver_next_batch(&mut self, mut idle_check: Pin<&mut Sleep>) -> Result<(), Stop> {
         let next = self.next;
-        if let Some((mut handed, last)) = self.handed.take() {
+        if let Some((mut in_flight, last)) = self.in_flight.take() {
             if self.cursor.is_none() {
-                if look_again.is_elapsed() {
-                    look_again.as_mut().reset(Instant::now() + LOOK_AGAIN);
+                if idle_check.is_elapsed() {
+                    idle_check
+                        .as_mut()
+                        .reset(Instant::now() + IDLE_CHECK_INTERVAL);
                 }
-                // Either way, the task then waits until the last batch is handled.
+                // After new entries or the timer, the task waits below until the last batch is handled.
                 tokio::select! {
                     biased;
                     _ = self.progress.wait_for(|progress| progress.index >= next) => {}
-                    () = &mut look_again => {}
+                    () = &mut idle_check => {}
                 }
             }
-            (&mut handed).await;
-            if !matches!(Pin::new(&mut handed).take_output(), Some(Ok(()))) {
+            (&mut in_flight).await;
+            if !matches!(Pin::new(&mut in_flight).take_output(), Some(Ok(()))) {
                 return Err(SubscriptionEnd::SubscriberGone.into());
             }
             self.handled(last);
@@ -261,44 +260,46 @@ impl Subscription {
                 let batch = batch.ok_or(SubscriptionEnd::NodeEnded)?;
                 let (events, last) = (batch.events, batch.last);
                 self.permit = batch.permit;
-                match self.hand_over(events) {
-                    Some(handed) => {
-                        self.handed = Some((handed, last));
+                match self.send_batch(events) {
+                    Some(in_flight) => {
+                        self.in_flight = Some((in_flight, last));
                         self.next = last.next();
                     }
                     None => self.handled(last),
                 }
                 Ok(())
             }
-            NextBatch::Compacted => self.jump().await,
+            NextBatch::Compacted => self.skip_compacted().await,
         }
     }
 
     fn handled(&mut self, through: LogIndex) {
         (self.next, self.permit, self.has_handled) = (through.next(), None, true);
-        self.stands_at.set(through);
+        self.position.set(through);
         if let Some(cursor) = &self.cursor {
             cursor.0.set(through);
         }
     }
 
-    /// The most events and bytes of the next batch, and the room that is reserved for it.
+    /// Returns the limits for the events and bytes of the next batch, and the memory permit for it.
     fn limits(&self) -> (usize, usize, Option<Permit>) {
         let (count_max, bytes_max) = match self.to {
-            Subscriber::Single(_) => (SINGLE_MAX, FEW_BYTES_MAX),
-            Subscriber::Batched(_) if self.cursor.is_some() => (CURSOR_BATCH_MAX, FEW_BYTES_MAX),
-            Subscriber::Batched(_) => (BATCH_MAX, BATCH_BYTES_MAX),
+            Subscriber::Single(_) => (MAX_SINGLE_EVENTS, MAX_SHORT_BATCH_BYTES),
+            Subscriber::Batched(_) if self.cursor.is_some() => {
+                (MAX_CURSOR_BATCH_EVENTS, MAX_SHORT_BATCH_BYTES)
+            }
+            Subscriber::Batched(_) => (MAX_BATCH_EVENTS, MAX_BATCH_BYTES),
         };
         if !self.log.has_many_subscriptions() {
             return (count_max, bytes_max, None);
         }
         match self.log.memory.borrow().reserve(bytes_max) {
             Some(reserved) if self.has_handled => (count_max, bytes_max, Some(reserved)),
-            _ => (count_max, SMALL_BYTES, None),
+            _ => (count_max, SMALL_BATCH_BYTES, None),
         }
     }
 
-    /// The next entries, at least one.
+    /// Reads the next batch, from memory or from the log.
     async fn read(&self, through: LogIndex) -> Result<NextBatch, Stop> {
         let is_compacted = self.next < self.log.begins.get().0;
         if (!is_compacted || self.next > self.replays_through)
@@ -323,7 +324,7 @@ impl Subscription {
             Ok(Ok(_)) if self.next < self.log.begins.get().0 => Ok(NextBatch::Compacted),
             Ok(Ok(entries)) => {
                 let count = entries.len() as u64;
-                let batch = self.batch(count, reserved, |show| entries.iter().for_each(show));
+                let batch = self.batch(count, reserved, |consume| entries.iter().for_each(consume));
                 Ok(NextBatch::Entries(batch))
             }
             Ok(Err(StorageError::Compacted { first })) => {
@@ -347,15 +348,15 @@ impl Subscription {
         if let Some(ready) = shared.as_ref().filter(|ready| ready.from == self.next)
             && shares
         {
-            // The batch was made at the same position, with the same or less progress.
+            // The shared batch starts at the same index, and was built earlier, so it cannot be ahead.
             debug_assert!(ready.last <= through);
             return Some(ready.clone());
         }
         let (count_max, bytes_max, reserved) = self.limits();
         let count = (through.0 + 1 - self.next.0).min(count_max as u64);
-        let batch = self.batch(count, reserved, |show| {
+        let batch = self.batch(count, reserved, |consume| {
             let recent = self.log.recent.borrow();
-            recent.read(self.next, through, count_max, bytes_max, show);
+            recent.read(self.next, through, count_max, bytes_max, consume);
         })?;
         if shares {
             *shared = Some(batch.clone());
@@ -363,7 +364,7 @@ impl Subscription {
         Some(batch)
     }
 
-    /// Converts about `count` of the entries that `each` passes into events: the commands that were applied.
+    /// Builds a batch from the applied commands among the entries that `each` yields. `count` estimates their number.
     fn batch(
         &self,
         count: u64,
@@ -392,7 +393,7 @@ impl Subscription {
         };
         each(&mut |entry| {
             if last.replace(entry.id.index).is_none() {
-                events.reserve(count.min(BATCH_MAX));
+                events.reserve(count.min(MAX_BATCH_EVENTS));
             }
             if let Some(event) = event(entry) {
                 events.push(event);
@@ -413,7 +414,7 @@ impl Subscription {
     }
 
     /// Delivers the snapshot that replaces the removed entries, or reports the gap if there is no state machine.
-    async fn jump(&mut self) -> Result<(), Stop> {
+    async fn skip_compacted(&mut self) -> Result<(), Stop> {
         let (first, last) = self.log.begins.get();
         let Some(to) = &self.compacted else {
             return Err(SubscriptionEnd::Compacted { first }.into());
@@ -428,7 +429,7 @@ impl Subscription {
         }
         if last.index.next() < first || last.index < from {
             // `LogReads` has reported that the log begins later, but this actor has not received the id of the snapshot
-            // that covers the removed entries yet. An older snapshot would lead back, or leave a gap.
+            // that covers the removed entries yet. An older snapshot would repeat entries, or leave a gap.
             sleep(Duration::from_millis(10)).await;
             return Ok(());
         }
@@ -436,11 +437,11 @@ impl Subscription {
         let reading = match file::open(self.log.snapshots.as_ref(), last) {
             Ok(opened) => opened.machine,
             // A newer snapshot may just have replaced this one, and this actor has not received its id yet.
-            Err(_) if self.log.begins.get().1 == last && self.is_gone(last) => {
+            Err(_) if self.log.begins.get().1 == last && self.is_snapshot_deleted(last) => {
                 sleep(Duration::from_millis(10)).await;
                 return Ok(());
             }
-            Err(_) if self.is_unreadable_now(last) => {
+            Err(_) if self.is_temporarily_unreadable(last) => {
                 sleep(Duration::from_secs(1)).await;
                 return Ok(());
             }
@@ -460,25 +461,25 @@ impl Subscription {
         Ok(())
     }
 
-    fn is_gone(&self, last: LogId) -> bool {
+    fn is_snapshot_deleted(&self, last: LogId) -> bool {
         let opened = self.log.snapshots.open(last);
         matches!(opened, Err(StorageError::NoSnapshot { .. }))
     }
 
     /// Whether the file cannot be opened for a temporary reason, such as too many open files.
-    fn is_unreadable_now(&self, last: LogId) -> bool {
+    fn is_temporarily_unreadable(&self, last: LogId) -> bool {
         matches!(self.log.snapshots.open(last), Err(StorageError::Io { .. }))
     }
 
     /// Passes one batch to the subscriber, if it is not empty.
-    fn hand_over(&self, events: Arc<Vec<Delivered>>) -> Option<Handed> {
+    fn send_batch(&self, events: Arc<Vec<Delivered>>) -> Option<BatchHandled> {
         if events.is_empty() {
             return None;
         }
         let handled = match &self.to {
             Subscriber::Batched(to) => to.send(DeliveredBatch(events)).boxed_local(),
             // Messages are handled in order, so when the last one is handled, all are. A full mailbox accepts them,
-            // too: there are at most `SINGLE_MAX`, and no more come before these are handled.
+            // too: there are at most `MAX_SINGLE_EVENTS`, and no more come before these are handled.
             Subscriber::Single(to) => {
                 let mut events = Arc::unwrap_or_clone(events);
                 let last = events.pop()?;
@@ -486,12 +487,12 @@ impl Subscription {
                 to.send(last).boxed_local()
             }
         };
-        let mut handed = maybe_done(handled);
+        let mut in_flight = maybe_done(handled);
         // If the mailbox is full, the batch is sent when the future is polled again.
-        let _ = (&mut handed).now_or_never();
-        Some(handed)
+        let _ = (&mut in_flight).now_or_never();
+        Some(in_flight)
     }
 }
 
-/// A batch that was passed on, and whether it is handled. An error means that the subscriber is gone.
-type Handed = MaybeDone<LocalBoxFuture<'static, Result<(), MailboxError>>>;
+/// Resolves when the subscriber has handled a batch. An error means that the subscriber is gone.
+type BatchHandled = MaybeDone<LocalBoxFuture<'static, Result<(), MailboxError>>>;

@@ -20,29 +20,29 @@ mod subscribers;
 
 /// Stands in for the node, and records the proposals that are returned to it.
 #[derive(Clone, Default)]
-struct Node(Arc<Mutex<Vec<Returned>>>);
+struct FakeNode(Arc<Mutex<Vec<Returned>>>);
 
-impl Actor for Node {
+impl Actor for FakeNode {
     type Context = Context<Self>;
 }
 
-impl Handler<PartFailed> for Node {
+impl Handler<PartFailed> for FakeNode {
     type Result = ();
 
     fn handle(&mut self, _: PartFailed, _: &mut Self::Context) {}
 }
 
-impl Handler<FromDelivery> for Node {
+impl Handler<FromDelivery> for FakeNode {
     type Result = ();
 
     fn handle(&mut self, message: FromDelivery, _: &mut Self::Context) {
-        if let FromDelivery::Returned(back) = message {
-            self.0.lock().unwrap().extend(back);
+        if let FromDelivery::Returned(returned) = message {
+            self.0.lock().unwrap().extend(returned);
         }
     }
 }
 
-impl Handler<raft_storage::WriteResult> for Node {
+impl Handler<raft_storage::WriteResult> for FakeNode {
     type Result = ();
 
     fn handle(&mut self, _: raft_storage::WriteResult, _: &mut Self::Context) {}
@@ -53,28 +53,28 @@ type Outcome = Result<Committed, ProposeError>;
 /// Receives an answer through a mailbox, as callers do.
 #[derive(Message)]
 #[rtype(result = "Outcome")]
-struct Ask;
+struct GetOutcome;
 
-/// An actor that answers [`Ask`] once, with the given reply.
+/// An actor that answers [`GetOutcome`] once, with the given reply.
 struct Caller(Option<DeferredReply<Outcome>>);
 
 impl Actor for Caller {
     type Context = Context<Self>;
 }
 
-impl Handler<Ask> for Caller {
+impl Handler<GetOutcome> for Caller {
     type Result = DeferredReply<Outcome>;
 
-    fn handle(&mut self, _: Ask, _: &mut Self::Context) -> Self::Result {
+    fn handle(&mut self, _: GetOutcome, _: &mut Self::Context) -> Self::Result {
         self.0.take().unwrap()
     }
 }
 
-fn delivery_of(node: &Node) -> Addr<Delivery> {
+fn delivery_of(node: &FakeNode) -> Addr<Delivery> {
     delivery_with(node, MemoryDisk::new().open(Some(NodeId(1))).unwrap())
 }
 
-fn delivery_with(node: &Node, opened: raft_storage::OpenedStore) -> Addr<Delivery> {
+fn delivery_with(node: &FakeNode, opened: raft_storage::OpenedStore) -> Addr<Delivery> {
     delivery_for(node, opened, Replica::new(None))
 }
 
@@ -84,7 +84,7 @@ thread_local! {
 }
 
 fn delivery_for(
-    node: &Node,
+    node: &FakeNode,
     opened: raft_storage::OpenedStore,
     replica: Replica,
 ) -> Addr<Delivery> {
@@ -115,11 +115,11 @@ fn delivery_for(
 }
 
 fn delivery() -> Addr<Delivery> {
-    delivery_of(&Node::default())
+    delivery_of(&FakeNode::default())
 }
 
 /// A proposal without an id, and a request that returns the answer to it.
-fn waiter(budget: &Arc<Budget>, timeout: Duration) -> (Proposal, Request<Caller, Ask>) {
+fn waiter(budget: &Arc<Budget>, timeout: Duration) -> (Proposal, Request<Caller, GetOutcome>) {
     let (reply, answer) = deferred_reply(crate::proposals::node_ended);
     let now = Instant::now();
     let permit = budget.take(1).unwrap();
@@ -127,7 +127,7 @@ fn waiter(budget: &Arc<Budget>, timeout: Duration) -> (Proposal, Request<Caller,
     let command = Bytes::from_static(b"x");
     let mut proposal = Proposal::new(LedgerRequest::Plain { command }, waiter);
     proposal.copies = 1;
-    (proposal, Caller(Some(reply)).start().send(Ask))
+    (proposal, Caller(Some(reply)).start().send(GetOutcome))
 }
 
 fn unknown(cause: UnknownCause) -> Outcome {
@@ -160,8 +160,8 @@ async fn wait_until(condition: impl Fn() -> bool) {
     }
 }
 
-fn await_in(term: u64, first: u64, proposals: Vec<Proposal>) {
-    LAG.with(Arc::clone).proposals.add(Await {
+fn add_appended(term: u64, first: u64, proposals: Vec<Proposal>) {
+    LAG.with(Arc::clone).proposals.add(AppendedProposals {
         first: LogIndex(first),
         term: Term(term),
         proposals,
@@ -178,8 +178,8 @@ const LONG: Duration = Duration::from_secs(60);
 async fn each_proposal_gets_its_own_index() {
     let (delivery, budget) = (delivery(), Budget::new(9, 99));
     let [first, second, third] = [LONG; 3].map(|timeout| waiter(&budget, timeout));
-    await_in(1, 2, vec![first.0, second.0]);
-    await_in(1, 4, vec![third.0]);
+    add_appended(1, 2, vec![first.0, second.0]);
+    add_appended(1, 4, vec![third.0]);
     delivery
         .send(apply([commit(1, 1, 2), commit(1, 3, 4)]))
         .await
@@ -192,11 +192,11 @@ async fn each_proposal_gets_its_own_index() {
 
 #[actix::test]
 async fn an_entry_of_another_term_supersedes_a_proposal_and_all_later_ones() {
-    let node = Node::default();
+    let node = FakeNode::default();
     let (delivery, budget) = (delivery_of(&node), Budget::new(9, 99));
     let [first, second, third] = [LONG; 3].map(|timeout| waiter(&budget, timeout));
-    await_in(1, 2, vec![first.0, second.0]);
-    await_in(3, 3, vec![third.0]);
+    add_appended(1, 2, vec![first.0, second.0]);
+    add_appended(3, 3, vec![third.0]);
     delivery
         .send(apply([commit(1, 1, 1), commit(2, 2, 2), commit(3, 3, 3)]))
         .await
@@ -204,10 +204,10 @@ async fn an_entry_of_another_term_supersedes_a_proposal_and_all_later_ones() {
     assert_eq!(index(third.1.await.unwrap()), 3);
     // The node decides whether to send the other two again.
     wait_until(|| node.0.lock().unwrap().len() == 2).await;
-    let back = std::mem::take(&mut *node.0.lock().unwrap());
-    let superseded = |back: &Returned| matches!(back, Returned::Superseded(_));
-    assert!(back.len() == 2 && back.iter().all(superseded));
-    drop(back);
+    let returned = std::mem::take(&mut *node.0.lock().unwrap());
+    let superseded = |returned: &Returned| matches!(returned, Returned::Superseded(_));
+    assert!(returned.len() == 2 && returned.iter().all(superseded));
+    drop(returned);
     assert!(first.1.await.unwrap().is_err() && second.1.await.unwrap().is_err());
 }
 
@@ -218,7 +218,7 @@ async fn an_expired_proposal_does_not_move_the_others() {
         waiter(&budget, Duration::from_millis(1)),
         waiter(&budget, LONG),
     );
-    await_in(1, 1, vec![first.0, second.0]);
+    add_appended(1, 1, vec![first.0, second.0]);
     let later = Instant::now() + LONG / 2;
     let expired = LAG.with(|lag| lag.proposals.lock().expired(later));
     assert_eq!(expired.len(), 1);
@@ -230,7 +230,7 @@ async fn an_expired_proposal_does_not_move_the_others() {
 async fn all_callers_are_answered_at_the_end() {
     let (delivery, budget) = (delivery(), Budget::new(9, 99));
     let (proposal, answer) = waiter(&budget, LONG);
-    await_in(1, 1, vec![proposal]);
+    add_appended(1, 1, vec![proposal]);
     delivery.send(Finish).await.unwrap();
     assert_eq!(answer.await.unwrap(), unknown(UnknownCause::NodeEnded));
     assert_eq!(budget.count(), 0);
@@ -254,11 +254,11 @@ async fn a_refused_copy_has_no_outcome_while_another_may_be_applied() {
 }
 
 /// A state machine that takes a millisecond for each command, or panics if `panics` is set.
-struct Slow {
+struct SlowMachine {
     panics: bool,
 }
 
-impl StateMachine for Slow {
+impl StateMachine for SlowMachine {
     type Command = u8;
     type Response = ();
 
@@ -278,30 +278,30 @@ impl StateMachine for Slow {
 }
 
 /// Counts how often other tasks on this thread run.
-fn turns() -> Rc<Cell<usize>> {
-    let turns = Rc::new(Cell::new(0));
-    let count = Rc::clone(&turns);
+fn count_yields() -> Rc<Cell<usize>> {
+    let count_yields = Rc::new(Cell::new(0));
+    let count = Rc::clone(&count_yields);
     actix_rt::spawn(async move {
         loop {
             count.set(count.get() + 1);
             tokio::task::yield_now().await;
         }
     });
-    turns
+    count_yields
 }
 
 #[actix::test]
 async fn a_slow_state_machine_yields_to_other_tasks() {
     let opened = MemoryDisk::new().open(Some(NodeId(1))).unwrap();
-    let replica = Replica::new(Some(Box::new(Slow { panics: false })));
-    let delivery = delivery_for(&Node::default(), opened, replica);
-    let (budget, turns) = (Budget::new(1, 99), turns());
+    let replica = Replica::new(Some(Box::new(SlowMachine { panics: false })));
+    let delivery = delivery_for(&FakeNode::default(), opened, replica);
+    let (budget, count_yields) = (Budget::new(1, 99), count_yields());
     let (last, answer) = waiter(&budget, LONG);
-    await_in(1, 100, vec![last]);
+    add_appended(1, 100, vec![last]);
     delivery.do_send(apply([commit(1, 1, 100)]));
     assert_eq!(index(answer.await.unwrap()), 100);
     // A turn ends after eight commands at most.
-    assert!(turns.get() >= 12, "{}", turns.get());
+    assert!(count_yields.get() >= 12, "{}", count_yields.get());
 }
 
 /// `count` reads that take a millisecond each, and increment `done` when they receive a state.
@@ -313,11 +313,11 @@ fn slow_reads(
     let job = || {
         let (now, done) = (Instant::now(), Arc::clone(done));
         ReadJob {
-            waits_for_birth: false,
+            timeout_starts_after_formation: false,
             consistency: crate::Consistency::Linearizable,
             since: now,
             deadline: now + LONG,
-            obstacle: crate::error::ReadTimeoutReason::NoLeader,
+            timeout_reason: crate::error::ReadTimeoutReason::NoLeader,
             run: Box::new(move |replica| {
                 replica.unwrap();
                 std::thread::sleep(Duration::from_millis(1));
@@ -348,8 +348,8 @@ async fn slow_reads_yield_to_other_tasks() {
 async fn a_failed_state_cannot_be_read() {
     const READS: usize = 100;
     let opened = MemoryDisk::new().open(Some(NodeId(1))).unwrap();
-    let replica = Replica::new(Some(Box::new(Slow { panics: true })));
-    let delivery = delivery_for(&Node::default(), opened, replica);
+    let replica = Replica::new(Some(Box::new(SlowMachine { panics: true })));
+    let delivery = delivery_for(&FakeNode::default(), opened, replica);
     let budget = Budget::new(READS, usize::MAX);
     let done = Arc::new(Mutex::new(0));
     delivery.do_send(slow_reads(READS, &budget, &done));

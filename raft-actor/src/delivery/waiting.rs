@@ -6,7 +6,7 @@ use std::time::Instant;
 
 use raft_core::{LogId, LogIndex, Term};
 
-use super::Await;
+use super::AppendedProposals;
 use crate::proposals::Proposal;
 
 /// The waiting proposals, which the node shares with the applier, so that callers get an answer in time even if the
@@ -14,7 +14,7 @@ use crate::proposals::Proposal;
 #[derive(Default)]
 pub(crate) struct SharedProposals {
     /// New proposals have a lock of their own, so that the node does not wait while the applier answers callers.
-    added: Mutex<Vec<Await>>,
+    added: Mutex<Vec<AppendedProposals>>,
     waiting: Mutex<WaitingProposals>,
 }
 
@@ -23,19 +23,19 @@ pub(super) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 }
 
 impl SharedProposals {
-    pub(crate) fn add(&self, proposals: Await) {
+    pub(crate) fn add(&self, proposals: AppendedProposals) {
         lock(&self.added).push(proposals);
     }
 
     pub(crate) fn lock(&self) -> MutexGuard<'_, WaitingProposals> {
-        self.complete(lock(&self.waiting))
+        self.merge_added(lock(&self.waiting))
     }
 
     pub(crate) fn try_lock(&self) -> Option<MutexGuard<'_, WaitingProposals>> {
-        Some(self.complete(self.waiting.try_lock().ok()?))
+        Some(self.merge_added(self.waiting.try_lock().ok()?))
     }
 
-    fn complete<'w>(
+    fn merge_added<'w>(
         &self,
         mut waiting: MutexGuard<'w, WaitingProposals>,
     ) -> MutexGuard<'w, WaitingProposals> {
@@ -91,7 +91,7 @@ impl WaitingProposals {
 
     /// Removes the proposal for the committed entry `id`. Proposals of earlier terms are passed to `superseded`: their
     /// entries were overwritten, and will never be committed.
-    pub(crate) fn meet(
+    pub(crate) fn take_committed(
         &mut self,
         id: LogId,
         mut superseded: impl FnMut(Proposal),
@@ -131,11 +131,11 @@ impl WaitingProposals {
 
     /// Removes the proposals that meet `condition`.
     pub(crate) fn take(&mut self, condition: impl Fn(&Proposal) -> bool) -> Vec<Proposal> {
-        let places = self
+        let slots = self
             .runs
             .iter_mut()
             .flat_map(|run| run.proposals.iter_mut());
-        let taken = places.filter_map(|place| place.take_if(|proposal| condition(proposal)));
+        let taken = slots.filter_map(|slot| slot.take_if(|proposal| condition(proposal)));
         let taken = taken.collect();
         self.runs
             .retain(|run| run.proposals.iter().any(Option::is_some));

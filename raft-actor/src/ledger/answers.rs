@@ -28,23 +28,23 @@ pub(super) fn is_empty(answer: &MachineResponse) -> bool {
 }
 
 /// The memory limit for all stored responses, including their overhead.
-pub(crate) const ANSWERS_BYTES_MAX: usize = 64 << 20;
+pub(crate) const MAX_ANSWER_BYTES: usize = 64 << 20;
 
 /// The memory that a response needs in addition to its bytes: its slot in the B-tree, whose nodes can be half empty,
 /// and the header of its allocation.
 pub(crate) const ANSWER_OVERHEAD_BYTES: usize = 112;
 
 /// A response. Clones of the ledger, which snapshots need, share its bytes.
-type Kept = Result<Arc<[u8]>, Arc<str>>;
+type StoredResponse = Result<Arc<[u8]>, Arc<str>>;
 
-fn len(kept: &Kept) -> usize {
+fn len(kept: &StoredResponse) -> usize {
     kept.as_ref()
         .map_or_else(|refusal| refusal.len(), |response| response.len())
 }
 
 #[derive(Clone, Debug, Default)]
 pub(super) struct Answers {
-    by_index: BTreeMap<LogIndex, Kept>,
+    by_index: BTreeMap<LogIndex, StoredResponse>,
     bytes: usize,
 }
 
@@ -58,10 +58,10 @@ impl Answers {
     /// exceeds the limit alone is not kept, and displaces no others.
     pub(super) fn keep(&mut self, index: LogIndex, answer: &MachineResponse) {
         let cost = cost(answer);
-        if cost > ANSWERS_BYTES_MAX {
+        if cost > MAX_ANSWER_BYTES {
             return;
         }
-        while self.bytes + cost > ANSWERS_BYTES_MAX
+        while self.bytes + cost > MAX_ANSWER_BYTES
             && let Some((_, dropped)) = self.by_index.pop_first()
         {
             self.bytes -= len(&dropped) + ANSWER_OVERHEAD_BYTES;

@@ -17,7 +17,7 @@ use twox_hash::XxHash3_128;
 /// The outcome of an entry, as a number in the chain. Numbers never change their meaning.
 #[derive(Clone, Copy, Debug)]
 #[repr(u8)]
-pub(super) enum Mark {
+pub(super) enum OutcomeTag {
     /// A no-op, the formation of the cluster, or a configuration.
     Nothing = 0,
     /// The command was applied.
@@ -51,11 +51,16 @@ const FACTORS: [u128; 5] = [
     0x510e_527f_ade6_82d1_de49_e330_e42b_4cbb,
 ];
 
-/// The digest after `entry`, with its outcome `mark` and its response `answer`.
-pub(super) fn chain(before: u128, entry: &Head, mark: Mark, answer: &[u8]) -> u128 {
+/// The digest after `entry`, with its outcome `outcome_tag` and its response `answer`.
+pub(super) fn chain(
+    before: u128,
+    entry: &HashedEntry,
+    outcome_tag: OutcomeTag,
+    answer: &[u8],
+) -> u128 {
     let [a, b, c, d, e] = FACTORS;
     let times = |number: u64, factor: u128| u128::from(number).wrapping_mul(factor);
-    let outcome = u64::from(entry.kind as u8) << 8 | u64::from(mark as u8);
+    let outcome = u64::from(entry.kind as u8) << 8 | u64::from(outcome_tag as u8);
     let mut sum = before
         .wrapping_add(entry.data)
         .wrapping_add(times(entry.id.index.0, a))
@@ -69,14 +74,14 @@ pub(super) fn chain(before: u128, entry: &Head, mark: Mark, answer: &[u8]) -> u1
 
 /// The part of an entry that the chain contains.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Head {
+pub(super) struct HashedEntry {
     pub(super) id: raft_core::LogId,
     kind: raft_core::EntryKind,
     /// The hash of its data.
     data: u128,
 }
 
-impl Head {
+impl HashedEntry {
     pub(super) fn of(entry: &Entry) -> Self {
         Self {
             id: entry.id,
@@ -96,8 +101,8 @@ mod tests {
         // This check has only the precision of an `f64`. The next test checks all bits.
         for (root, factor) in [2_u8, 3, 5, 7, 11].into_iter().zip(FACTORS) {
             let whole = f64::from(root).sqrt();
-            let shown = factor as f64 / 2_f64.powi(128);
-            assert!((whole.fract() - shown).abs() < 1e-15, "{root}");
+            let fraction = factor as f64 / 2_f64.powi(128);
+            assert!((whole.fract() - fraction).abs() < 1e-15, "{root}");
             assert_eq!(factor % 2, 1, "{root}");
         }
     }
@@ -105,14 +110,14 @@ mod tests {
     /// Computed independently, from the formula and another implementation of XXH3.
     #[test]
     fn the_chain_follows_the_formula() {
-        let head = |term, index, data| Head {
+        let head = |term, index, data| HashedEntry {
             id: LogId::new(Term(term), LogIndex(index)),
             kind: EntryKind::Command,
             data: hash(data),
         };
-        let first = chain(0, &head(3, 7, b"abc"), Mark::Answered, b"yes");
+        let first = chain(0, &head(3, 7, b"abc"), OutcomeTag::Answered, b"yes");
         assert_eq!(first, 0xcd61_2f04_4354_3deb_eda9_4047_d580_e708);
-        let second = chain(first, &head(4, 8, b""), Mark::Refused, b"");
+        let second = chain(first, &head(4, 8, b""), OutcomeTag::Refused, b"");
         assert_eq!(second, 0x97ff_2b7c_904b_ab02_d623_9321_0ca2_b777);
     }
 
@@ -124,12 +129,16 @@ mod tests {
         for index in [1, 2, 1 << 40] {
             for term in [1, 2, 1 << 40] {
                 for kind in [EntryKind::Command, EntryKind::Noop] {
-                    for mark in [Mark::Answered, Mark::Refused, Mark::Repeated] {
+                    for outcome_tag in [
+                        OutcomeTag::Answered,
+                        OutcomeTag::Refused,
+                        OutcomeTag::Repeated,
+                    ] {
                         for data in [0, 1, 1 << 64, 1 << 127] {
                             for answer in ["", "a", "b"] {
                                 let id = LogId::new(Term(term), LogIndex(index));
-                                let head = Head { id, kind, data };
-                                digests.push(chain(7, &head, mark, answer.as_bytes()));
+                                let head = HashedEntry { id, kind, data };
+                                digests.push(chain(7, &head, outcome_tag, answer.as_bytes()));
                             }
                         }
                     }
@@ -140,9 +149,9 @@ mod tests {
         for index in 0..100 {
             let id = LogId::new(Term(3), LogIndex(index));
             let (kind, data) = (EntryKind::Command, u128::from(index) << 77);
-            let head = Head { id, kind, data };
+            let head = HashedEntry { id, kind, data };
             for digest in &mut digests {
-                *digest = chain(*digest, &head, Mark::Answered, b"yes");
+                *digest = chain(*digest, &head, OutcomeTag::Answered, b"yes");
             }
             let different: std::collections::BTreeSet<_> = digests.iter().collect();
             assert_eq!(different.len(), count, "behind entry {index}");
@@ -154,11 +163,11 @@ mod tests {
         let head = |index, data| {
             let id = LogId::new(Term(1), LogIndex(index));
             let kind = EntryKind::Command;
-            Head { id, kind, data }
+            HashedEntry { id, kind, data }
         };
         let both = |first, second| {
-            let digest = chain(0, &head(1, first), Mark::Answered, &[]);
-            chain(digest, &head(2, second), Mark::Answered, &[])
+            let digest = chain(0, &head(1, first), OutcomeTag::Answered, &[]);
+            chain(digest, &head(2, second), OutcomeTag::Answered, &[])
         };
         assert_ne!(both(hash(b"a"), hash(b"b")), both(hash(b"b"), hash(b"a")));
     }

@@ -24,18 +24,18 @@ use std::sync::Arc;
 use bytes::{BufMut, Bytes};
 use raft_core::{LogId, LogIndex, Term};
 
-use super::answers::{self, ANSWERS_BYTES_MAX};
+use super::answers::{self, MAX_ANSWER_BYTES};
 use super::envelope::TIME_MAX_MS;
-use super::sessions::{OUTCOMES_MAX, OUTCOMES_SURE, SESSIONS_MAX, Session, Sessions};
+use super::sessions::{GUARANTEED_OUTCOMES, MAX_OUTCOMES, MAX_SESSIONS, Session, Sessions};
 use super::suppressed::Suppressed;
 use super::versions::Versions;
 use super::window::{RecordedOutcome, WINDOW, Window};
 use super::{Ledger, MachineResponse, SessionId};
 
 /// The format number until the first version switch.
-const FIRST: u8 = 1;
+const FORMAT_INITIAL: u8 = 1;
 /// The format number after the first version switch.
-const SWITCHED: u8 = 2;
+const FORMAT_VERSIONED: u8 = 2;
 
 const UNKNOWN: u8 = 0;
 const EMPTY: u8 = 1;
@@ -49,7 +49,7 @@ const CANCELLED: u8 = 5;
 pub(crate) enum LedgerDamaged {
     /// A newer program has written the ledger, in this format.
     #[error(
-        "the bookkeeping of the snapshot has format {0}, but this program supports only formats up to {SWITCHED}"
+        "the bookkeeping of the snapshot has format {0}, but this program supports only formats up to {FORMAT_VERSIONED}"
     )]
     Version(u8),
     /// The bytes end in the middle of this field.
@@ -75,9 +75,9 @@ impl Ledger {
                 + sessions.answers.bytes(),
         );
         if self.versions == Versions::default() {
-            to.push(FIRST);
+            to.push(FORMAT_INITIAL);
         } else {
-            to.push(SWITCHED);
+            to.push(FORMAT_VERSIONED);
             to.put_u32(self.versions.library);
             to.put_u32(self.versions.machine);
         }
@@ -137,8 +137,8 @@ impl Ledger {
     pub(crate) fn decode(bytes: &[u8]) -> Result<Self, LedgerDamaged> {
         let mut from = Reader(bytes);
         let versions = match from.byte("the format")? {
-            FIRST => Versions::default(),
-            SWITCHED => from.versions()?,
+            FORMAT_INITIAL => Versions::default(),
+            FORMAT_VERSIONED => from.versions()?,
             newer => return Err(LedgerDamaged::Version(newer)),
         };
         let applied = from.id("the applied entry")?;
@@ -152,7 +152,7 @@ impl Ledger {
         let mut answers = Vec::new();
         let mut before = 0;
         for read in 0..from.number("the number of sessions")? {
-            if read >= SESSIONS_MAX as u64 {
+            if read >= MAX_SESSIONS as u64 {
                 return Err(LedgerDamaged::Impossible("too many sessions"));
             }
             let id = from.number("a session's id")?;
@@ -167,7 +167,7 @@ impl Ledger {
             }
             let window = from.window(applied.index, &mut answers)?;
             sessions.insert(SessionId(id), timeout_ms, active_ms, window);
-            if sessions.outcomes > OUTCOMES_MAX + SESSIONS_MAX * OUTCOMES_SURE {
+            if sessions.outcomes > MAX_OUTCOMES + MAX_SESSIONS * GUARANTEED_OUTCOMES {
                 return Err(LedgerDamaged::Impossible("too many outcomes"));
             }
         }
@@ -208,7 +208,7 @@ fn store_answers(
         if kept.get(*index).is_some() {
             return Err(twice);
         }
-        if kept.bytes() + answers::cost(answer) > ANSWERS_BYTES_MAX {
+        if kept.bytes() + answers::cost(answer) > MAX_ANSWER_BYTES {
             return Err(LedgerDamaged::Impossible("too many answers"));
         }
         kept.keep(*index, answer);

@@ -32,7 +32,7 @@ const CANCEL: u8 = 5;
 pub(crate) const TIME_MAX_MS: u64 = u64::MAX / 2;
 
 /// The length of the tag and the log time.
-const HEAD_LEN: usize = 1 + 8;
+const HEADER_LEN: usize = 1 + 8;
 /// The length of the fields `session`, `sequence` and `low`.
 const PROPOSAL_LEN: usize = 3 * 8;
 
@@ -66,7 +66,7 @@ pub(crate) struct Malformed;
 impl<C: AsRef<[u8]>> Request<C> {
     /// The number of bytes that [`encode_into`](Self::encode_into) appends.
     pub(crate) fn encoded_len(&self) -> usize {
-        HEAD_LEN
+        HEADER_LEN
             + match self {
                 Self::Plain { command } => command.as_ref().len(),
                 Self::InSession { command, .. } => PROPOSAL_LEN + command.as_ref().len(),
@@ -78,7 +78,7 @@ impl<C: AsRef<[u8]>> Request<C> {
     /// Appends the envelope.
     pub(crate) fn encode_into(&self, time_ms: u64, to: &mut Vec<u8>) {
         // The fixed fields are appended in one piece, because each append has a noticeable cost.
-        let mut fields = [0; HEAD_LEN + PROPOSAL_LEN];
+        let mut fields = [0; HEADER_LEN + PROPOSAL_LEN];
         let mut put = |at: usize, number: u64| {
             fields[at..at + 8].copy_from_slice(&number.to_be_bytes());
         };
@@ -90,11 +90,11 @@ impl<C: AsRef<[u8]>> Request<C> {
                 (IN_SESSION, command.as_ref())
             }
             Self::Open { timeout_ms } => {
-                put(HEAD_LEN, *timeout_ms);
+                put(HEADER_LEN, *timeout_ms);
                 (OPEN, &[][..])
             }
             Self::Close { session } => {
-                put(HEAD_LEN, session.0);
+                put(HEADER_LEN, session.0);
                 (CLOSE, &[][..])
             }
             Self::Cancel { id, low } => {
@@ -131,9 +131,9 @@ impl Request {
 }
 
 fn put_proposal(id: ProposalId, low: u64, mut put: impl FnMut(usize, u64)) {
-    put(HEAD_LEN, id.session.0);
-    put(HEAD_LEN + 8, id.sequence);
-    put(HEAD_LEN + 16, low);
+    put(HEADER_LEN, id.session.0);
+    put(HEADER_LEN + 8, id.sequence);
+    put(HEADER_LEN + 16, low);
 }
 
 impl<'d> Request<&'d [u8]> {

@@ -12,7 +12,7 @@ use super::{ApplyStep, Ledger, MachineResponse, ProposalId, Request, SessionId, 
 /// If the first byte is 0, the ledger is empty. Otherwise the length and the bytes of a ledger follow. The entries are
 /// last.
 pub fn ledger(data: &[u8]) {
-    let mut choices = Choices(data);
+    let mut choices = FuzzInput(data);
     let mut ledger = match choices.byte() {
         None => return,
         Some(0) => Ledger::new(),
@@ -29,7 +29,7 @@ pub fn ledger(data: &[u8]) {
         let Some(data) = envelope(what, &mut choices) else {
             return;
         };
-        same_again(&data);
+        check_round_trip(&data);
         let (term, index) = (ledger.applied().term, ledger.applied().index);
         if index >= LogIndex::LIMIT {
             return;
@@ -40,9 +40,9 @@ pub fn ledger(data: &[u8]) {
 }
 
 /// The remaining input of the fuzzer, which selects what the test does next.
-struct Choices<'a>(&'a [u8]);
+struct FuzzInput<'a>(&'a [u8]);
 
-impl<'a> Choices<'a> {
+impl<'a> FuzzInput<'a> {
     fn byte(&mut self) -> Option<u8> {
         self.0.try_get_u8().ok()
     }
@@ -67,7 +67,7 @@ impl<'a> Choices<'a> {
     }
 }
 
-fn envelope(what: u8, choices: &mut Choices<'_>) -> Option<Bytes> {
+fn envelope(what: u8, choices: &mut FuzzInput<'_>) -> Option<Bytes> {
     if what % 8 == 7 {
         return choices.bytes().map(Bytes::copy_from_slice);
     }
@@ -109,7 +109,7 @@ fn answer(what: u8) -> MachineResponse {
     }
 }
 
-fn same_again(data: &Bytes) {
+fn check_round_trip(data: &Bytes) {
     if let Ok((time_ms, request)) = Request::decode(data) {
         let mut again = Vec::new();
         request.encode_into(time_ms, &mut again);
@@ -139,7 +139,7 @@ fn apply(ledger: &mut Ledger, entry: &Entry, answer: MachineResponse) {
 
 fn settle(ledger: &mut Ledger, entry: &Entry, answer: MachineResponse) -> Settlement {
     match ledger.begin(entry).expect("the entry is the next one") {
-        ApplyStep::Run { .. } => ledger.ran(answer).expect("it runs"),
+        ApplyStep::Run { .. } => ledger.record_response(answer).expect("it runs"),
         ApplyStep::Settled(settlement) => settlement,
         ApplyStep::Switched { .. } => Settlement::Malformed,
         ApplyStep::Nothing => panic!("a command is not nothing"),

@@ -11,8 +11,8 @@
 //! - A command of a session is applied at most once while its session exists. Its outcome is final until the client
 //!   confirms it or the session ends.
 //! - The log time never decreases.
-//! - Everything in it has a limit: [`SESSIONS_MAX`](sessions::SESSIONS_MAX), [`WINDOW`](window::WINDOW),
-//!   [`OUTCOMES_MAX`](sessions::OUTCOMES_MAX), [`ANSWERS_BYTES_MAX`](answers::ANSWERS_BYTES_MAX). The suppressed
+//! - Everything in it has a limit: [`MAX_SESSIONS`](sessions::MAX_SESSIONS), [`WINDOW`](window::WINDOW),
+//!   [`MAX_OUTCOMES`](sessions::MAX_OUTCOMES), [`MAX_ANSWER_BYTES`](answers::MAX_ANSWER_BYTES). The suppressed
 //!   indexes are limited by the length of the log.
 
 mod answers;
@@ -38,7 +38,7 @@ pub(crate) use window::WINDOW;
 
 use raft_core::{Entry, EntryKind, LogId, LogIndex, Term};
 
-use digest::{Head, Mark};
+use digest::{HashedEntry, OutcomeTag};
 use sessions::Sessions;
 use suppressed::Suppressed;
 use window::RecordedOutcome;
@@ -60,7 +60,7 @@ pub(crate) struct ApplyProgress {
 /// What to do with a committed entry.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum ApplyStep<'e> {
-    /// Apply this command, and pass its response to [`Ledger::ran`] before the next entry.
+    /// Apply this command, and pass its response to [`Ledger::record_response`] before the next entry.
     Run { command: &'e [u8] },
     /// The entry has no command to apply or deliver. The proposer receives this outcome.
     Settled(Settlement),
@@ -106,17 +106,17 @@ pub(crate) enum Settlement {
 }
 
 impl Settlement {
-    fn mark(&self) -> Mark {
+    fn outcome_tag(&self) -> OutcomeTag {
         match self {
-            Self::Applied { .. } | Self::AnswerForgotten { .. } => Mark::Repeated,
-            Self::Opened { .. } => Mark::Opened,
-            Self::Closed => Mark::Closed,
-            Self::Cancelled { .. } => Mark::Cancelled,
-            Self::SessionExpired => Mark::SessionExpired,
-            Self::BeyondWindow { .. } => Mark::BeyondWindow,
-            Self::Acknowledged => Mark::Acknowledged,
-            Self::TooManySessions => Mark::TooManySessions,
-            Self::Malformed => Mark::Malformed,
+            Self::Applied { .. } | Self::AnswerForgotten { .. } => OutcomeTag::Repeated,
+            Self::Opened { .. } => OutcomeTag::Opened,
+            Self::Closed => OutcomeTag::Closed,
+            Self::Cancelled { .. } => OutcomeTag::Cancelled,
+            Self::SessionExpired => OutcomeTag::SessionExpired,
+            Self::BeyondWindow { .. } => OutcomeTag::BeyondWindow,
+            Self::Acknowledged => OutcomeTag::Acknowledged,
+            Self::TooManySessions => OutcomeTag::TooManySessions,
+            Self::Malformed => OutcomeTag::Malformed,
         }
     }
 }
@@ -134,22 +134,22 @@ pub(crate) enum Lookup {
 
 /// The ledger was called in the wrong order. This is a bug in the caller, and the node must end.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-pub(crate) enum OutOfTurn {
+pub(crate) enum OutOfOrder {
     /// An entry was skipped or passed twice.
     #[error("entry {entry} cannot be applied after entry {applied}")]
     Gap { applied: LogId, entry: LogId },
     /// There is no response to the previous entry yet.
     #[error("entry {entry} cannot be applied while entry {running} is still being applied")]
-    StillRuns { running: LogId, entry: LogId },
+    StillApplying { running: LogId, entry: LogId },
     /// No command is being applied.
     #[error("received a response, although no entry after entry {applied} is being applied")]
-    NothingRuns { applied: LogId },
+    NotApplying { applied: LogId },
 }
 
-/// The command that is being applied, between [`Ledger::begin`] and [`Ledger::ran`].
+/// The command that is being applied, between [`Ledger::begin`] and [`Ledger::record_response`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Running {
-    head: Head,
+    head: HashedEntry,
     id: Option<ProposalId>,
 }
 
@@ -204,41 +204,42 @@ impl Ledger {
         self.versions
     }
 
-    /// Starts to process the next committed entry. If it has a command to apply, [`ran`](Self::ran) must follow.
+    /// Starts to process the next committed entry. If it has a command to apply,
+    /// [`record_response`](Self::record_response) must follow.
     ///
     /// # Errors
     ///
     /// The entry does not follow the last one, or the previous one is still being applied. Then nothing has changed.
-    pub(crate) fn begin<'e>(&mut self, entry: &'e Entry) -> Result<ApplyStep<'e>, OutOfTurn> {
+    pub(crate) fn begin<'e>(&mut self, entry: &'e Entry) -> Result<ApplyStep<'e>, OutOfOrder> {
         if let Some(running) = &self.running {
-            return Err(OutOfTurn::StillRuns {
+            return Err(OutOfOrder::StillApplying {
                 running: running.head.id,
                 entry: entry.id,
             });
         }
         if entry.id.index != self.applied.index.next() {
-            return Err(OutOfTurn::Gap {
+            return Err(OutOfOrder::Gap {
                 applied: self.applied,
                 entry: entry.id,
             });
         }
-        let head = Head::of(entry);
+        let head = HashedEntry::of(entry);
         if entry.kind != EntryKind::Command {
-            self.finish(&head, Mark::Nothing, &[]);
+            self.finish(&head, OutcomeTag::Nothing, &[]);
             return Ok(ApplyStep::Nothing);
         }
         if let Some((time_ms, to)) = Versions::switched_by(entry) {
-            self.pass_time(time_ms);
+            self.advance_time(time_ms);
             let from = self.versions;
             self.versions = from.max(to);
-            self.finish(&head, Mark::Switched, &[]);
+            self.finish(&head, OutcomeTag::Switched, &[]);
             return Ok(ApplyStep::Switched { from });
         }
         let settlement = match Request::parse(&entry.data) {
             Err(Malformed) => Settlement::Malformed,
             Ok((time_ms, request)) => {
-                self.pass_time(time_ms);
-                match self.carry_out(request, entry.id) {
+                self.advance_time(time_ms);
+                match self.process(request, entry.id) {
                     Ok((command, id)) => {
                         self.running = Some(Running { head, id });
                         return Ok(ApplyStep::Run { command });
@@ -247,17 +248,17 @@ impl Ledger {
                 }
             }
         };
-        self.finish(&head, settlement.mark(), &[]);
+        self.finish(&head, settlement.outcome_tag(), &[]);
         Ok(ApplyStep::Settled(settlement))
     }
 
-    fn pass_time(&mut self, time_ms: u64) {
+    fn advance_time(&mut self, time_ms: u64) {
         self.time_ms = self.time_ms.max(time_ms);
         self.sessions.expire(self.time_ms);
     }
 
     /// Returns the command to apply, or the outcome if there is none.
-    fn carry_out<C>(
+    fn process<C>(
         &mut self,
         request: Request<C>,
         at: LogId,
@@ -293,29 +294,32 @@ impl Ledger {
     /// # Errors
     ///
     /// No command is being applied.
-    pub(crate) fn ran(&mut self, answer: MachineResponse) -> Result<Settlement, OutOfTurn> {
+    pub(crate) fn record_response(
+        &mut self,
+        answer: MachineResponse,
+    ) -> Result<Settlement, OutOfOrder> {
         let Some(Running { head, id }) = self.running.take() else {
-            return Err(OutOfTurn::NothingRuns {
+            return Err(OutOfOrder::NotApplying {
                 applied: self.applied,
             });
         };
         if let Some(id) = id {
             self.sessions.answered(id, head.id, &answer);
         }
-        let mark = if answer.is_ok() {
-            Mark::Answered
+        let outcome_tag = if answer.is_ok() {
+            OutcomeTag::Answered
         } else {
-            Mark::Refused
+            OutcomeTag::Refused
         };
-        self.finish(&head, mark, answers::bytes(&answer));
+        self.finish(&head, outcome_tag, answers::bytes(&answer));
         Ok(Settlement::Applied {
             at: head.id,
             answer,
         })
     }
 
-    fn finish(&mut self, head: &Head, mark: Mark, answer: &[u8]) {
-        self.digest = digest::chain(self.digest, head, mark, answer);
+    fn finish(&mut self, head: &HashedEntry, outcome_tag: OutcomeTag, answer: &[u8]) {
+        self.digest = digest::chain(self.digest, head, outcome_tag, answer);
         self.applied = head.id;
     }
 

@@ -12,17 +12,17 @@ use std::collections::{BTreeMap, BTreeSet};
 use raft_core::LogId;
 
 use super::answers::{self, Answers, MachineResponse};
-use super::window::{Place, RecordedOutcome, Window};
+use super::window::{RecordedOutcome, Window, WindowPosition};
 use super::{ProposalId, SessionId, Settlement};
 
 /// The maximum number of open sessions.
-pub(crate) const SESSIONS_MAX: usize = 10_000;
+pub(crate) const MAX_SESSIONS: usize = 10_000;
 
-/// The limit for the outcomes of all sessions together. [`OUTCOMES_SURE`] for each session may exceed it.
-pub(crate) const OUTCOMES_MAX: usize = 1 << 21;
+/// The limit for the outcomes of all sessions together. [`GUARANTEED_OUTCOMES`] for each session may exceed it.
+pub(crate) const MAX_OUTCOMES: usize = 1 << 21;
 
 /// The number of outcomes that each session can always have.
-pub(crate) const OUTCOMES_SURE: usize = 128;
+pub(crate) const GUARANTEED_OUTCOMES: usize = 128;
 
 #[derive(Clone, Debug)]
 pub(super) struct Session {
@@ -30,7 +30,7 @@ pub(super) struct Session {
     /// The log time of the last entry that used the session.
     pub(super) active_ms: u64,
     /// The time under which the session is listed in `deadlines`.
-    filed_ms: u64,
+    listed_deadline_ms: u64,
     pub(super) window: Window,
 }
 
@@ -51,7 +51,7 @@ pub(super) struct Sessions {
 impl Sessions {
     /// Opens a session at the log time `now_ms`.
     pub(super) fn open(&mut self, id: SessionId, timeout_ms: u64, now_ms: u64) -> Settlement {
-        if self.open.len() >= SESSIONS_MAX {
+        if self.open.len() >= MAX_SESSIONS {
             return Settlement::TooManySessions;
         }
         self.insert(id, timeout_ms, now_ms, Window::new());
@@ -65,13 +65,13 @@ impl Sessions {
         active_ms: u64,
         window: Window,
     ) {
-        let filed_ms = active_ms.saturating_add(timeout_ms);
-        self.deadlines.insert((filed_ms, id));
+        let listed_deadline_ms = active_ms.saturating_add(timeout_ms);
+        self.deadlines.insert((listed_deadline_ms, id));
         self.outcomes += window.outcomes.len();
         let session = Session {
             timeout_ms,
             active_ms,
-            filed_ms,
+            listed_deadline_ms,
             window,
         };
         self.open.insert(id, session);
@@ -80,7 +80,7 @@ impl Sessions {
     /// Closes a session. If it does not exist, it has ended already, which is the same result.
     pub(super) fn close(&mut self, id: SessionId) -> Settlement {
         if let Some(session) = self.open.remove(&id) {
-            self.deadlines.remove(&(session.filed_ms, id));
+            self.deadlines.remove(&(session.listed_deadline_ms, id));
             self.outcomes -= session.window.outcomes.len();
             for outcome in session.window.outcomes.into_iter().flatten() {
                 release(&mut self.answers, outcome);
@@ -91,8 +91,8 @@ impl Sessions {
 
     /// Ends the sessions whose deadline is not after `now_ms`.
     pub(super) fn expire(&mut self, now_ms: u64) {
-        while let Some(&(filed_ms, id)) = self.deadlines.first()
-            && filed_ms <= now_ms
+        while let Some(&(listed_deadline_ms, id)) = self.deadlines.first()
+            && listed_deadline_ms <= now_ms
         {
             let Some(session) = self.open.get_mut(&id) else {
                 self.deadlines.pop_first();
@@ -102,7 +102,7 @@ impl Sessions {
             if deadline_ms <= now_ms {
                 self.close(id);
             } else {
-                session.filed_ms = deadline_ms;
+                session.listed_deadline_ms = deadline_ms;
                 self.deadlines.pop_first();
                 self.deadlines.insert((deadline_ms, id));
             }
@@ -131,16 +131,16 @@ impl Sessions {
             release(&mut self.answers, outcome);
         });
         let settled = match window.place(id.sequence) {
-            Place::Below => Err(Settlement::Acknowledged),
-            Place::Beyond => Err(Settlement::BeyondWindow { low: window.low }),
-            Place::Within {
+            WindowPosition::Below => Err(Settlement::Acknowledged),
+            WindowPosition::Beyond => Err(Settlement::BeyondWindow { low: window.low }),
+            WindowPosition::Within {
                 outcome: Some(outcome),
                 ..
             } => Err(settlement(&self.answers, outcome)),
-            Place::Within { offset, .. } => {
+            WindowPosition::Within { offset, .. } => {
                 let len = window.outcomes.len().max(offset + 1);
                 let grows = len > window.outcomes.len();
-                if grows && len > OUTCOMES_SURE && self.outcomes + len > OUTCOMES_MAX {
+                if grows && len > GUARANTEED_OUTCOMES && self.outcomes + len > MAX_OUTCOMES {
                     Err(Settlement::BeyondWindow { low: window.low })
                 } else {
                     window.settle(offset, outcome);
@@ -158,7 +158,7 @@ impl Sessions {
             return;
         }
         if let Some(session) = self.open.get_mut(&id.session)
-            && let Place::Within { offset, .. } = session.window.place(id.sequence)
+            && let WindowPosition::Within { offset, .. } = session.window.place(id.sequence)
         {
             let answered = true;
             session
@@ -171,11 +171,11 @@ impl Sessions {
     /// The outcome of a proposal in an open session, if it is known.
     pub(super) fn outcome(&self, session: &Session, sequence: u64) -> Option<Settlement> {
         match session.window.place(sequence) {
-            Place::Below => Some(Settlement::Acknowledged),
-            Place::Within { outcome, .. } => {
+            WindowPosition::Below => Some(Settlement::Acknowledged),
+            WindowPosition::Within { outcome, .. } => {
                 outcome.map(|outcome| settlement(&self.answers, outcome))
             }
-            Place::Beyond => None,
+            WindowPosition::Beyond => None,
         }
     }
 

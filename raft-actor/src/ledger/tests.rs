@@ -6,7 +6,7 @@ use raft_core::{Entry, EntryKind, LogId, LogIndex, Term};
 use super::*;
 
 mod bounds;
-mod bytes_of;
+mod encoding;
 mod hostile;
 mod model;
 mod rules;
@@ -66,7 +66,7 @@ fn envelope(request: &Request, time_ms: u64) -> Bytes {
     Bytes::from(to)
 }
 
-fn nothing() -> MachineResponse {
+fn empty_response() -> MachineResponse {
     Ok(Bytes::new())
 }
 
@@ -93,7 +93,7 @@ impl Log {
         match self.ledger.begin(&entry).unwrap() {
             ApplyStep::Run { .. } => {
                 self.ran.push(index.0);
-                Some(self.ledger.ran(answer).unwrap())
+                Some(self.ledger.record_response(answer).unwrap())
             }
             ApplyStep::Settled(settlement) => Some(settlement),
             ApplyStep::Nothing | ApplyStep::Switched { .. } => None,

@@ -13,7 +13,7 @@ use raft_core::LogId;
 pub(crate) const WINDOW: u64 = 65_536;
 
 /// A window never shrinks its capacity below this many outcomes.
-const ROOM_KEPT: usize = 64;
+const MIN_CAPACITY: usize = 64;
 
 /// The outcome of a proposal, as its session stores it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -30,7 +30,7 @@ pub(super) enum RecordedOutcome {
 
 /// The position of a sequence number relative to the window.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Place {
+pub(super) enum WindowPosition {
     /// The number is below the window: the client has confirmed its outcome.
     Below,
     Within {
@@ -56,14 +56,14 @@ impl Window {
         }
     }
 
-    pub(super) fn place(&self, sequence: u64) -> Place {
+    pub(super) fn place(&self, sequence: u64) -> WindowPosition {
         match sequence.checked_sub(self.low) {
-            None => Place::Below,
-            Some(ahead) if ahead >= WINDOW => Place::Beyond,
+            None => WindowPosition::Below,
+            Some(ahead) if ahead >= WINDOW => WindowPosition::Beyond,
             Some(ahead) => {
                 let offset = ahead as usize;
                 let outcome = self.outcomes.get(offset).copied().flatten();
-                Place::Within { offset, outcome }
+                WindowPosition::Within { offset, outcome }
             }
         }
     }
@@ -90,9 +90,9 @@ impl Window {
         let gone = self.outcomes.drain(..up.min(self.outcomes.len()));
         gone.flatten().for_each(forgotten);
         // Release the memory of a burst, but keep enough for the next batch of the usual size.
-        if self.outcomes.capacity() > ROOM_KEPT.max(4 * self.outcomes.len()) {
+        if self.outcomes.capacity() > MIN_CAPACITY.max(4 * self.outcomes.len()) {
             self.outcomes
-                .shrink_to(ROOM_KEPT.max(2 * self.outcomes.len()));
+                .shrink_to(MIN_CAPACITY.max(2 * self.outcomes.len()));
         }
     }
 }

@@ -55,10 +55,10 @@ enum Check {
     Nothing,
     /// Reads a value of the type that was written, if this process has read that type before.
     ByType,
-    By(ReadBack),
+    Custom(VerifyFn),
 }
 
-type ReadBack = Box<dyn FnOnce(&mut dyn Read) -> io::Result<()> + Send>;
+type VerifyFn = Box<dyn FnOnce(&mut dyn Read) -> io::Result<()> + Send>;
 
 impl SnapshotCheck {
     /// Accepts every snapshot without a check.
@@ -90,7 +90,7 @@ impl SnapshotCheck {
     /// snapshot is not accepted.
     #[must_use]
     pub fn new(check: impl FnOnce(&mut dyn Read) -> io::Result<()> + Send + 'static) -> Self {
-        Self(Check::By(Box::new(check)))
+        Self(Check::Custom(Box::new(check)))
     }
 }
 
@@ -99,7 +99,7 @@ impl std::fmt::Debug for SnapshotCheck {
         f.write_str(match self.0 {
             Check::Nothing => "SnapshotCheck::none()",
             Check::ByType => "SnapshotCheck::automatic()",
-            Check::By(_) => "SnapshotCheck::new(..)",
+            Check::Custom(_) => "SnapshotCheck::new(..)",
         })
     }
 }
@@ -108,18 +108,18 @@ thread_local! {
     /// The version of the state machine whose state is being captured.
     static VERSION: Cell<u32> = const { Cell::new(0) };
     /// What was written to the current snapshot, or `None` while none is being written.
-    static WRITTEN: Cell<Option<Values>> = const { Cell::new(None) };
+    static WRITTEN: Cell<Option<WrittenValues>> = const { Cell::new(None) };
 }
 
 /// Returns the snapshot check of `machine`, whose current version is `version`.
-pub(crate) fn of(machine: &dyn BytesStateMachine, version: u32) -> SnapshotCheck {
+pub(crate) fn snapshot_check_of(machine: &dyn BytesStateMachine, version: u32) -> SnapshotCheck {
     VERSION.set(version);
     machine.snapshot_check()
 }
 
 /// The values that [`write_snapshot`](crate::write_snapshot) wrote.
 #[derive(Clone, Copy)]
-enum Values {
+enum WrittenValues {
     None,
     One { of: &'static str, bytes: u64 },
     Several,
@@ -133,7 +133,7 @@ static READERS: Mutex<BTreeMap<&'static str, Reader>> = Mutex::new(BTreeMap::new
 type Reader = fn(&mut dyn Read) -> io::Result<()>;
 
 /// Registers the type of a value that is about to be read.
-pub(super) fn reads<T: DeserializeOwned>() {
+pub(super) fn register_reader<T: DeserializeOwned>() {
     let reader: Reader = |from| codec::read::<T>(from).map(drop);
     let mut readers = READERS.lock().unwrap_or_else(PoisonError::into_inner);
     readers.entry(type_name::<T>()).or_insert(reader);
@@ -141,23 +141,23 @@ pub(super) fn reads<T: DeserializeOwned>() {
 
 /// Writes a value, and records its type and its length.
 pub(super) fn write<T: Serialize>(value: &T, to: &mut dyn Write) -> io::Result<()> {
-    let mut to = Counted { to, bytes: 0 };
+    let mut to = CountingWriter { to, bytes: 0 };
     codec::write(value, &mut to)?;
     let (of, bytes) = (type_name::<T>(), to.bytes);
     WRITTEN.set(match WRITTEN.get() {
         None => None,
-        Some(Values::None) => Some(Values::One { of, bytes }),
-        Some(_) => Some(Values::Several),
+        Some(WrittenValues::None) => Some(WrittenValues::One { of, bytes }),
+        Some(_) => Some(WrittenValues::Several),
     });
     Ok(())
 }
 
-struct Counted<'t> {
+struct CountingWriter<'t> {
     to: &'t mut dyn Write,
     bytes: u64,
 }
 
-impl Write for Counted<'_> {
+impl Write for CountingWriter<'_> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         let written = self.to.write(bytes)?;
         self.bytes += written as u64;
@@ -171,19 +171,19 @@ impl Write for Counted<'_> {
 
 /// Calls `write`, which writes a snapshot and returns its length. Returns a function that reads the snapshot back, if
 /// `check` requires it and the type can be read.
-pub(crate) fn written<E>(
+pub(crate) fn write_and_check<E>(
     check: SnapshotCheck,
     write: impl FnOnce() -> Result<u64, E>,
-) -> Result<Option<ReadBack>, E> {
-    WRITTEN.set(Some(Values::None));
+) -> Result<Option<VerifyFn>, E> {
+    WRITTEN.set(Some(WrittenValues::None));
     let written = write();
     let values = WRITTEN.take();
     let len = written?;
     Ok(match (check.0, values) {
-        (Check::By(check), _) => Some(check),
-        (Check::ByType, Some(Values::One { of, bytes })) if bytes == len => {
+        (Check::Custom(check), _) => Some(check),
+        (Check::ByType, Some(WrittenValues::One { of, bytes })) if bytes == len => {
             let readers = READERS.lock().unwrap_or_else(PoisonError::into_inner);
-            readers.get(of).map(|reader| Box::new(*reader) as ReadBack)
+            readers.get(of).map(|reader| Box::new(*reader) as VerifyFn)
         }
         (Check::ByType | Check::Nothing, _) => None,
     })

@@ -6,8 +6,8 @@
 //! that counts the `Some`s (`d4 6e 01` is `Some(None)`, `d4 6e 02` is `Some(Some(None))`). All other values have the
 //! same bytes in both versions.
 //!
-//! A field with `deserialize_with` can add the outer `Some` itself, and then expects one `Some` less. The encoder cannot
-//! see that, so the decoder omits the `Some`s that a type does not accept.
+//! A field with `deserialize_with` can add the outer `Some` itself, and then expects one `Some` less. The encoder
+//! cannot see that, so the decoder omits the `Some`s that a type does not accept.
 //!
 //! Invariants:
 //! - Each log entry is decoded by the rules of the version that the cluster used at that entry, and each snapshot by
@@ -23,7 +23,7 @@ use bytes::Bytes;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use self::decode::Somes;
+use self::decode::SomeRule;
 use self::encode::Nils;
 use self::source::Source;
 use super::stack::{self, Depth, MAX_NESTING, MAX_OLD_NESTING};
@@ -38,7 +38,7 @@ mod source;
 pub(crate) const NESTED: u32 = 1;
 /// The first version of the library that limits the nesting of commands and responses, and accepts commands with fields
 /// that add a `Some` themselves.
-const LIMITED: u32 = 2;
+const NESTING_LIMIT_VERSION: u32 = 2;
 /// The first byte of a MessagePack extension with one byte of data. The type of the extension follows, and then the
 /// data.
 const FIX_EXT_1: u8 = 0xd4;
@@ -139,14 +139,14 @@ pub(crate) fn proposal<C: Serialize + DeserializeOwned>(
 /// The nesting limit of the library version that this thread [currently uses](as_of).
 fn max_nesting() -> usize {
     match LIBRARY.get() {
-        Some(..LIMITED) => MAX_OLD_NESTING,
+        Some(..NESTING_LIMIT_VERSION) => MAX_OLD_NESTING,
         Some(_) => MAX_NESTING,
         None => stack::caller_limit(),
     }
 }
 
 fn library() -> u32 {
-    LIBRARY.get().unwrap_or(LIMITED)
+    LIBRARY.get().unwrap_or(NESTING_LIMIT_VERSION)
 }
 
 /// Encodes a value by the rules that this thread [currently uses](as_of).
@@ -164,10 +164,10 @@ pub(crate) fn encode<T: Serialize>(value: &T) -> Result<Bytes, CodecError> {
 /// The bytes contain another type, are nested too deeply, or do not end after the value.
 pub(crate) fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, CodecError> {
     let somes = match library() {
-        _ if !bytes.contains(&FIX_EXT_1) => Somes::Unknown,
-        ..NESTED => Somes::Unknown,
-        NESTED => Somes::Exact,
-        _ => Somes::Fitted,
+        _ if !bytes.contains(&FIX_EXT_1) => SomeRule::Ignored,
+        ..NESTED => SomeRule::Ignored,
+        NESTED => SomeRule::Exact,
+        _ => SomeRule::Lenient,
     };
     Depth::limited(max_nesting(), |depth| {
         let source = Source::slice(bytes);
@@ -196,9 +196,9 @@ pub(crate) fn write<T: Serialize>(value: &T, to: &mut dyn Write) -> io::Result<(
 /// The value cannot be read, or has another type.
 pub(crate) fn read<T: DeserializeOwned>(from: &mut dyn Read) -> io::Result<T> {
     let (somes, max_kept) = match library() {
-        ..NESTED => (Somes::Unknown, 0),
-        _ if keeps_snapshots() => (Somes::Fitted, usize::MAX),
-        _ => (Somes::Fitted, MAX_KEPT_BYTES),
+        ..NESTED => (SomeRule::Ignored, 0),
+        _ if keeps_snapshots() => (SomeRule::Lenient, usize::MAX),
+        _ => (SomeRule::Lenient, MAX_KEPT_BYTES),
     };
     let limit = LIBRARY.get().map_or(max_nesting(), |_| MAX_OLD_NESTING);
     let source = Source::stream(from, max_kept);

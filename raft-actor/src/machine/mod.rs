@@ -27,7 +27,7 @@ pub(crate) mod stack;
 mod undecodable;
 
 pub use check::SnapshotCheck;
-pub(crate) use check::{of as snapshot_check_of, written as write_and_check};
+pub(crate) use check::{snapshot_check_of, write_and_check};
 pub(crate) use stack::guarded;
 
 /// A state that every node replicates. You define the types of its commands and responses. All nodes apply the same
@@ -420,7 +420,7 @@ pub struct EntryContext {
 pub struct ApplyError(Arc<str>);
 
 /// The longest text of an [`ApplyError`] that is kept, in bytes.
-const APPLY_ERROR_BYTES_MAX: usize = 1024;
+const MAX_APPLY_ERROR_BYTES: usize = 1024;
 
 /// The start of the error for a command that was applied, but whose response cannot be encoded. Snapshots and frames
 /// contain only the text of an error, so the text must identify this case.
@@ -431,8 +431,8 @@ impl ApplyError {
     #[must_use]
     pub fn new(reason: impl Into<String>) -> Self {
         let mut reason = reason.into();
-        if reason.len() > APPLY_ERROR_BYTES_MAX {
-            let end = (0..=APPLY_ERROR_BYTES_MAX).rfind(|at| reason.is_char_boundary(*at));
+        if reason.len() > MAX_APPLY_ERROR_BYTES {
+            let end = (0..=MAX_APPLY_ERROR_BYTES).rfind(|at| reason.is_char_boundary(*at));
             reason.truncate(end.unwrap_or(0));
         }
         Self(reason.into())
@@ -494,7 +494,7 @@ pub fn write_snapshot<T: Serialize + Send + 'static>(value: T) -> SnapshotWriter
 /// # Errors
 /// The value cannot be read, or is not of type `T`.
 pub fn read_snapshot<T: DeserializeOwned>(from: &mut dyn io::Read) -> io::Result<T> {
-    check::reads::<T>();
+    check::register_reader::<T>();
     codec::read(from)
 }
 

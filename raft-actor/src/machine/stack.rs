@@ -21,7 +21,7 @@ const MACHINE_LEVEL_BYTES: usize = 4 << 10;
 const DROP_LEVEL_BYTES: usize = 256;
 
 /// The deepest nesting that this process has encoded or decoded. A state machine may still contain such a value.
-static DEEPEST: AtomicUsize = AtomicUsize::new(0);
+static DEEPEST_NESTING: AtomicUsize = AtomicUsize::new(0);
 
 /// Runs `call` on a new stack if fewer than `bytes` are left on this one. Only the used part of it occupies memory.
 fn reserve<R>(bytes: usize, call: impl FnOnce() -> R) -> R {
@@ -35,7 +35,10 @@ fn remaining() -> usize {
 
 /// Runs the program's code with enough stack for the deepest value so far. Nested calls allocate no further stack.
 pub(crate) fn for_machine<R>(call: impl FnOnce() -> R) -> R {
-    reserve(DEEPEST.load(Ordering::Relaxed) * MACHINE_LEVEL_BYTES, call)
+    reserve(
+        DEEPEST_NESTING.load(Ordering::Relaxed) * MACHINE_LEVEL_BYTES,
+        call,
+    )
 }
 
 /// Runs the program's code like [`for_machine`], and turns a panic into an error.
@@ -97,7 +100,7 @@ impl Depth {
     ) -> Result<T, E> {
         let depth = Self::new(limit);
         let value = large(|| attempt(&depth))?;
-        DEEPEST.fetch_max(depth.deepest.get(), Ordering::Relaxed);
+        DEEPEST_NESTING.fetch_max(depth.deepest.get(), Ordering::Relaxed);
         Ok(value)
     }
 

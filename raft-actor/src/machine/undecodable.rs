@@ -8,20 +8,20 @@ use super::EntryContext;
 use crate::CodecError;
 
 /// The shortest time between two log lines. A program that proposes one such command usually proposes many.
-const PAUSE: Duration = Duration::from_secs(10);
+const LOG_INTERVAL: Duration = Duration::from_secs(10);
 
 thread_local! {
     /// When this thread wrote the last line, and how many it has left out since.
-    static LAST: Cell<(Option<Instant>, u64)> = const { Cell::new((None, 0)) };
+    static LAST_LOGGED: Cell<(Option<Instant>, u64)> = const { Cell::new((None, 0)) };
 }
 
 pub(super) fn log(at: EntryContext, expected: &str, why: &CodecError) {
     let now = Instant::now();
-    let (last, left_out) = LAST.get();
-    if last.is_some_and(|last| now.saturating_duration_since(last) < PAUSE) {
-        return LAST.set((last, left_out + 1));
+    let (last, left_out) = LAST_LOGGED.get();
+    if last.is_some_and(|last| now.saturating_duration_since(last) < LOG_INTERVAL) {
+        return LAST_LOGGED.set((last, left_out + 1));
     }
-    LAST.set((Some(now), 0));
+    LAST_LOGGED.set((Some(now), 0));
     tracing::warn!(
         index = %at.index, left_out,
         "refused a command that is not a valid {expected}: {why}. Run the same version of the program on all nodes and \

@@ -5,33 +5,33 @@ use std::sync::{Arc, Mutex, PoisonError};
 use crate::message::reply::Reply;
 use crate::{Committed, ProposeError};
 
-type One = Result<Committed, ProposeError>;
+type ProposeResult = Result<Committed, ProposeError>;
 
-struct Gathering {
-    outcomes: Vec<Option<One>>,
+struct BatchState {
+    outcomes: Vec<Option<ProposeResult>>,
     left: usize,
-    answer: Option<Reply<Vec<One>>>,
+    answer: Option<Reply<Vec<ProposeResult>>>,
 }
 
-/// The place of one outcome. If it is dropped, the outcome is unknown.
-pub(crate) struct BatchPlace {
-    batch: Arc<Mutex<Gathering>>,
+/// The slot for one outcome in the reply to a batch. If it is dropped, that outcome is unknown.
+pub(crate) struct BatchSlot {
+    batch: Arc<Mutex<BatchState>>,
     at: usize,
     given: bool,
 }
 
-/// Makes a place for each of `count` outcomes. `answer` is sent with the last one.
-pub(crate) fn places(count: usize, answer: Reply<Vec<One>>) -> Vec<BatchPlace> {
+/// Creates `count` slots. `answer` is sent when the last of them is filled.
+pub(crate) fn slots(count: usize, answer: Reply<Vec<ProposeResult>>) -> Vec<BatchSlot> {
     if count == 0 {
         answer.give(Vec::new());
         return Vec::new();
     }
-    let batch = Arc::new(Mutex::new(Gathering {
+    let batch = Arc::new(Mutex::new(BatchState {
         outcomes: vec![None; count],
         left: count,
         answer: Some(answer),
     }));
-    let place = |at| BatchPlace {
+    let place = |at| BatchSlot {
         batch: Arc::clone(&batch),
         at,
         given: false,
@@ -39,12 +39,12 @@ pub(crate) fn places(count: usize, answer: Reply<Vec<One>>) -> Vec<BatchPlace> {
     (0..count).map(place).collect()
 }
 
-impl BatchPlace {
-    pub(crate) fn give(mut self, outcome: One) {
+impl BatchSlot {
+    pub(crate) fn give(mut self, outcome: ProposeResult) {
         self.put(outcome);
     }
 
-    fn put(&mut self, outcome: One) {
+    fn put(&mut self, outcome: ProposeResult) {
         self.given = true;
         let mut batch = self.batch.lock().unwrap_or_else(PoisonError::into_inner);
         batch.outcomes[self.at] = Some(outcome);
@@ -58,7 +58,7 @@ impl BatchPlace {
     }
 }
 
-impl Drop for BatchPlace {
+impl Drop for BatchSlot {
     fn drop(&mut self) {
         if !self.given {
             self.put(super::node_ended());

@@ -9,44 +9,44 @@ use crate::{ProposeError, metrics};
 pub(crate) struct Budget {
     count: AtomicUsize,
     bytes: AtomicUsize,
-    count_max: usize,
-    bytes_max: usize,
+    max_count: usize,
+    max_bytes: usize,
     /// Counts the outcomes of the proposals of this process.
     pub(crate) metrics: Option<metrics::Proposals>,
 }
 
-/// Room for one proposal in a [`Budget`]. It is free again when the permit is dropped.
+/// A reservation for one item in a [`Budget`]. Dropping the permit releases it.
 pub(crate) struct Permit {
     pub(crate) budget: Arc<Budget>,
     bytes: usize,
 }
 
 impl Budget {
-    pub(crate) fn new(count_max: usize, bytes_max: usize) -> Arc<Self> {
-        Self::counted(count_max, bytes_max, None)
+    pub(crate) fn new(max_count: usize, max_bytes: usize) -> Arc<Self> {
+        Self::with_metrics(max_count, max_bytes, None)
     }
 
-    /// A budget whose outcomes are counted.
-    pub(crate) fn counted(
-        count_max: usize,
-        bytes_max: usize,
+    /// A budget that also records the outcomes of its proposals in `metrics`.
+    pub(crate) fn with_metrics(
+        max_count: usize,
+        max_bytes: usize,
         metrics: Option<metrics::Proposals>,
     ) -> Arc<Self> {
         Arc::new(Self {
             metrics,
             count: AtomicUsize::new(0),
             bytes: AtomicUsize::new(0),
-            count_max,
-            bytes_max,
+            max_count,
+            max_bytes,
         })
     }
 
-    /// The number of proposals that wait.
+    /// The number of permits that exist.
     pub(crate) fn count(&self) -> usize {
         self.count.load(Ordering::Acquire)
     }
 
-    /// The bytes of their commands.
+    /// The bytes that all permits cover together.
     pub(crate) fn bytes(&self) -> usize {
         self.bytes.load(Ordering::Acquire)
     }
@@ -58,10 +58,10 @@ impl Budget {
         }
     }
 
-    /// Whether there is room for so many more, with so many bytes in total.
+    /// Whether there is room for `count` more permits with `bytes` in total.
     pub(crate) fn has_room(&self, count: usize, bytes: usize) -> bool {
-        self.count.load(Ordering::Acquire).saturating_add(count) <= self.count_max
-            && self.bytes.load(Ordering::Acquire).saturating_add(bytes) <= self.bytes_max
+        self.count.load(Ordering::Acquire).saturating_add(count) <= self.max_count
+            && self.bytes.load(Ordering::Acquire).saturating_add(bytes) <= self.max_bytes
     }
 
     /// Reserves room for a command of `bytes`, if there is any. Only one thread reserves, and any thread may release.

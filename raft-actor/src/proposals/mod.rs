@@ -1,9 +1,9 @@
-//! Proposals that wait for their outcome, and the limit for them.
+//! Proposals from the moment they are accepted until their caller is answered.
 //!
 //! Invariants:
 //! - Every proposal holds a [`Permit`] of a [`Budget`] until it is answered, wherever it is. So no queue of proposals
 //!   needs another limit. When the budget is used up, callers receive `Busy`.
-//! - Every proposal has a deadline, and the part of the node that holds it answers then.
+//! - Every proposal has a deadline, at which the part of the node that holds it answers the caller.
 //! - A proposal without an id is sent to a log at most once. One with an id can be sent repeatedly. Its caller learns
 //!   that it was not applied only if no copy was ever sent, or if the ledger says so.
 
@@ -26,7 +26,7 @@ use raft_core::{LogIndex, NodeId, Rejection, Term};
 use crate::ledger::{Request, Settlement};
 use crate::machine::codec::Encoded;
 use crate::message::reply::Reply;
-use crate::proposals::batch::BatchPlace;
+use crate::proposals::batch::BatchSlot;
 use crate::proposals::own_session::Ticket;
 use crate::{Cancellation, Committed, ProposalId, ProposeError, SessionId, UnknownCause};
 
@@ -36,7 +36,7 @@ pub(crate) type ProposalOutcome = Result<Settled, ProposeError>;
 /// An answer that must be sent to the peer that has forwarded the proposal.
 pub(crate) type PeerReply = (NodeId, raft_net::Answer);
 
-/// The answer of the protocol to a request.
+/// The result of passing a proposal to Raft.
 pub(crate) enum Proposed {
     Appended {
         first: LogIndex,
@@ -46,13 +46,13 @@ pub(crate) enum Proposed {
     Rejected(Rejection),
 }
 
-/// One reading of the clock, for proposals that are answered together.
-pub(crate) struct OneLook {
+/// One reading of the clock, to compute the latencies of proposals that are answered together.
+pub(crate) struct BatchClock {
     now: Instant,
     last: (Instant, Duration),
 }
 
-impl OneLook {
+impl BatchClock {
     pub(crate) fn new(now: Instant) -> Self {
         Self {
             now,
@@ -60,7 +60,7 @@ impl OneLook {
         }
     }
 
-    /// How long ago `since` was. Proposals that arrived together are answered one after the other.
+    /// The time since `since`. The last result is cached, because the proposals of a batch have the same start time.
     fn since(&mut self, since: Instant) -> Duration {
         if self.last.0 != since {
             self.last = (since, self.now.saturating_duration_since(since));
@@ -69,16 +69,16 @@ impl OneLook {
     }
 }
 
-/// A proposal on its way into the log, and its caller.
+/// A proposal that has no outcome yet, and its caller.
 pub(crate) struct Proposal {
     pub(crate) request: Request,
-    /// Its command as later versions of the library encode it, if that differs and the encoding is not chosen yet.
+    /// The command in the encoding of later library versions, if that differs and the encoding is not chosen yet.
     pub(crate) later: Option<Box<Bytes>>,
-    /// Whether it still needs an id from the node's own session.
+    /// Whether the proposal still needs an id from the node's own session.
     pub(crate) needs_id: bool,
-    /// Its number among the outstanding ones of the node's own session.
+    /// The proposal's outstanding sequence number, if its id comes from the node's own session.
     pub(crate) ticket: Option<Ticket>,
-    /// How many copies of it may be in some log.
+    /// How many copies of the proposal may be in the log of some leader.
     pub(crate) copies: u32,
     pub(crate) waiter: Waiter,
 }
@@ -88,29 +88,28 @@ pub(crate) struct Waiter {
     pub(crate) to: ReplyTo,
     pub(crate) since: Instant,
     pub(crate) deadline: Instant,
-    /// Whether the caller has not set a timeout of its own. If so, the time until a new cluster has formed does not
-    /// count.
-    pub(crate) waits_for_birth: bool,
+    /// Whether the timeout starts only once a new cluster has formed. This applies if the caller has not set one.
+    pub(crate) timeout_starts_after_formation: bool,
     permit: Permit,
 }
 
 pub(crate) enum ReplyTo {
-    /// Callers in this process, by what they have requested.
+    /// This and the next four variants are callers in this process, by their kind of request.
     Propose(Reply<Result<Committed, ProposeError>>),
-    Batch(BatchPlace),
+    Batch(BatchSlot),
     Open(Reply<Result<SessionId, ProposeError>>),
     Close(Reply<Result<(), ProposeError>>),
     Cancel(Reply<Result<Cancellation, ProposeError>>),
     /// The node itself, which opens its own session.
     Node(OwnSessionReply),
-    /// A peer that has forwarded it, and the peer's number for it.
+    /// The peer that has forwarded the proposal, and its request number.
     Peer {
         node: NodeId,
         request: u64,
     },
 }
 
-/// Tells the node the id of its own session, or why it was not opened. Can be called on any thread.
+/// Passes the node the id of its own session, or the reason why it was not opened. Can be called on any thread.
 pub(crate) type OwnSessionReply = Box<dyn FnOnce(Result<SessionId, ProposeError>) + Send>;
 
 impl Waiter {
@@ -119,7 +118,7 @@ impl Waiter {
             to,
             since,
             deadline,
-            waits_for_birth: false,
+            timeout_starts_after_formation: false,
             permit,
         }
     }
@@ -137,7 +136,7 @@ impl Proposal {
         }
     }
 
-    /// Encodes its command for this version of the library.
+    /// Selects the encoding of the command that belongs to this library version.
     pub(crate) fn choose_encoding(&mut self, library: u32) {
         if let Some(later) = self.later.take()
             && let Request::Plain { command } | Request::InSession { command, .. } =
@@ -148,7 +147,7 @@ impl Proposal {
         }
     }
 
-    /// The id under which it can be sent again.
+    /// The id in the proposal's session, if it has one.
     pub(crate) fn id(&self) -> Option<ProposalId> {
         match &self.request {
             Request::InSession { id, .. } => Some(*id),
@@ -157,7 +156,7 @@ impl Proposal {
         }
     }
 
-    /// Whether another copy does no harm. If a session is opened twice, the second one expires.
+    /// Whether sending another copy is harmless. If a session is opened twice, the unused one expires.
     pub(crate) fn may_be_sent_again(&self) -> bool {
         !self.is_of_peer() && (self.copies == 0 || !matches!(self.request, Request::Plain { .. }))
     }
@@ -166,12 +165,12 @@ impl Proposal {
         matches!(self.waiter.to, ReplyTo::Peer { .. })
     }
 
-    /// Its size, for limits in bytes.
+    /// The encoded size of the request.
     pub(crate) fn bytes(&self) -> usize {
         self.request.encoded_len()
     }
 
-    /// The length of its command in bytes, or 0 if it has none.
+    /// The length of the command in bytes, or 0 if the request has none.
     pub(crate) fn command_len(&self) -> usize {
         match &self.request {
             Request::Plain { command } | Request::InSession { command, .. } => command.len(),
@@ -200,14 +199,14 @@ impl Proposal {
 
     /// Answers the caller. If that is a peer, returns the answer that must be sent.
     pub(crate) fn answer(self, outcome: ProposalOutcome, now: Instant) -> Option<PeerReply> {
-        self.answer_at(outcome, &mut OneLook::new(now))
+        self.answer_at(outcome, &mut BatchClock::new(now))
     }
 
-    /// The same for several proposals that are answered together.
+    /// Like [`answer`](Self::answer), with a clock that several proposals share.
     pub(crate) fn answer_at(
         self,
         mut outcome: ProposalOutcome,
-        clock: &mut OneLook,
+        clock: &mut BatchClock,
     ) -> Option<PeerReply> {
         let id = self.id();
         let did_nothing = |outcome: &ProposalOutcome| match outcome {
@@ -230,7 +229,7 @@ impl Proposal {
             ticket.done();
         }
         let Waiter { to, permit, .. } = self.waiter;
-        // This comes before the answer, because the caller may propose again at once and then needs the room.
+        // Release the permit before the answer, because the caller may propose again at once.
         drop(permit);
         match to {
             ReplyTo::Propose(answer) => answer.give(outcome.and_then(|s| committed(s, id))),

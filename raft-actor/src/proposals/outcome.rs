@@ -12,12 +12,12 @@ use crate::{ApplyError, Cancellation, Committed, ProposalId, ProposeError, Sessi
 /// The result of a log entry.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Settled {
-    /// The entry. If the command was applied before, its settlement names another entry.
+    /// The entry of this copy. If the command was applied before, `settlement` contains the id of that earlier entry.
     pub(crate) at: LogId,
     pub(crate) settlement: Settlement,
 }
 
-/// The response to a proposal.
+/// Converts an outcome into the result that the caller of a proposal receives.
 pub(crate) fn committed(
     settled: Settled,
     id: Option<ProposalId>,
@@ -88,7 +88,7 @@ pub(crate) fn cancelled(
     }
 }
 
-/// The error for a settlement that is not a success.
+/// Converts an unsuccessful outcome into the error for the caller.
 pub(crate) fn refusal(settled: Settled, id: Option<ProposalId>) -> ProposeError {
     committed(settled, id)
         .err()

@@ -2,7 +2,7 @@
 //!
 //! It is opened when it is first needed, and again when it may have expired, or when too many of its numbers have
 //! unknown outcomes. The cluster has room for 10,000 sessions. If clients use them all, the node's proposals have no
-//! ids, and after [`NO_ROOM`] it tries again.
+//! ids, and after [`SESSION_RETRY_DELAY`] it tries again.
 //!
 //! Invariants:
 //! - Each sequence number is used for one command only.
@@ -18,15 +18,15 @@ use crate::ledger::WINDOW;
 use crate::{ProposalId, ProposeError, SessionId, UnknownCause};
 
 /// How many sequence numbers the node may use, counted from the lowest outstanding one.
-const OUTSTANDING_MAX: u64 = WINDOW;
+const MAX_OUTSTANDING: u64 = WINDOW;
 
 /// The pause after the cluster had no room for a session. Each attempt is an entry of the log.
-const NO_ROOM: Duration = Duration::from_secs(30);
+const SESSION_RETRY_DELAY: Duration = Duration::from_secs(30);
 
 /// See the [module](self).
 pub(crate) struct OwnSession {
     /// After this time without use, the session may have expired.
-    trust: Duration,
+    max_idle: Duration,
     state: State,
     /// The last error that was logged.
     reported: Option<ProposeError>,
@@ -65,7 +65,7 @@ pub(crate) struct Ticket {
 }
 
 /// The id for a proposal, and the ticket with which its outcome is confirmed.
-pub(crate) struct Named {
+pub(crate) struct AssignedId {
     pub(crate) id: ProposalId,
     pub(crate) ticket: Ticket,
 }
@@ -75,7 +75,7 @@ impl OwnSession {
     pub(crate) fn new(timeout: Duration) -> Self {
         Self {
             // The log time does not run faster than this clock, and a proposal may take a while to reach the log.
-            trust: timeout / 2,
+            max_idle: timeout / 2,
             state: State::None,
             reported: None,
         }
@@ -93,7 +93,7 @@ impl OwnSession {
     pub(crate) fn failed(&mut self, error: ProposeError, now: Instant) {
         let is_full = error == ProposeError::TooManySessions;
         self.state = if is_full {
-            let until = now + NO_ROOM;
+            let until = now + SESSION_RETRY_DELAY;
             State::NoRoom { until }
         } else {
             State::None
@@ -125,11 +125,11 @@ impl OwnSession {
 
     /// Assigns ids for up to `count` proposals, or returns `None` without a session. The caller must use all of them,
     /// because the others would stay outstanding. If fewer than `count` are left, the session is not used any more.
-    pub(crate) fn names(
+    pub(crate) fn next_ids(
         &mut self,
         now: Instant,
         count: usize,
-    ) -> Option<impl Iterator<Item = Named> + use<>> {
+    ) -> Option<impl Iterator<Item = AssignedId> + use<>> {
         let State::Open {
             id,
             next,
@@ -139,13 +139,13 @@ impl OwnSession {
         else {
             return None;
         };
-        if now.saturating_duration_since(*used) > self.trust {
+        if now.saturating_duration_since(*used) > self.max_idle {
             self.state = State::None;
             return None;
         }
         *used = now;
         let end = *next + count as u64;
-        let room = outstanding.low() + OUTSTANDING_MAX;
+        let room = outstanding.low() + MAX_OUTSTANDING;
         let sequences = *next..end.min(room);
         *next = sequences.end;
         outstanding.done().extend(sequences.clone().map(|_| false));
@@ -153,7 +153,7 @@ impl OwnSession {
         if end > room {
             self.state = State::None;
         }
-        Some(sequences.map(move |sequence| Named {
+        Some(sequences.map(move |sequence| AssignedId {
             id: ProposalId { session, sequence },
             ticket: Ticket {
                 sequence,
@@ -235,19 +235,19 @@ mod tests {
         own
     }
 
-    fn name(own: &mut OwnSession, now: Instant) -> Option<Named> {
-        own.names(now, 1)?.next()
+    fn next_id(own: &mut OwnSession, now: Instant) -> Option<AssignedId> {
+        own.next_ids(now, 1)?.next()
     }
 
     #[test]
     fn many_proposals_get_ids_at_once_if_there_is_room() {
         let mut own = open();
         let now = Instant::now();
-        let few = own.names(now, 3).unwrap();
+        let few = own.next_ids(now, 3).unwrap();
         let few: Vec<_> = few.map(|named| named.id.sequence).collect();
         assert_eq!(few, [1, 2, 3]);
-        let all = OUTSTANDING_MAX as usize;
-        let rest: Vec<_> = own.names(now, all).unwrap().collect();
+        let all = MAX_OUTSTANDING as usize;
+        let rest: Vec<_> = own.next_ids(now, all).unwrap().collect();
         assert_eq!(rest.len(), all - 3);
         assert_eq!(rest[0].id.sequence, 4);
         assert!(own.must_open(), "it is full");
@@ -257,20 +257,20 @@ mod tests {
     fn the_lowest_outstanding_number_follows_known_outcomes_and_stops_at_unknown_ones() {
         let mut own = open();
         let now = Instant::now();
-        let mut names: Vec<_> = (0..4).map(|_| name(&mut own, now).unwrap()).collect();
-        let sequences: Vec<_> = names.iter().map(|named| named.id.sequence).collect();
+        let mut next_ids: Vec<_> = (0..4).map(|_| next_id(&mut own, now).unwrap()).collect();
+        let sequences: Vec<_> = next_ids.iter().map(|named| named.id.sequence).collect();
         assert_eq!(sequences, [1, 2, 3, 4]);
-        let last = names.pop().unwrap().ticket;
-        let third = names.pop().unwrap().ticket;
-        let second = names.pop().unwrap().ticket;
+        let last = next_ids.pop().unwrap().ticket;
+        let third = next_ids.pop().unwrap().ticket;
+        let second = next_ids.pop().unwrap().ticket;
         second.done();
         assert_eq!(last.low(), 1);
-        names.pop().unwrap().ticket.done();
+        next_ids.pop().unwrap().ticket.done();
         assert_eq!(last.low(), 3);
         drop(third);
         assert_eq!(last.low(), 3);
         last.done();
-        assert_eq!(name(&mut own, now).unwrap().ticket.low(), 3);
+        assert_eq!(next_id(&mut own, now).unwrap().ticket.low(), 3);
     }
 
     #[test]
@@ -280,33 +280,36 @@ mod tests {
         own.failed(ProposeError::Busy, now);
         assert!(own.has_room(now) && own.must_open());
         own.failed(ProposeError::TooManySessions, now);
-        let later = now + NO_ROOM / 2;
-        assert!(!own.has_room(later) && !own.must_open() && own.names(later, 1).is_none());
-        assert!(own.has_room(now + NO_ROOM) && own.must_open());
-        own.opened(SessionId(7), now + NO_ROOM);
-        assert!(own.has_room(now + NO_ROOM) && name(&mut own, now + NO_ROOM).is_some());
+        let later = now + SESSION_RETRY_DELAY / 2;
+        assert!(!own.has_room(later) && !own.must_open() && own.next_ids(later, 1).is_none());
+        assert!(own.has_room(now + SESSION_RETRY_DELAY) && own.must_open());
+        own.opened(SessionId(7), now + SESSION_RETRY_DELAY);
+        assert!(
+            own.has_room(now + SESSION_RETRY_DELAY)
+                && next_id(&mut own, now + SESSION_RETRY_DELAY).is_some()
+        );
     }
 
     #[test]
     fn a_full_old_or_expired_session_is_replaced() {
         let mut own = open();
         let now = Instant::now();
-        let unknown = name(&mut own, now).unwrap();
+        let unknown = next_id(&mut own, now).unwrap();
         drop(unknown);
-        for _ in 1..OUTSTANDING_MAX {
-            name(&mut own, now).unwrap().ticket.done();
+        for _ in 1..MAX_OUTSTANDING {
+            next_id(&mut own, now).unwrap().ticket.done();
         }
-        assert!(name(&mut own, now).is_none());
+        assert!(next_id(&mut own, now).is_none());
         assert!(own.must_open());
 
         let mut own = open();
         let late = now + Duration::from_secs(60);
-        assert!(name(&mut own, late).is_none() && own.must_open());
+        assert!(next_id(&mut own, late).is_none() && own.must_open());
 
         let mut own = open();
         own.expired(SessionId(6));
-        assert!(name(&mut own, now).is_some());
+        assert!(next_id(&mut own, now).is_some());
         own.expired(SessionId(7));
-        assert!(name(&mut own, now).is_none());
+        assert!(next_id(&mut own, now).is_none());
     }
 }

@@ -18,7 +18,7 @@ use actix::dev::OneshotSender;
 use crate::ledger::Request;
 use crate::message::Naming;
 use crate::message::reply::{DeferredReply, Reply, deferred_reply};
-use crate::proposals::batch::places;
+use crate::proposals::batch::slots;
 use crate::proposals::{Budget, Permit, Proposal, ReplyTo, Waiter, node_ended};
 use crate::{
     Cancel, Cancellation, CloseSession, Committed, NodeFailure, OpenSession, Propose, ProposeBatch,
@@ -27,9 +27,9 @@ use crate::{
 
 /// The longest time that a proposal may wait for its outcome.
 pub(crate) const TIMEOUT_MAX: Duration = Duration::from_secs(24 * 60 * 60);
-/// The bounds on how long a session lives without use.
-const SESSION_MIN: Duration = Duration::from_secs(1);
-const SESSION_MAX: Duration = Duration::from_secs(366 * 24 * 60 * 60);
+/// The shortest idle timeout that a session can have.
+const MIN_SESSION_TIMEOUT: Duration = Duration::from_secs(1);
+const MAX_SESSION_TIMEOUT: Duration = Duration::from_secs(366 * 24 * 60 * 60);
 
 /// The queue has reached the length at which the node must be notified. At most one of these messages is in the node's
 /// mailbox.
@@ -44,8 +44,8 @@ pub(crate) struct ProposalQueue {
     session_timeout: Duration,
     budget: Arc<Budget>,
     queued: RefCell<Vec<Proposal>>,
-    /// When the first of them arrived. It counts for all of them, because reading the clock costs as much as the rest
-    /// of queueing a proposal.
+    /// When the first queued proposal arrived. This time is used for all of them, because reading the clock costs as
+    /// much as the rest of queueing a proposal.
     since: Cell<Instant>,
     /// The length of the last batch, as an estimate for the next one.
     last_len: Cell<usize>,
@@ -54,12 +54,12 @@ pub(crate) struct ProposalQueue {
     notify_at: Cell<usize>,
     /// Whether too many committed entries wait to be applied.
     lagging: Cell<bool>,
-    intake: RefCell<Intake>,
+    admission: RefCell<AdmissionState>,
 }
 
 /// Whether new proposals are accepted.
 #[derive(Clone, Debug)]
-enum Intake {
+enum AdmissionState {
     Open,
     ShuttingDown,
     Failed(NodeFailure),
@@ -91,7 +91,7 @@ impl ProposalQueue {
             max_command_bytes: config.max_command_bytes,
             timeout: config.propose_timeout,
             session_timeout: config.session_timeout,
-            budget: Budget::counted(
+            budget: Budget::with_metrics(
                 config.max_pending_proposals,
                 config.max_pending_proposal_bytes,
                 Some(metrics::Proposals::new(registry)),
@@ -102,7 +102,7 @@ impl ProposalQueue {
             is_notified: Cell::new(false),
             notify_at: Cell::new(1),
             lagging: Cell::new(false),
-            intake: RefCell::new(Intake::Open),
+            admission: RefCell::new(AdmissionState::Open),
         }
     }
 
@@ -114,10 +114,10 @@ impl ProposalQueue {
     ) -> (QueuedReply, bool) {
         match self.admit(&message) {
             Ok(permit) => {
-                self.look_at_clock(now);
+                self.note_batch_start(now);
                 let queue = Rc::clone(self);
                 let reply = QueuedReply(Ok((queue, message, permit)));
-                // It is about to be queued.
+                // The proposal is queued right after this call, so it already counts.
                 (reply, self.must_notify(self.len() + 1))
             }
             Err(error) => {
@@ -144,16 +144,16 @@ impl ProposalQueue {
             )
         };
         let bytes = messages.iter().map(|message| message.command.len()).sum();
-        if let Err(error) = self.is_refused() {
+        if let Err(error) = self.check_accepting() {
             return refuse_all(error);
         }
         if !self.budget.has_room(messages.len(), bytes) {
             return refuse_all(ProposeError::Busy);
         }
-        self.look_at_clock(now);
+        self.note_batch_start(now);
         let (reply, answer) = deferred_reply(Vec::new);
-        let places = places(messages.len(), answer);
-        for (message, place) in messages.into_iter().zip(places) {
+        let slots = slots(messages.len(), answer);
+        for (message, place) in messages.into_iter().zip(slots) {
             match self.admit(&message) {
                 Ok(permit) => self.push(self.proposal(message, ReplyTo::Batch(place), permit)),
                 Err(error) => {
@@ -207,7 +207,7 @@ impl ProposalQueue {
             Ok(permit) => permit,
             Err(error) => return self.refuse(error),
         };
-        self.look_at_clock(now);
+        self.note_batch_start(now);
         let (reply, answer) = deferred_reply(node_ended);
         let waiter = self.waiter(self.since.get(), to(answer), None, permit);
         self.push(Proposal::new(request, waiter));
@@ -219,7 +219,7 @@ impl ProposalQueue {
         (DeferredReply::now(Err(error)), false)
     }
 
-    /// A proposal of the node itself, which the limits do not apply to.
+    /// Creates the proposal that opens the node's own session. The queue's limits do not apply to it.
     pub(crate) fn open_for_node(&self, to: ReplyTo, now: Instant) -> Option<Proposal> {
         let request = Request::Open {
             timeout_ms: session_ms(self.session_timeout),
@@ -241,22 +241,22 @@ impl ProposalQueue {
         }
     }
 
-    fn is_refused(&self) -> Result<(), ProposeError> {
-        match &*self.intake.borrow() {
-            Intake::ShuttingDown => Err(ProposeError::ShuttingDown),
-            Intake::Failed(failure) => Err(ProposeError::Failed(failure.clone())),
-            Intake::Open if self.lagging.get() => Err(ProposeError::Busy),
-            Intake::Open => Ok(()),
+    fn check_accepting(&self) -> Result<(), ProposeError> {
+        match &*self.admission.borrow() {
+            AdmissionState::ShuttingDown => Err(ProposeError::ShuttingDown),
+            AdmissionState::Failed(failure) => Err(ProposeError::Failed(failure.clone())),
+            AdmissionState::Open if self.lagging.get() => Err(ProposeError::Busy),
+            AdmissionState::Open => Ok(()),
         }
     }
 
     fn permit(&self, bytes: usize) -> Result<Permit, ProposeError> {
-        self.is_refused()?;
+        self.check_accepting()?;
         self.budget.take(bytes).ok_or(ProposeError::Busy)
     }
 
-    /// All proposals of a batch have the time of the first one.
-    fn look_at_clock(&self, now: impl FnOnce() -> Instant) {
+    /// Reads the clock for the first proposal of a batch. The others use the same time.
+    fn note_batch_start(&self, now: impl FnOnce() -> Instant) {
         if self.queued.borrow().is_empty() {
             self.since.set(now());
         }
@@ -271,7 +271,7 @@ impl ProposalQueue {
     ) -> Waiter {
         let deadline = since + timeout.unwrap_or(self.timeout).min(TIMEOUT_MAX);
         let mut waiter = Waiter::new(to, since, deadline, permit);
-        waiter.waits_for_birth = timeout.is_none();
+        waiter.timeout_starts_after_formation = timeout.is_none();
         waiter
     }
 
@@ -304,35 +304,34 @@ impl ProposalQueue {
         queued.push(proposal);
     }
 
-    /// Whether the node must be notified that the queue is this long.
-    fn must_notify(&self, standing: usize) -> bool {
-        standing >= self.notify_at.get() && !self.is_notified.replace(true)
+    /// Whether the node must be notified at this queue length. Returns true only once for each notification.
+    fn must_notify(&self, queued_len: usize) -> bool {
+        queued_len >= self.notify_at.get() && !self.is_notified.replace(true)
     }
 
-    /// The node wants to be notified only when the queue is this long, until it takes the next batch.
+    /// Delays the node's notification until the queue has `count` proposals. This applies until the next batch.
     pub(crate) fn notify_at(&self, count: usize) {
         self.notify_at.set(count);
     }
 
-    /// How many proposals are queued.
     pub(crate) fn len(&self) -> usize {
         self.queued.borrow().len()
     }
 
     /// Accepts proposals again, after [`shut`](Self::shut).
     pub(crate) fn reopen(&self) {
-        let mut intake = self.intake.borrow_mut();
-        if matches!(*intake, Intake::ShuttingDown) {
-            *intake = Intake::Open;
+        let mut admission = self.admission.borrow_mut();
+        if matches!(*admission, AdmissionState::ShuttingDown) {
+            *admission = AdmissionState::Open;
         }
     }
 
-    /// The node has received the notification.
+    /// Allows the next notification, because the node has received the last one.
     pub(crate) fn notification_received(&self) {
         self.is_notified.set(false);
     }
 
-    /// Takes all proposals out.
+    /// Removes and returns all queued proposals.
     pub(crate) fn take(&self) -> Vec<Proposal> {
         self.notify_at.set(1);
         let queued = self.queued.take();
@@ -347,7 +346,7 @@ impl ProposalQueue {
         self.budget.count()
     }
 
-    /// The bytes of their commands.
+    /// The bytes of the commands that wait for their outcome.
     pub(crate) fn waiting_bytes(&self) -> usize {
         self.budget.bytes()
     }
@@ -359,36 +358,36 @@ impl ProposalQueue {
 
     /// Whether proposals are accepted: the node neither ends nor has failed.
     pub(crate) fn is_open(&self) -> bool {
-        matches!(*self.intake.borrow(), Intake::Open)
+        matches!(*self.admission.borrow(), AdmissionState::Open)
     }
 
     /// Refuses proposals from now on, because the node is being shut down.
     pub(crate) fn shut(&self) {
-        let mut intake = self.intake.borrow_mut();
-        if matches!(*intake, Intake::Open) {
-            *intake = Intake::ShuttingDown;
+        let mut admission = self.admission.borrow_mut();
+        if matches!(*admission, AdmissionState::Open) {
+            *admission = AdmissionState::ShuttingDown;
         }
     }
 
-    /// Refuses proposals from now on, because the node has failed. The first failure counts.
+    /// Refuses proposals from now on, because the node has failed. Only the first failure is kept.
     pub(crate) fn fail(&self, failure: NodeFailure) {
-        let mut intake = self.intake.borrow_mut();
-        if !matches!(*intake, Intake::Failed(_)) {
-            *intake = Intake::Failed(failure);
+        let mut admission = self.admission.borrow_mut();
+        if !matches!(*admission, AdmissionState::Failed(_)) {
+            *admission = AdmissionState::Failed(failure);
         }
     }
 
     /// Why the node failed, if it has.
     pub(crate) fn failure(&self) -> Option<NodeFailure> {
-        match &*self.intake.borrow() {
-            Intake::Failed(failure) => Some(failure.clone()),
-            Intake::Open | Intake::ShuttingDown => None,
+        match &*self.admission.borrow() {
+            AdmissionState::Failed(failure) => Some(failure.clone()),
+            AdmissionState::Open | AdmissionState::ShuttingDown => None,
         }
     }
 }
 
 fn session_ms(timeout: Duration) -> u64 {
-    let timeout = timeout.clamp(SESSION_MIN, SESSION_MAX);
+    let timeout = timeout.clamp(MIN_SESSION_TIMEOUT, MAX_SESSION_TIMEOUT);
     u64::try_from(timeout.as_millis()).unwrap_or(u64::MAX)
 }
 

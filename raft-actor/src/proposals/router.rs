@@ -28,32 +28,30 @@ use crate::group::Group;
 use crate::group::ports::Ports;
 use crate::ledger::Request;
 use crate::proposals::own_session::OwnSession;
-use crate::proposals::rhythm::Rhythm;
+use crate::proposals::rhythm::BatchPacer;
 use crate::proposals::{Budget, PeerReply, Proposal, ReplyTo};
 use crate::view::{Lifecycle, NotSent};
 use crate::{ProposeError, UnknownCause};
 
-/// The most proposals in one frame to the leader.
-const FORWARD_MAX: usize = 512;
-/// The low bits of a request number count within one process of the node. The bits above them are the number of its
-/// start.
-const REQUEST_BITS: u32 = 40;
-/// The most bytes of commands in one frame to the leader. The command that reaches the limit is the last one.
-const FORWARD_BYTES_MAX: usize = 128 << 10;
-/// The most forwarded proposals without an answer. Others wait here, so that they do not displace the protocol's own
-/// messages from the queue to the leader.
-const IN_FLIGHT_MAX: usize = 16 << 10;
-/// The most bytes of such proposals. The one that reaches the limit is the last one.
-const IN_FLIGHT_BYTES_MAX: usize = 4 << 20;
-/// How long no proposals are sent to a node that has answered that it does not lead, unless a new leader is known
-/// earlier.
-const AVOIDED: Duration = Duration::from_millis(100);
+/// The limit for proposals, or for answers, in one frame.
+const MAX_FRAME_ITEMS: usize = 512;
+/// The number of low bits of a request number that are a counter. The high bits say how often the node was started.
+const REQUEST_COUNTER_BITS: u32 = 40;
+/// The limit for the bytes of commands in one frame. The command that reaches it is still included.
+const MAX_FRAME_BYTES: usize = 128 << 10;
+/// The limit for unanswered forwarded proposals. Further ones wait, so that they do not displace Raft's own messages
+/// from the queue to the leader.
+const MAX_IN_FLIGHT: usize = 16 << 10;
+/// The limit for the bytes of unanswered forwarded proposals. The one that reaches it is still sent.
+const MAX_IN_FLIGHT_BYTES: usize = 4 << 20;
+/// How long to stop forwarding to a node that has refused proposals, unless a new leader is known earlier.
+const FORWARD_BACKOFF: Duration = Duration::from_millis(100);
 
 /// The proposals of this node that are not in its log yet.
 pub(crate) struct ProposalRouter {
-    command_bytes_max: usize,
+    max_command_bytes: usize,
     pub(crate) own_session: OwnSession,
-    /// The limits for what each peer may have waiting here.
+    /// For each peer, the budget for the proposals that it has forwarded to this node.
     peer_budgets: BTreeMap<NodeId, Arc<Budget>>,
     /// The limits for one peer: the number of proposals, and their bytes.
     peer_budget: (usize, usize),
@@ -62,7 +60,7 @@ pub(crate) struct ProposalRouter {
     pub(super) from_peers: Vec<Proposal>,
     /// Proposals that wait for the node's session, from which they get their ids, or until their encoding is known.
     without_id: VecDeque<Proposal>,
-    /// Proposals that wait for a leader, or until it can take more. Those that were sent to it are in `forwarded`.
+    /// Proposals that wait for a leader, or until the leader accepts more.
     waiting: VecDeque<Proposal>,
     /// Forwarded proposals, by their request numbers.
     forwarded: HashMap<u64, InFlight>,
@@ -71,15 +69,15 @@ pub(crate) struct ProposalRouter {
     /// while it transfers the leadership.
     avoided: Option<(NodeId, Instant)>,
     last_request: u64,
-    pub(crate) rhythm: Rhythm,
-    /// Whether a timer is running that ends the time in which proposals are held back
+    pub(crate) rhythm: BatchPacer,
+    /// Whether the timer that ends the holding back of proposals is running
     /// ([`Ports::gather_for`](crate::group::ports::Ports::gather_for)).
     pub(crate) is_gathering: bool,
-    /// Before this, no proposal reaches its deadline.
-    next_due: Option<Instant>,
+    /// No proposal reaches its deadline before this time.
+    next_deadline: Option<Instant>,
 }
 
-/// A proposal that was forwarded.
+/// A forwarded proposal that `leader` has not answered yet.
 struct InFlight {
     leader: NodeId,
     proposal: Proposal,
@@ -90,7 +88,7 @@ impl ProposalRouter {
     /// answer to an earlier process is not taken for an answer to this one.
     pub(crate) fn new(config: &crate::Config, starts: u64) -> Self {
         Self {
-            command_bytes_max: config.max_command_bytes,
+            max_command_bytes: config.max_command_bytes,
             answers: AnswerSender::default(),
             own_session: OwnSession::new(config.session_timeout),
             peer_budget: (
@@ -104,43 +102,41 @@ impl ProposalRouter {
             forwarded: HashMap::new(),
             forwarded_bytes: 0,
             avoided: None,
-            last_request: starts << REQUEST_BITS,
-            rhythm: Rhythm::new(),
+            last_request: starts << REQUEST_COUNTER_BITS,
+            rhythm: BatchPacer::new(),
             is_gathering: false,
-            next_due: None,
+            next_deadline: None,
         }
     }
 
-    /// Makes room for the proposals of a peer.
+    /// Creates the budget for the proposals that `peer` forwards.
     pub(crate) fn add_peer(&mut self, peer: NodeId) {
         let (count, bytes) = self.peer_budget;
         let budget = || Budget::new(count, bytes);
         self.peer_budgets.entry(peer).or_insert_with(budget);
     }
 
-    /// Forgets a peer.
     pub(crate) fn remove_peer(&mut self, peer: NodeId) {
         self.peer_budgets.remove(&peer);
     }
 
-    fn note_due(&mut self, due: Instant) {
-        self.next_due = Some(self.next_due.map_or(due, |next| next.min(due)));
+    fn track_deadline(&mut self, due: Instant) {
+        self.next_deadline = Some(self.next_deadline.map_or(due, |next| next.min(due)));
     }
 
     /// Keeps a proposal of this process until there is a leader.
     pub(crate) fn wait(&mut self, proposal: Proposal) {
-        self.note_due(proposal.waiter.deadline);
+        self.track_deadline(proposal.waiter.deadline);
         self.waiting.push_back(proposal);
     }
 
     /// Keeps a proposal until the node has a session.
     fn wait_for_id(&mut self, proposal: Proposal) {
-        self.note_due(proposal.waiter.deadline);
+        self.track_deadline(proposal.waiter.deadline);
         self.without_id.push_back(proposal);
     }
 
-    /// Gives ids to the proposals that need them, beginning with those that have waited for a session. The others keep
-    /// waiting, and a session must be opened.
+    /// Assigns ids to the proposals that need them, oldest first. Those that cannot get one wait for a new session.
     ///
     /// `library` is the library version of new entries. While it is not known, a command whose encoding depends on it
     /// waits, and so do those behind it.
@@ -163,16 +159,16 @@ impl ProposalRouter {
             return;
         }
         if !self.own_session.has_room(now) {
-            // Without an id, they are sent only once.
+            // The cluster has no room for a session, so the proposals get no ids and are sent only once.
             for proposal in gathered {
                 proposal.needs_id = false;
             }
             return;
         }
-        let mut names = self.own_session.names(now, count);
+        let mut next_ids = self.own_session.next_ids(now, count);
         let mut is_any_left = false;
         for proposal in gathered.iter_mut().filter(|proposal| proposal.needs_id) {
-            let Some(named) = names.as_mut().and_then(Iterator::next) else {
+            let Some(named) = next_ids.as_mut().and_then(Iterator::next) else {
                 is_any_left = true;
                 break;
             };
@@ -192,7 +188,7 @@ impl ProposalRouter {
         }
     }
 
-    /// Whether proposals wait for the node's session, which is not being opened yet.
+    /// Whether proposals wait for the node's session and it is not being opened yet. If so, the caller must open it.
     pub(crate) fn must_open_session(&mut self) -> bool {
         !self.without_id.is_empty() && self.own_session.must_open()
     }
@@ -203,9 +199,9 @@ impl ProposalRouter {
         let fits = |proposal: &&Proposal| {
             let before = bytes;
             bytes += proposal.bytes();
-            before < FORWARD_BYTES_MAX
+            before < MAX_FRAME_BYTES
         };
-        let fitting = self.waiting.iter().take(FORWARD_MAX).take_while(fits);
+        let fitting = self.waiting.iter().take(MAX_FRAME_ITEMS).take_while(fits);
         let count = fitting.count();
         let data = encode(self.waiting.range_mut(..count), 0);
         let name = |(data, request)| Forwarded { request, data };
@@ -213,19 +209,18 @@ impl ProposalRouter {
         (count, Frame::Forward(named.collect()))
     }
 
-    /// How many proposals a flush handles, besides those in the queue.
+    /// The number of proposals that the next flush takes from the router.
     pub(crate) fn len(&self) -> usize {
         self.from_peers.len() + self.waiting.len() + self.without_id.len()
     }
 
-    /// Whether there are any.
     pub(crate) fn has_work(&self) -> bool {
         self.len() > 0
     }
 
-    /// Sends no proposals to a node for a moment, because it does not accept any.
+    /// Stops sending proposals to `node` for [`FORWARD_BACKOFF`], because it has refused some.
     pub(crate) fn avoid(&mut self, node: NodeId, now: Instant) {
-        self.avoided = Some((node, now + AVOIDED));
+        self.avoided = Some((node, now + FORWARD_BACKOFF));
     }
 
     pub(crate) fn is_avoided(&self, node: NodeId, now: Instant) -> bool {
@@ -233,16 +228,16 @@ impl ProposalRouter {
             .is_some_and(|(avoided, until)| avoided == node && now < until)
     }
 
-    /// Whether proposals wait that may be sent to `leader` now.
+    /// Whether there are waiting proposals that may be sent to `leader` now.
     pub(crate) fn may_forward(&self, leader: NodeId, now: Instant) -> bool {
         !self.waiting.is_empty()
             && !self.is_avoided(leader, now)
-            && self.forwarded.len() < IN_FLIGHT_MAX
-            && self.forwarded_bytes < IN_FLIGHT_BYTES_MAX
+            && self.forwarded.len() < MAX_IN_FLIGHT
+            && self.forwarded_bytes < MAX_IN_FLIGHT_BYTES
     }
 
-    /// The first `count` waiting proposals were sent to `leader`.
-    pub(crate) fn were_forwarded(&mut self, leader: NodeId, count: usize) {
+    /// Records that the first `count` waiting proposals were sent to `leader`.
+    pub(crate) fn mark_forwarded(&mut self, leader: NodeId, count: usize) {
         for _ in 0..count {
             let Some(mut proposal) = self.waiting.pop_front() else {
                 break;
@@ -250,14 +245,13 @@ impl ProposalRouter {
             self.last_request += 1;
             self.forwarded_bytes += proposal.bytes();
             proposal.copies += 1;
-            self.note_due(proposal.waiter.deadline);
+            self.track_deadline(proposal.waiter.deadline);
             let in_flight = InFlight { leader, proposal };
             self.forwarded.insert(self.last_request, in_flight);
         }
     }
 
-    /// Removes a forwarded proposal that `leader` has answered. `None` if its time was up, or it was sent to another
-    /// leader.
+    /// Removes a proposal that `leader` has answered. Returns `None` if it has timed out or was sent to another leader.
     fn take_answered(&mut self, request: u64, leader: NodeId) -> Option<Proposal> {
         let Entry::Occupied(in_flight) = self.forwarded.entry(request) else {
             return None;
@@ -284,14 +278,14 @@ impl ProposalRouter {
         proposals
     }
 
-    /// There is a new leader, or none. Proposals that were forwarded to another node are sent again, if they may be.
+    /// Handles a change of leader. Proposals that were forwarded to another node are sent again, if that is safe.
     pub(crate) fn leader_changed(&mut self, leader: Option<NodeId>) {
         self.avoided = None;
         let Some(leader) = leader else { return };
         self.send_again(|to| to != leader);
     }
 
-    /// Sends the proposals again that were forwarded to these nodes, if they may be.
+    /// Queues the proposals again that were forwarded to a node for which `to` is true, if that is safe.
     pub(crate) fn send_again(&mut self, to: impl Fn(NodeId) -> bool) {
         let again = |sent: &InFlight| to(sent.leader) && sent.proposal.may_be_sent_again();
         for proposal in self.take_forwarded(again).into_iter().rev() {
@@ -299,21 +293,21 @@ impl ProposalRouter {
         }
     }
 
-    /// A new cluster has formed. The time before that does not count towards the timeouts of proposals.
+    /// Restarts the default timeouts, because the time until a new cluster has formed does not count.
     pub(crate) fn restart_timeouts(&mut self, now: Instant) {
         let waiting = self.waiting.iter_mut().chain(&mut self.without_id);
-        for proposal in waiting.filter(|proposal| proposal.waiter.waits_for_birth) {
+        for proposal in waiting.filter(|proposal| proposal.waiter.timeout_starts_after_formation) {
             let waiter = &mut proposal.waiter;
             let timeout = waiter.deadline.saturating_duration_since(waiter.since);
             (waiter.since, waiter.deadline) = (now, now + timeout);
         }
-        // Checked again at once, and then set anew.
-        self.next_due = Some(now);
+        // The next call of `expire` computes the real value.
+        self.next_deadline = Some(now);
     }
 
-    /// Answers the proposals whose time is up.
+    /// Fails the proposals whose deadline has passed.
     pub(crate) fn expire(&mut self, now: Instant, is_forming: bool) {
-        if self.next_due.is_none_or(|due| now < due) {
+        if self.next_deadline.is_none_or(|due| now < due) {
             return;
         }
         for proposal in self.take_forwarded(|sent| sent.proposal.waiter.deadline <= now) {
@@ -321,7 +315,7 @@ impl ProposalRouter {
         }
         let late = |proposal: &Proposal| {
             let waiter = &proposal.waiter;
-            waiter.deadline <= now && !(is_forming && waiter.waits_for_birth)
+            waiter.deadline <= now && !(is_forming && waiter.timeout_starts_after_formation)
         };
         for queue in [&mut self.waiting, &mut self.without_id] {
             let (out, left): (Vec<_>, Vec<_>) = std::mem::take(queue).into_iter().partition(late);
@@ -334,17 +328,17 @@ impl ProposalRouter {
         }
         let waiting = self.waiting.iter().chain(&self.without_id);
         let all = waiting.chain(self.forwarded.values().map(|sent| &sent.proposal));
-        self.next_due = all.map(|proposal| proposal.waiter.deadline).min();
+        self.next_deadline = all.map(|proposal| proposal.waiter.deadline).min();
     }
 
-    /// The node is being shut down, and cannot wait for its session. Proposals that do so are sent once, without an id.
+    /// Lets proposals that wait for the node's session be sent once without an id, because the node is shutting down.
     pub(crate) fn stop_waiting_for_ids(&mut self) {
         for proposal in &mut self.without_id {
             proposal.needs_id = false;
         }
     }
 
-    /// The node is being shut down: proposals that were not sent are refused.
+    /// Refuses the proposals that were not sent, because the node is shutting down.
     pub(crate) fn refuse_waiting(&mut self, now: Instant) {
         self.end_waiting(&ProposeError::ShuttingDown, now);
     }
@@ -380,12 +374,12 @@ fn encode<'p>(
 ) -> Vec<Bytes> {
     let count = proposals.len();
     let mut proposals = proposals.peekable();
-    // Most have the size of the first one. If the guess is too low, the buffer grows.
+    // Most proposals have the size of the first one. If the estimate is too low, the buffer grows.
     let bytes = proposals.peek().map_or(0, |first| first.bytes()) * count;
     let mut envelopes = Vec::with_capacity(bytes);
     let mut ends = Vec::with_capacity(count);
     for proposal in proposals {
-        // The lowest outstanding number is read as late as possible.
+        // The lowest outstanding sequence number is read only now, so that it is as high as possible.
         if let (Request::InSession { low, .. } | Request::Cancel { low, .. }, Some(ticket)) =
             (&mut proposal.request, &proposal.ticket)
         {

@@ -1,4 +1,4 @@
-//! Applies entries, turn by turn.
+//! Applies committed entries in time slices, and restores snapshots.
 
 use std::sync::Arc;
 use std::time::Instant;
@@ -14,7 +14,7 @@ use crate::proposals::Settled;
 use crate::{NodeFailure, UnknownCause};
 
 impl<P: ApplierPorts> Applier<P> {
-    /// Applies entries for the time of one turn, and continues later if any are left.
+    /// Applies entries for at most one time slice, and schedules the rest for later.
     pub(crate) fn apply_committed(&mut self) {
         let began = self.ports.now();
         let mut settled = Vec::new();
@@ -24,7 +24,7 @@ impl<P: ApplierPorts> Applier<P> {
                 break;
             }
             let next = self.applied().next();
-            let Some(run) = self.ready.front().cloned() else {
+            let Some(run) = self.committed_runs.front().cloned() else {
                 self.read_log(next, self.target);
                 break;
             };
@@ -34,7 +34,7 @@ impl<P: ApplierPorts> Applier<P> {
                 self.read_log(next, first.prev());
                 break;
             }
-            // If the commands need a larger stack, they share one.
+            // If the commands need a larger stack, it is allocated once for all of them.
             let applied = stack::for_machine(|| self.apply(&run, next, began, &mut settled));
             if let Err(failure) = applied {
                 self.fail(failure);
@@ -44,14 +44,14 @@ impl<P: ApplierPorts> Applier<P> {
                 .last()
                 .is_none_or(|last| last.id.index <= self.applied())
             {
-                self.ready.pop_front();
+                self.committed_runs.pop_front();
                 self.lag.applied(&run);
             }
         }
         let progress = self.replica.borrow().progress();
         let has_advanced = self.published != progress;
-        // A caller on another thread must see the progress that its answer reflects. On the same thread, other code
-        // runs only after this, so callers are answered first.
+        // A caller on another thread must see the new progress when it receives its answer. On the same thread, no
+        // caller runs before this function returns, so the answers can go out first.
         if !self.shares_caller_thread {
             self.publish_if_changed(progress);
         }
@@ -67,7 +67,7 @@ impl<P: ApplierPorts> Applier<P> {
         }
     }
 
-    /// Applies the entries of `run` from `next` on, for the time of one turn. Adds the outcomes to `settled`.
+    /// Applies the entries of `run` from `next` on, until the time slice ends. Adds their outcomes to `settled`.
     fn apply(
         &mut self,
         run: &Arc<[Entry]>,
@@ -83,7 +83,7 @@ impl<P: ApplierPorts> Applier<P> {
         }
         let mut replica = self.replica.borrow_mut();
         for entry in &run[start..] {
-            // Reading the clock takes as long as a small command, and a large command can take longer than a turn.
+            // Reading the clock takes as long as a small command, but one large command can exceed the time slice.
             let done = end - start;
             let checks_clock = done.is_power_of_two() || done.is_multiple_of(CLOCK_CHECK_STRIDE);
             if checks_clock && done > 0 && self.is_turn_over(began) || replica.stops_before(entry) {
@@ -96,13 +96,13 @@ impl<P: ApplierPorts> Applier<P> {
                 settled.push((entry.id, settlement));
             }
         }
-        replica.keep()?;
+        replica.persist()?;
         drop(replica);
         self.ports.log().recent.borrow_mut().extend(run, start..end);
         Ok(())
     }
 
-    /// Reads entries from the log.
+    /// Requests entries from the log, unless a read is already in progress.
     fn read_log(&mut self, from: LogIndex, through: LogIndex) {
         if std::mem::replace(&mut self.reading, true) {
             return;
@@ -120,11 +120,11 @@ impl<P: ApplierPorts> Applier<P> {
         match result {
             Ok(entries) => {
                 let run: Arc<[Entry]> = entries.into();
-                self.lag.handed_over(&run);
-                self.ready.push_front(run);
+                self.lag.add_pending(&run);
+                self.committed_runs.push_front(run);
                 self.apply_committed();
             }
-            // A snapshot has replaced this part of the log, and arrives here soon.
+            // A snapshot has replaced this part of the log, and the applier will receive it soon.
             Err(StorageError::Compacted { .. } | StorageError::Missing { .. }) => {
                 self.ports.retry_later();
             }
@@ -139,7 +139,7 @@ impl<P: ApplierPorts> Applier<P> {
         if self.ended || self.applied() >= last.index {
             return;
         }
-        for run in self.ready.drain(..) {
+        for run in self.committed_runs.drain(..) {
             self.lag.applied(&run);
         }
         let began = self.ports.now();

@@ -1,8 +1,8 @@
 //! Reports that the replicas differ and that no majority of them agrees.
 //!
 //! Every node reports it, because none can know which state is right: in one log line with a reminder each
-//! [`REMINDER`], in a [health warning](HealthWarning::ReplicasDiffer) and in a metric. The problem is over when a
-//! majority agrees on a later entry.
+//! [`REMINDER_INTERVAL`], in a [health warning](HealthWarning::ReplicasDiffer) and in a metric. The problem is over
+//! when a majority agrees on a later entry.
 
 use std::time::{Duration, Instant};
 
@@ -12,9 +12,9 @@ use crate::HealthWarning;
 use crate::metrics::{Gauge, Registry};
 
 /// The pause between two log lines about the same problem.
-const REMINDER: Duration = Duration::from_secs(60 * 60);
+const REMINDER_INTERVAL: Duration = Duration::from_secs(60 * 60);
 /// Voters that have not sent their digest can still complete a majority. After this time, they count as offline.
-const SILENCE: Duration = Duration::from_secs(10);
+const OFFLINE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// See the [module](self).
 pub(super) struct Disagreement {
@@ -43,7 +43,7 @@ impl Disagreement {
     /// Records the result of a comparison. `agreed` is the last entry on which a majority agrees, if there is one.
     /// `differ` is a later entry on which voters differ, and whether that is final: if not, the missing voters can
     /// still complete a majority.
-    pub(super) fn compared(
+    pub(super) fn record_comparison(
         &mut self,
         now: Instant,
         agreed: Option<LogIndex>,
@@ -64,7 +64,7 @@ impl Disagreement {
 
     fn differ(&mut self, index: LogIndex, decided: bool, now: Instant) {
         let since = *self.differ_since.get_or_insert(now);
-        if !decided && now.saturating_duration_since(since) < SILENCE {
+        if !decided && now.saturating_duration_since(since) < OFFLINE_TIMEOUT {
             return;
         }
         match &mut self.reported {
@@ -79,7 +79,9 @@ impl Disagreement {
                     warning
                 );
             }
-            Some((warning, logged)) if now.saturating_duration_since(*logged) >= REMINDER => {
+            Some((warning, logged))
+                if now.saturating_duration_since(*logged) >= REMINDER_INTERVAL =>
+            {
                 *logged = now;
                 tracing::error!("the problem persists: {warning}");
             }
@@ -107,20 +109,20 @@ mod tests {
     fn a_disagreement_is_logged_once_and_then_each_hour() {
         let (mut disagreement, start) =
             (Disagreement::new(&Registry::new(NodeId(1))), Instant::now());
-        disagreement.compared(start, Some(LogIndex(7)), None);
+        disagreement.record_comparison(start, Some(LogIndex(7)), None);
         disagreement.differ(LogIndex(9), true, start);
         let reported = |disagreement: &Disagreement| disagreement.reported.as_ref().unwrap().1;
         // Ten comparisons per second.
         for tenths in 1..36_000 {
             let now = start + Duration::from_millis(100 * tenths);
-            disagreement.compared(start, Some(LogIndex(7)), None);
+            disagreement.record_comparison(start, Some(LogIndex(7)), None);
             disagreement.differ(LogIndex(9 + tenths), true, now);
             assert_eq!(reported(&disagreement), start);
         }
-        disagreement.differ(LogIndex(99_999), true, start + REMINDER);
-        assert_eq!(reported(&disagreement), start + REMINDER);
+        disagreement.differ(LogIndex(99_999), true, start + REMINDER_INTERVAL);
+        assert_eq!(reported(&disagreement), start + REMINDER_INTERVAL);
         assert_eq!(disagreement.warning(), warning(7, 9));
-        disagreement.compared(start, Some(LogIndex(100_000)), None);
+        disagreement.record_comparison(start, Some(LogIndex(100_000)), None);
         assert_eq!(disagreement.warning(), None);
     }
 
@@ -129,9 +131,9 @@ mod tests {
         let (mut disagreement, start) =
             (Disagreement::new(&Registry::new(NodeId(1))), Instant::now());
         disagreement.differ(LogIndex(8), false, start);
-        disagreement.differ(LogIndex(8), false, start + SILENCE / 2);
+        disagreement.differ(LogIndex(8), false, start + OFFLINE_TIMEOUT / 2);
         assert_eq!(disagreement.warning(), None);
-        disagreement.differ(LogIndex(8), false, start + SILENCE);
+        disagreement.differ(LogIndex(8), false, start + OFFLINE_TIMEOUT);
         assert_eq!(disagreement.warning(), warning(0, 8));
     }
 }

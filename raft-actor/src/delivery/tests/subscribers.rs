@@ -72,7 +72,7 @@ async fn a_subscriber_on_a_busy_thread_keeps_up() {
     let subscribe = Subscribe::from_index(LogIndex(1), to);
     delivery.send(subscribe).await.unwrap().unwrap();
     let mut data = Vec::new();
-    let command = Bytes::from(vec![0; RECENT_BYTES_MAX / 16]);
+    let command = Bytes::from(vec![0; MAX_RECENT_BYTES / 16]);
     LedgerRequest::Plain { command }.encode_into(0, &mut data);
     let data = Bytes::from(data);
     // Each answer makes the next commit ready at once, so the runtime runs no other task for dozens of turns.
@@ -174,7 +174,7 @@ async fn entries_that_a_snapshot_has_replaced_are_not_delivered() {
     let captured = theirs.capture().unwrap();
     captured.write(snapshots.as_ref(), &meta).unwrap();
 
-    let delivery = delivery_with(&Node::default(), opened);
+    let delivery = delivery_with(&FakeNode::default(), opened);
     delivery.send(apply([copies(1, 9)])).await.unwrap();
     let restore = ToDelivery::Apply(Apply::Restore(meta));
     delivery.send(restore).await.unwrap();

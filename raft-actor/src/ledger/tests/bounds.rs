@@ -1,8 +1,8 @@
 //! Tests the limits of the ledger, and what happens when they are reached.
 
 use super::{
-    answers::{ANSWER_OVERHEAD_BYTES, ANSWERS_BYTES_MAX},
-    sessions::{OUTCOMES_MAX, OUTCOMES_SURE, SESSIONS_MAX},
+    answers::{ANSWER_OVERHEAD_BYTES, MAX_ANSWER_BYTES},
+    sessions::{GUARANTEED_OUTCOMES, MAX_OUTCOMES, MAX_SESSIONS},
     window::WINDOW,
     *,
 };
@@ -34,14 +34,14 @@ fn a_window_has_65536_sequence_numbers() {
 #[test]
 fn all_windows_together_are_limited_and_each_has_a_minimum() {
     let mut log = Log::new();
-    let full = OUTCOMES_MAX as u64 / WINDOW;
+    let full = MAX_OUTCOMES as u64 / WINDOW;
     let sessions: Vec<_> = (0..=full).map(|_| log.open(5000)).collect();
     let (last, others) = sessions.split_last().unwrap();
     for s in others {
         log.apply(&in_session(*s, WINDOW, 1));
     }
-    assert_eq!(log.ledger.sessions.outcomes, OUTCOMES_MAX);
-    let sure = OUTCOMES_SURE as u64;
+    assert_eq!(log.ledger.sessions.outcomes, MAX_OUTCOMES);
+    let sure = GUARANTEED_OUTCOMES as u64;
     let beyond = Settlement::BeyondWindow { low: 1 };
     assert_eq!(log.apply(&in_session(*last, sure + 1, 1)), beyond);
     let index = log.entries.len() as u64 + 1;
@@ -60,7 +60,7 @@ fn all_windows_together_are_limited_and_each_has_a_minimum() {
 #[test]
 fn there_are_at_most_10000_sessions() {
     let mut log = Log::new();
-    for _ in 0..SESSIONS_MAX {
+    for _ in 0..MAX_SESSIONS {
         log.open(5000);
     }
     let open = Request::Open { timeout_ms: 5000 };
@@ -79,7 +79,7 @@ fn a_restored_ledger_also_drops_the_oldest_responses_first() {
     let mut log = Log::new();
     let (a, b) = (log.open(5000), log.open(5000));
     let big = Bytes::from(vec![7; MIB]);
-    let fit = (ANSWERS_BYTES_MAX / (MIB + ANSWER_OVERHEAD_BYTES)) as u64;
+    let fit = (MAX_ANSWER_BYTES / (MIB + ANSWER_OVERHEAD_BYTES)) as u64;
     let sequences = |ledger: &Ledger, s| {
         let kept = |sequence: &u64| match ledger.lookup(id(s, *sequence)) {
             Lookup::Settled(Settlement::Applied { .. }) => true,
@@ -94,7 +94,7 @@ fn a_restored_ledger_also_drops_the_oldest_responses_first() {
     for sequence in 1..=fit {
         let s = if sequence % 2 == 0 { a } else { b };
         log.answer(&in_session(s, sequence, 1), Ok(big.clone()));
-        log.answer(&in_session(a + b - s, sequence, 1), nothing());
+        log.answer(&in_session(a + b - s, sequence, 1), empty_response());
     }
     let all: Vec<_> = (1..=fit).collect();
     assert_eq!(sequences(&log.ledger, a), all);
@@ -113,7 +113,7 @@ fn a_restored_ledger_also_drops_the_oldest_responses_first() {
         assert_eq!(log.apply(&cancel(a, 2, 1)), forgotten);
     }
     assert_eq!(log.ledger, copy.ledger);
-    assert!(log.ledger.encode().len() < ANSWERS_BYTES_MAX + MIB);
+    assert!(log.ledger.encode().len() < MAX_ANSWER_BYTES + MIB);
 }
 
 #[test]
@@ -121,7 +121,7 @@ fn a_response_beyond_the_limit_is_not_kept_and_displaces_none() {
     let mut log = Log::new();
     let s = log.open(5000);
     assert_eq!(log.apply(&in_session(s, 1, 1)), applied(2));
-    let answer: MachineResponse = Ok(Bytes::from(vec![0; ANSWERS_BYTES_MAX]));
+    let answer: MachineResponse = Ok(Bytes::from(vec![0; MAX_ANSWER_BYTES]));
     let first = log.answer(&in_session(s, 2, 1), answer.clone());
     assert_eq!(first, Settlement::Applied { at: at(3), answer });
     let forgotten = Settlement::AnswerForgotten { at: at(3) };

@@ -6,10 +6,10 @@ use super::*;
 use crate::ledger::encode::LedgerDamaged;
 
 /// Makes a ledger invalid.
-type Spoil = fn(&mut Ledger);
+type Corrupt = fn(&mut Ledger);
 
 /// Decodes the bytes. If this succeeds, encoding the ledger must return the same bytes.
-fn never_panics(bytes: &[u8]) -> Result<(), LedgerDamaged> {
+fn round_trip(bytes: &[u8]) -> Result<(), LedgerDamaged> {
     let ledger = Ledger::decode(bytes)?;
     assert!(ledger.encode() == bytes);
     Ok(())
@@ -17,7 +17,7 @@ fn never_panics(bytes: &[u8]) -> Result<(), LedgerDamaged> {
 
 #[test]
 fn truncated_and_longer_encodings_are_refused() {
-    let bytes = bytes_of::one_of_each().ledger.encode();
+    let bytes = encoding::one_of_each().ledger.encode();
     for cut in 0..bytes.len() {
         let short = Ledger::decode(&bytes[..cut]);
         assert!(matches!(short, Err(LedgerDamaged::Short(_))), "{cut}");
@@ -65,13 +65,13 @@ fn impossible_log_times_are_refused() {
 /// Replaces the number at each position with very large and with small ones.
 #[test]
 fn huge_counts_are_refused() {
-    let bytes = bytes_of::one_of_each().ledger.encode();
+    let bytes = encoding::one_of_each().ledger.encode();
     let mut refused = 0;
     for at in 0..bytes.len() - 8 {
         for claim in [u64::MAX, u64::MAX / 2, 1 << 40, 65_537, 0] {
             let mut bytes = bytes.clone();
             bytes[at..at + 8].copy_from_slice(&claim.to_be_bytes());
-            refused += u32::from(never_panics(&bytes).is_err());
+            refused += u32::from(round_trip(&bytes).is_err());
         }
     }
     assert!(refused > 100, "{refused}");
@@ -79,9 +79,9 @@ fn huge_counts_are_refused() {
 
 #[test]
 fn impossible_ledgers_are_refused() {
-    let bytes = bytes_of::one_of_each().ledger.encode();
+    let bytes = encoding::one_of_each().ledger.encode();
     let good = Ledger::decode(&bytes).unwrap();
-    let wrong: [(&str, Spoil); 8] = [
+    let wrong: [(&str, Corrupt); 8] = [
         ("a session that has expired", |l| l.time_ms = 1 << 40),
         ("a session out of order", |l| {
             l.applied = at(1);
@@ -112,10 +112,10 @@ fn impossible_ledgers_are_refused() {
             });
         }),
     ];
-    for (what, spoil) in wrong {
-        let mut spoiled = good.clone();
-        spoil(&mut spoiled);
-        let refused = Ledger::decode(&spoiled.encode());
+    for (what, corrupt) in wrong {
+        let mut corrupted = good.clone();
+        corrupt(&mut corrupted);
+        let refused = Ledger::decode(&corrupted.encode());
         assert_eq!(refused.unwrap_err(), LedgerDamaged::Impossible(what));
     }
 }
@@ -125,8 +125,8 @@ proptest! {
 
     #[test]
     fn random_bytes_never_panic(bytes in prop::collection::vec(any::<u8>(), 0..300)) {
-        let _ = never_panics(&bytes);
-        let _ = never_panics(&[&[1], &bytes[..]].concat());
+        let _ = round_trip(&bytes);
+        let _ = round_trip(&[&[1], &bytes[..]].concat());
         let data = Bytes::from(bytes);
         if let Ok((time_ms, request)) = Request::decode(&data) {
             prop_assert_eq!(envelope(&request, time_ms), data);
@@ -135,17 +135,17 @@ proptest! {
 
     #[test]
     fn damaged_ledgers_never_panic(
-        spoils in prop::collection::vec((any::<prop::sample::Index>(), any::<u8>()), 1..4),
+        corruptions in prop::collection::vec((any::<prop::sample::Index>(), any::<u8>()), 1..4),
     ) {
-        let mut bytes = SPOILED.with(Clone::clone);
-        for (at, byte) in spoils {
+        let mut bytes = VALID_ENCODING.with(Clone::clone);
+        for (at, byte) in corruptions {
             let at = at.index(bytes.len());
             bytes[at] = byte;
         }
-        let _ = never_panics(&bytes);
+        let _ = round_trip(&bytes);
     }
 }
 
 thread_local! {
-    static SPOILED: Vec<u8> = bytes_of::one_of_each().ledger.encode();
+    static VALID_ENCODING: Vec<u8> = encoding::one_of_each().ledger.encode();
 }

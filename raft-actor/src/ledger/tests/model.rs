@@ -8,7 +8,7 @@ use std::sync::Arc;
 use proptest::{prelude::*, test_runner::TestRunner};
 
 use super::{
-    answers::{ANSWER_OVERHEAD_BYTES, ANSWERS_BYTES_MAX},
+    answers::{ANSWER_OVERHEAD_BYTES, MAX_ANSWER_BYTES},
     window::WINDOW,
     *,
 };
@@ -46,7 +46,7 @@ enum Op {
 /// The lowest unconfirmed sequence number that a proposal states, relative to its own number.
 #[derive(Clone, Copy, Debug)]
 enum Low {
-    Silent,
+    Unset,
     Below(u64),
     Above,
 }
@@ -61,7 +61,7 @@ enum Reply {
 
 fn op(big: bool) -> impl Strategy<Value = Op> {
     let low = prop_oneof![
-        4 => Just(Low::Silent),
+        4 => Just(Low::Unset),
         4 => (0..6_u64).prop_map(Low::Below),
         1 => Just(Low::Above),
     ];
@@ -89,7 +89,7 @@ fn op(big: bool) -> impl Strategy<Value = Op> {
     ]
 }
 
-struct Done {
+struct AppliedEntry {
     at: LogId,
     /// The log time after this entry.
     time_ms: u64,
@@ -100,18 +100,18 @@ struct Done {
 
 #[derive(Default)]
 struct Model {
-    done: Vec<Done>,
+    done: Vec<AppliedEntry>,
     /// The entries whose responses are kept, in log order, with their proposals and the memory that they need.
     kept: Vec<(LogIndex, ProposalId, usize)>,
 }
 
 /// The state of a session according to the log.
-struct Life {
+struct SessionState {
     alive: bool,
     low: u64,
 }
 
-fn names(request: &Request) -> Option<(ProposalId, u64)> {
+fn id_and_low(request: &Request) -> Option<(ProposalId, u64)> {
     match request {
         Request::InSession { id, low, .. } | Request::Cancel { id, low } => Some((*id, *low)),
         _ => None,
@@ -124,7 +124,7 @@ impl Model {
     }
 
     /// The state of a session at log time `now_ms`.
-    fn life(&self, session: SessionId, now_ms: u64) -> Life {
+    fn session_state(&self, session: SessionId, now_ms: u64) -> SessionState {
         let (mut alive, mut low, mut timeout, mut deadline) = (false, 1, 0, 0);
         for done in &self.done {
             alive &= done.time_ms < deadline;
@@ -137,7 +137,7 @@ impl Model {
                 }
                 Some(Request::Close { session: closed }) if *closed == session => alive = false,
                 Some(request) => {
-                    if let Some((id, carried)) = names(request)
+                    if let Some((id, carried)) = id_and_low(request)
                         && id.session == session
                         && alive
                     {
@@ -149,13 +149,13 @@ impl Model {
             }
         }
         alive &= now_ms < deadline;
-        Life { alive, low }
+        SessionState { alive, low }
     }
 
     /// The outcome of a proposal in an open session, according to the log.
     fn known(&self, id: ProposalId) -> Option<Settlement> {
         let first = self.done.iter().find(|done| {
-            let named = done.request.as_ref().and_then(names);
+            let named = done.request.as_ref().and_then(id_and_low);
             let cancelled = Settlement::Cancelled { at: done.at };
             named.is_some_and(|(named, _)| named == id)
                 && (done.answer.is_some() || done.settlement == Some(cancelled))
@@ -163,9 +163,9 @@ impl Model {
         let at = first.at;
         Some(match &first.answer {
             None => Settlement::Cancelled { at },
-            Some(answer) if *answer == nothing() => Settlement::Applied {
+            Some(answer) if *answer == empty_response() => Settlement::Applied {
                 at,
-                answer: nothing(),
+                answer: empty_response(),
             },
             Some(answer) => match self.kept.iter().any(|(index, ..)| *index == at.index) {
                 true => Settlement::Applied {
@@ -178,7 +178,7 @@ impl Model {
     }
 
     /// The expected outcome of an entry, or `None` if its command must be applied.
-    fn judge(&self, request: &Request, at: LogId, now_ms: u64) -> Option<Settlement> {
+    fn expected_outcome(&self, request: &Request, at: LogId, now_ms: u64) -> Option<Settlement> {
         match request {
             Request::Plain { .. } => None,
             Request::Open { .. } => Some(Settlement::Opened {
@@ -186,9 +186,9 @@ impl Model {
             }),
             Request::Close { .. } => Some(Settlement::Closed),
             Request::InSession { id, low, .. } | Request::Cancel { id, low } => {
-                let life = self.life(id.session, now_ms);
-                let low = life.low.max((*low).min(id.sequence));
-                if !life.alive {
+                let session_state = self.session_state(id.session, now_ms);
+                let low = session_state.low.max((*low).min(id.sequence));
+                if !session_state.alive {
                     Some(Settlement::SessionExpired)
                 } else if id.sequence < low {
                     Some(Settlement::Acknowledged)
@@ -206,8 +206,8 @@ impl Model {
     }
 
     fn lookup(&self, id: ProposalId) -> Lookup {
-        let life = self.life(id.session, self.time_ms());
-        if !life.alive {
+        let session_state = self.session_state(id.session, self.time_ms());
+        if !session_state.alive {
             let opened = self.done.iter().any(|done| done.at.index.0 == id.session.0);
             return if opened {
                 Lookup::Expired
@@ -215,35 +215,35 @@ impl Model {
                 Lookup::NotYet
             };
         }
-        if id.sequence < life.low {
+        if id.sequence < session_state.low {
             return Lookup::Settled(Settlement::Acknowledged);
         }
         self.known(id).map_or(Lookup::NotYet, Lookup::Settled)
     }
 
     /// Adds the entry, and updates the kept responses.
-    fn push(&mut self, done: Done) {
+    fn push(&mut self, done: AppliedEntry) {
         let (at, now_ms) = (done.at, done.time_ms);
         let ran = done
             .request
             .as_ref()
-            .and_then(names)
+            .and_then(id_and_low)
             .zip(done.answer.clone());
         self.done.push(done);
         let mut kept = std::mem::take(&mut self.kept);
         kept.retain(|(_, id, _)| {
-            let life = self.life(id.session, now_ms);
-            life.alive && id.sequence >= life.low
+            let session_state = self.session_state(id.session, now_ms);
+            session_state.alive && id.sequence >= session_state.low
         });
         if let Some(((id, _), answer)) = ran
-            && answer != nothing()
+            && answer != empty_response()
         {
             kept.push((
                 at.index,
                 id,
                 answers::bytes(&answer).len() + ANSWER_OVERHEAD_BYTES,
             ));
-            while kept.iter().map(|(.., cost)| cost).sum::<usize>() > ANSWERS_BYTES_MAX {
+            while kept.iter().map(|(.., cost)| cost).sum::<usize>() > MAX_ANSWER_BYTES {
                 kept.remove(0);
             }
         }
@@ -265,7 +265,7 @@ impl Run {
         let index = self.log.ledger.applied().index.next();
         let at = LogId::new(Term(self.log.term), index);
         let time_ms = self.model.time_ms().max(self.log.time_ms);
-        let expected = self.model.judge(&request, at, time_ms);
+        let expected = self.model.expected_outcome(&request, at, time_ms);
         let ran = self.log.ran.len();
         let settlement = self.log.answer(&request, answer.clone());
         let runs = self.log.ran.len() > ran;
@@ -284,7 +284,7 @@ impl Run {
         if let Settlement::Opened { session } = &settlement {
             self.sessions.push(session.0);
         }
-        self.model.push(Done {
+        self.model.push(AppliedEntry {
             at,
             time_ms,
             request: Some(request),
@@ -295,8 +295,8 @@ impl Run {
 
     fn other(&mut self, kind: EntryKind, data: Bytes) {
         let index = self.log.ledger.applied().index.next();
-        let settlement = self.log.append(kind, data, nothing());
-        self.model.push(Done {
+        let settlement = self.log.append(kind, data, empty_response());
+        self.model.push(AppliedEntry {
             at: LogId::new(Term(self.log.term), index),
             time_ms: self.model.time_ms(),
             request: None,
@@ -307,10 +307,10 @@ impl Run {
 
     fn step(&mut self, op: &Op) {
         match *op {
-            Op::Open { timeout_ms } => self.command(Request::Open { timeout_ms }, nothing()),
+            Op::Open { timeout_ms } => self.command(Request::Open { timeout_ms }, empty_response()),
             Op::Close { session } => {
                 let session = SessionId(self.session(session));
-                self.command(Request::Close { session }, nothing());
+                self.command(Request::Close { session }, empty_response());
             }
             Op::Propose {
                 session,
@@ -320,10 +320,10 @@ impl Run {
                 answer,
             } => {
                 let session = self.session(session);
-                let known = self.model.life(SessionId(session), 0).low;
+                let known = self.model.session_state(SessionId(session), 0).low;
                 let sequence = 1.max(known.saturating_sub(3) + ahead);
                 let low = match low {
-                    Low::Silent => 0,
+                    Low::Unset => 0,
                     Low::Below(below) => sequence.saturating_sub(below),
                     Low::Above => sequence + 5,
                 };
@@ -332,14 +332,14 @@ impl Run {
                     false => in_session(session, sequence, low),
                 };
                 let answer = match answer {
-                    Reply::Empty => nothing(),
+                    Reply::Empty => empty_response(),
                     Reply::Short => Ok(Bytes::from(format!("answer {}", self.model.done.len()))),
                     Reply::Refused => Err(Arc::from("refused")),
                     Reply::Big => Ok(self.big.clone()),
                 };
                 self.command(request, answer);
             }
-            Op::Plain => self.command(plain(b"plain"), nothing()),
+            Op::Plain => self.command(plain(b"plain"), empty_response()),
             Op::Noop => self.other(EntryKind::Noop, Bytes::new()),
             Op::Malformed => self.other(EntryKind::Command, Bytes::from_static(b"\xffno")),
             Op::Wait(ms) => self.log.time_ms += ms,
@@ -388,15 +388,15 @@ impl Run {
                 done.at
             );
         }
-        self.replayed();
+        self.check_replay();
     }
 
     /// Without snapshots, the same log must lead to the same ledger, and the same commands must be applied.
-    fn replayed(&self) {
+    fn check_replay(&self) {
         let mut again = Ledger::new();
         for (entry, done) in self.log.entries.iter().zip(&self.model.done) {
             if let ApplyStep::Run { .. } = again.begin(entry).unwrap() {
-                again.ran(done.answer.clone().unwrap()).unwrap();
+                again.record_response(done.answer.clone().unwrap()).unwrap();
             }
         }
         again.forget_before(self.first);
@@ -405,7 +405,7 @@ impl Run {
     }
 }
 
-fn logs(cases: u32, big: bool) {
+fn check_random_logs(cases: u32, big: bool) {
     let config = ProptestConfig {
         cases,
         failure_persistence: None,
@@ -434,10 +434,10 @@ fn logs(cases: u32, big: bool) {
 #[test]
 fn random_logs_equal_the_model() {
     let cases = std::env::var("SEQUENCES").map_or(2000, |cases| cases.parse().unwrap());
-    logs(cases, false);
+    check_random_logs(cases, false);
 }
 
 #[test]
 fn random_logs_with_large_responses_equal_the_model() {
-    logs(12, true);
+    check_random_logs(12, true);
 }

@@ -49,7 +49,7 @@ fn refusals_and_empty_responses_are_outcomes() {
     let mut log = Log::new();
     let s = log.open(5000);
     let refusal = Err(Arc::from("no such account"));
-    for (sequence, answer) in [(1, refusal), (2, nothing()), (3, Err(Arc::from("")))] {
+    for (sequence, answer) in [(1, refusal), (2, empty_response()), (3, Err(Arc::from("")))] {
         let first = log.answer(&in_session(s, sequence, 1), answer.clone());
         let at = at(1 + sequence);
         assert_eq!(first, Settlement::Applied { at, answer });
@@ -120,7 +120,7 @@ fn only_the_log_time_ends_a_session() {
     assert_eq!(log.ledger.time_ms(), 2996);
     // Entries without a time end no session, however many there are.
     for _ in 0..1000 {
-        log.append(EntryKind::Noop, Bytes::new(), nothing());
+        log.append(EntryKind::Noop, Bytes::new(), empty_response());
     }
     assert_eq!(log.ledger.lookup(id(s, 3)), Lookup::NotYet);
     let other = log.at(3495).open(500);
@@ -202,14 +202,14 @@ fn the_digest_reveals_every_difference() {
     );
     let command = EntryKind::Command;
     let digests = [
-        digest_of(command, &a, nothing(), 3),
-        digest_of(command, &a, nothing(), 4),
-        digest_of(command, &b, nothing(), 3),
+        digest_of(command, &a, empty_response(), 3),
+        digest_of(command, &a, empty_response(), 4),
+        digest_of(command, &b, empty_response(), 3),
         digest_of(command, &a, Ok(Bytes::from_static(b"x")), 3),
         digest_of(command, &a, Err(Arc::from("x")), 3),
-        digest_of(command, &Bytes::new(), nothing(), 3),
-        digest_of(EntryKind::Noop, &Bytes::new(), nothing(), 3),
-        digest_of(EntryKind::Birth, &Bytes::new(), nothing(), 3),
+        digest_of(command, &Bytes::new(), empty_response(), 3),
+        digest_of(EntryKind::Noop, &Bytes::new(), empty_response(), 3),
+        digest_of(EntryKind::Birth, &Bytes::new(), empty_response(), 3),
         Ledger::new().digest(),
     ];
     for (i, one) in digests.iter().enumerate() {
@@ -222,18 +222,21 @@ fn the_digest_reveals_every_difference() {
 #[test]
 fn calls_in_the_wrong_order_change_nothing() {
     let mut log = Log::new();
-    log.append(EntryKind::Noop, Bytes::new(), nothing());
+    log.append(EntryKind::Noop, Bytes::new(), empty_response());
     let before = log.ledger.clone();
     let noop = |index| Entry::new(Term(3), LogIndex(index), EntryKind::Noop, Bytes::new());
     for index in [0, 1, 3] {
-        let gap = OutOfTurn::Gap {
+        let gap = OutOfOrder::Gap {
             applied: at(1),
             entry: at(index),
         };
         assert_eq!(log.ledger.begin(&noop(index)), Err(gap));
     }
-    let nothing_runs = OutOfTurn::NothingRuns { applied: at(1) };
-    assert_eq!(log.ledger.ran(nothing()), Err(nothing_runs));
+    let nothing_runs = OutOfOrder::NotApplying { applied: at(1) };
+    assert_eq!(
+        log.ledger.record_response(empty_response()),
+        Err(nothing_runs)
+    );
     assert_eq!(log.ledger, before);
 
     let data = envelope(&plain(b"a"), 9);
@@ -243,12 +246,12 @@ fn calls_in_the_wrong_order_change_nothing() {
         Ok(ApplyStep::Run { command: b"a" })
     );
     assert_eq!(log.ledger.applied(), at(1));
-    let still_runs = OutOfTurn::StillRuns {
+    let still_runs = OutOfOrder::StillApplying {
         running: at(2),
         entry: at(3),
     };
     assert_eq!(log.ledger.begin(&noop(3)), Err(still_runs));
-    log.ledger.ran(nothing()).unwrap();
+    log.ledger.record_response(empty_response()).unwrap();
     assert_eq!(log.ledger.applied(), at(2));
 }
 
@@ -258,7 +261,7 @@ fn a_malformed_entry_does_not_stop_the_log() {
     let s = log.open(5000);
     for data in [&b""[..], b"garbage", &[2; 33][..32]] {
         let data = Bytes::copy_from_slice(data);
-        let settled = log.append(EntryKind::Command, data, nothing());
+        let settled = log.append(EntryKind::Command, data, empty_response());
         assert_eq!(settled, Some(Settlement::Malformed));
     }
     assert_eq!(log.apply(&in_session(s, 1, 1)), applied(5));

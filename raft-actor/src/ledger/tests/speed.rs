@@ -32,7 +32,7 @@ fn measure(
         for entry in run {
             if let ApplyStep::Run { command } = log.ledger.begin(entry).unwrap() {
                 std::hint::black_box(command);
-                std::hint::black_box(log.ledger.ran(answer.clone()).unwrap());
+                std::hint::black_box(log.ledger.record_response(answer.clone()).unwrap());
             }
         }
         each = each.min(start.elapsed() / RUN as u32);
@@ -68,7 +68,12 @@ fn an_entry_takes_less_than_a_microsecond() {
     let plain = |_| plain(&[7; 256]);
     let all = [
         measure("plain", 0, plain, &some),
-        measure("1 session, no answer", 1, of_256_bytes(1, 16), &nothing()),
+        measure(
+            "1 session, no answer",
+            1,
+            of_256_bytes(1, 16),
+            &empty_response(),
+        ),
         measure("1 session, 16 outstanding", 1, of_256_bytes(1, 16), &some),
         measure(
             "1 session, 10000 outstanding",

@@ -8,14 +8,14 @@ fn versions(library: u32, machine: u32) -> Versions {
 
 fn switch(log: &mut Log, to: Versions) {
     let data = to.switch(log.time_ms);
-    assert_eq!(log.append(EntryKind::Command, data, nothing()), None);
+    assert_eq!(log.append(EntryKind::Command, data, empty_response()), None);
 }
 
 #[test]
 fn a_version_applies_after_its_switch_and_never_decreases() {
     let mut log = Log::new();
     assert_eq!(log.ledger.versions(), versions(0, 0));
-    for (to, in_force) in [
+    for (to, current) in [
         (versions(1, 0), versions(1, 0)),
         (versions(1, 3), versions(1, 3)),
         // Two leaders may each have written a switch.
@@ -23,9 +23,9 @@ fn a_version_applies_after_its_switch_and_never_decreases() {
         (versions(2, 1), versions(2, 3)),
     ] {
         switch(&mut log, to);
-        assert_eq!(log.ledger.versions(), in_force);
+        assert_eq!(log.ledger.versions(), current);
         let decoded = Ledger::decode(&log.ledger.encode()).unwrap();
-        assert_eq!(decoded.versions(), in_force);
+        assert_eq!(decoded.versions(), current);
         assert_eq!(decoded, log.ledger);
     }
 }
@@ -79,6 +79,10 @@ fn the_encoding_of_a_switch_does_not_change() {
 fn a_switch_changes_the_digest() {
     let (mut switched, mut not) = (Log::new(), Log::new());
     switch(&mut switched, versions(1, 0));
-    not.append(EntryKind::Command, Bytes::from_static(b"?"), nothing());
+    not.append(
+        EntryKind::Command,
+        Bytes::from_static(b"?"),
+        empty_response(),
+    );
     assert_ne!(switched.ledger.digest(), not.ledger.digest());
 }

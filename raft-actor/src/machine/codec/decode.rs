@@ -24,19 +24,19 @@ use crate::machine::stack::Depth;
 
 /// How the decoder treats the MessagePack extension that encodes a `Some` around nil.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Somes {
+pub(super) enum SomeRule {
     /// The extension is not recognised.
-    Unknown,
+    Ignored,
     /// The target type must accept all `Some`s that the extension counts.
     Exact,
     /// If the target type does not accept all `Some`s, the decoder retries with fewer.
-    Fitted,
+    Lenient,
 }
 
 /// Reads a value from `source`.
 pub(super) fn deserialize<T: DeserializeOwned>(
     source: &Source,
-    somes: Somes,
+    somes: SomeRule,
     depth: &Depth,
 ) -> Result<T, Error> {
     let context = &Context {
@@ -49,14 +49,14 @@ pub(super) fn deserialize<T: DeserializeOwned>(
             inner: (),
             context,
             level: 0,
-            at: At::Start,
-            newtype_at: At::Extension,
+            at: Position::Start,
+            newtype_at: Position::Extension,
         };
         Typed(root.wrap(PhantomData)).deserialize(&mut rmp_serde::Deserializer::new(source))
     };
     attempt().or_else(|error| {
         let input = source.0.borrow();
-        if somes != Somes::Fitted || !input.has_buffered || input.truncated {
+        if somes != SomeRule::Lenient || !input.has_buffered || input.truncated {
             return Err(error);
         }
         drop(input);
@@ -66,17 +66,17 @@ pub(super) fn deserialize<T: DeserializeOwned>(
 
 struct Context<'c, 's> {
     source: &'c Source<'s>,
-    somes: Somes,
+    somes: SomeRule,
     depth: &'c Depth,
 }
 
 /// The position of the source relative to a value.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum At {
+enum Position {
     /// The value begins here.
     Start,
     /// The first byte of the value was read, and is not nil.
-    Behind,
+    AfterFirstByte,
     /// The value is inside a MessagePack extension that the program defines, which contains no options.
     Extension,
 }
@@ -87,9 +87,9 @@ struct Nested<'c, 's, T> {
     context: &'c Context<'c, 's>,
     /// The number of levels around the value.
     level: usize,
-    at: At,
+    at: Position,
     /// The position of a newtype's value. If `rmp-serde` reports a newtype that was not requested, it is an extension.
-    newtype_at: At,
+    newtype_at: Position,
 }
 
 impl<'c, 's, T> Nested<'c, 's, T> {
@@ -99,15 +99,15 @@ impl<'c, 's, T> Nested<'c, 's, T> {
             context: self.context,
             level: self.level,
             at: self.at,
-            newtype_at: At::Extension,
+            newtype_at: Position::Extension,
         }
     }
 
     /// Wraps `inner` one nesting level deeper. Its position is `at`, unless it is inside an extension.
-    fn part<U>(&self, inner: U, at: At) -> Nested<'c, 's, U> {
+    fn part<U>(&self, inner: U, at: Position) -> Nested<'c, 's, U> {
         let mut part = self.wrap(inner);
         part.level += 1;
-        if part.at != At::Extension {
+        if part.at != Position::Extension {
             part.at = at;
         }
         part
@@ -119,7 +119,7 @@ impl<'c, 's, T> Nested<'c, 's, T> {
     }
 
     fn nested_nil(&self) -> Option<u8> {
-        let known = self.at == At::Start && self.context.somes != Somes::Unknown;
+        let known = self.at == Position::Start && self.context.somes != SomeRule::Ignored;
         known.then(|| self.context.source.nested_nil())?
     }
 }
@@ -236,7 +236,7 @@ impl<'de, V: Visitor<'de>> Visitor<'de> for Nested<'_, '_, V> {
 
     /// The wrapped deserializer has already read the first byte, to check that it is not nil.
     fn visit_some<D: Deserializer<'de>>(self, value: D) -> Result<V::Value, D::Error> {
-        let value = self.part(value, At::Behind);
+        let value = self.part(value, Position::AfterFirstByte);
         value.enter(|value| self.inner.visit_some(value))
     }
 
@@ -246,17 +246,17 @@ impl<'de, V: Visitor<'de>> Visitor<'de> for Nested<'_, '_, V> {
     }
 
     fn visit_seq<A: SeqAccess<'de>>(self, parts: A) -> Result<V::Value, A::Error> {
-        let parts = self.part(parts, At::Start);
+        let parts = self.part(parts, Position::Start);
         self.inner.visit_seq(parts)
     }
 
     fn visit_map<A: MapAccess<'de>>(self, parts: A) -> Result<V::Value, A::Error> {
-        let parts = self.part(parts, At::Start);
+        let parts = self.part(parts, Position::Start);
         self.inner.visit_map(parts)
     }
 
     fn visit_enum<A: EnumAccess<'de>>(self, parts: A) -> Result<V::Value, A::Error> {
-        let parts = self.part(parts, At::Start);
+        let parts = self.part(parts, Position::Start);
         self.inner.visit_enum(parts)
     }
 }
@@ -278,7 +278,7 @@ impl<'de, T: Deserialize<'de>> DeserializeSeed<'de> for Typed<'_, '_, T> {
 
     fn deserialize<D: Deserializer<'de>>(self, value: D) -> Result<T, D::Error> {
         let with_somes = |somes| T::deserialize(Nil::<D::Error>::within(somes)).ok();
-        if self.0.context.somes == Somes::Fitted
+        if self.0.context.somes == SomeRule::Lenient
             && let Some(somes) = self.0.nested_nil()
             && with_somes(somes).is_none()
             && let Some(value) = (0..somes).rev().find_map(with_somes)

@@ -13,9 +13,9 @@ fn hex(bytes: &[u8]) -> String {
 }
 
 /// Returns at most one byte at a time.
-struct Slowly<'b>(&'b [u8]);
+struct OneByteReader<'b>(&'b [u8]);
 
-impl Read for Slowly<'_> {
+impl Read for OneByteReader<'_> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         let len = buffer.len().min(1);
         self.0.read(&mut buffer[..len])
@@ -23,14 +23,14 @@ impl Read for Slowly<'_> {
 }
 
 /// Checks that `value` can be read back from memory and from streams, with the newest version.
-fn comes_back<T: Serialize + DeserializeOwned + PartialEq + Debug>(value: T) {
+fn assert_round_trip<T: Serialize + DeserializeOwned + PartialEq + Debug>(value: T) {
     let bytes = encode(&value).unwrap();
     assert_eq!(decode::<T>(&bytes).unwrap(), value, "{}", hex(&bytes));
     let mut written = Vec::new();
     write(&value, &mut written).unwrap();
     assert_eq!(written, bytes);
     assert_eq!(read::<T>(&mut written.as_slice()).unwrap(), value);
-    assert_eq!(read::<T>(&mut Slowly(&written)).unwrap(), value);
+    assert_eq!(read::<T>(&mut OneByteReader(&written)).unwrap(), value);
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -78,42 +78,42 @@ struct Flat {
 
 #[test]
 fn nested_none_is_preserved_everywhere() {
-    comes_back(Some(None::<u8>));
-    comes_back(None::<Option<u8>>);
-    comes_back(Some(Some(5)));
-    comes_back(Some(()));
-    comes_back(Some(Unit));
-    comes_back([None, Some(None), Some(Some(None)), Some(Some(Some(1)))]);
-    comes_back((Some(None::<u8>), 7, Some(Some(8))));
-    comes_back(vec![Some(None), None, Some(Some("x".to_owned()))]);
-    comes_back(BTreeMap::from([
+    assert_round_trip(Some(None::<u8>));
+    assert_round_trip(None::<Option<u8>>);
+    assert_round_trip(Some(Some(5)));
+    assert_round_trip(Some(()));
+    assert_round_trip(Some(Unit));
+    assert_round_trip([None, Some(None), Some(Some(None)), Some(Some(Some(1)))]);
+    assert_round_trip((Some(None::<u8>), 7, Some(Some(8))));
+    assert_round_trip(vec![Some(None), None, Some(Some("x".to_owned()))]);
+    assert_round_trip(BTreeMap::from([
         (1, Some(None)),
         (2, None),
         (3, Some(Some(3))),
     ]));
-    comes_back(BTreeMap::from([
+    assert_round_trip(BTreeMap::from([
         (Some(None), 1),
         (None, 2),
         (Some(Some(3)), 3),
     ]));
-    comes_back(Newtype(Some(None)));
-    comes_back(Some(Newtype(Some(None))));
-    comes_back(Some(Inner(None)));
-    comes_back(Some(Some(Inner(Some(1)))));
-    comes_back(Some(Box::new(None::<Patch>)));
-    comes_back(Patch {
+    assert_round_trip(Newtype(Some(None)));
+    assert_round_trip(Some(Newtype(Some(None))));
+    assert_round_trip(Some(Inner(None)));
+    assert_round_trip(Some(Some(Inner(Some(1)))));
+    assert_round_trip(Some(Box::new(None::<Patch>)));
+    assert_round_trip(Patch {
         name: Some(None),
         age: Some(None),
     });
-    comes_back(Patch::default());
+    assert_round_trip(Patch::default());
     for option in [None, Some(None), Some(Some(5))] {
-        comes_back(Change::One(option));
-        comes_back(Change::Two(option, 3));
-        comes_back(Change::Named { to: option });
-        comes_back(Some(Change::One(option)));
-        comes_back(Tagged::Set { to: option });
-        comes_back(Untagged::Set { to: option });
-        comes_back(Flat {
+        assert_round_trip(Change::One(option));
+        assert_round_trip(Change::Two(option, 3));
+        assert_round_trip(Change::Named { to: option });
+        assert_round_trip(Some(Change::One(option)));
+        assert_round_trip(Tagged::Set { to: option });
+        assert_round_trip(Untagged::Set { to: option });
+        assert_round_trip(Flat {
             before: 1,
             patch: Patch {
                 name: Some(None),
@@ -121,7 +121,7 @@ fn nested_none_is_preserved_everywhere() {
             },
         });
     }
-    comes_back(Some(Some(Change::Nothing)));
+    assert_round_trip(Some(Some(Change::Nothing)));
 }
 
 /// An extension of a program's own.
@@ -132,11 +132,11 @@ struct Extension((i8, serde_bytes::ByteBuf));
 #[test]
 fn all_other_values_are_preserved() {
     let bytes = |len| serde_bytes::ByteBuf::from(vec![0xd4; len]);
-    comes_back(Extension((5, bytes(1))));
-    comes_back(Some(Extension((-44, bytes(2)))));
-    comes_back((Some(Extension((-44, bytes(16)))), Some(None::<u8>)));
-    comes_back((Some(None::<u8>), bytes(3), 0x6e_u8, u128::MAX, i64::MIN));
-    comes_back((
+    assert_round_trip(Extension((5, bytes(1))));
+    assert_round_trip(Some(Extension((-44, bytes(2)))));
+    assert_round_trip((Some(Extension((-44, bytes(16)))), Some(None::<u8>)));
+    assert_round_trip((Some(None::<u8>), bytes(3), 0x6e_u8, u128::MAX, i64::MIN));
+    assert_round_trip((
         "ä".repeat(40),
         'ö',
         0.5_f32,
@@ -212,16 +212,16 @@ proptest! {
 
     #[test]
     fn random_nested_options_are_preserved(value: Vec<(Option<Option<u8>>, Option<Option<Option<String>>>)>) {
-        comes_back(value);
+        assert_round_trip(value);
     }
 
     /// Random bytes are decoded to a value or an error. Reading them in pieces returns the same value.
     #[test]
-    fn random_bytes_do_no_harm(bytes in proptest::collection::vec(prop_oneof![Just(0xd4), Just(0x6e), Just(1), Just(0x91), any::<u8>()], 0..20)) {
+    fn random_bytes_never_panic(bytes in proptest::collection::vec(prop_oneof![Just(0xd4), Just(0x6e), Just(1), Just(0x91), any::<u8>()], 0..20)) {
         type Value = Vec<Option<Option<Option<u8>>>>;
         let whole = decode::<Value>(&bytes);
         if let Ok(whole) = whole {
-            prop_assert_eq!(read::<Value>(&mut Slowly(&bytes)).unwrap(), whole);
+            prop_assert_eq!(read::<Value>(&mut OneByteReader(&bytes)).unwrap(), whole);
         }
     }
 }
@@ -296,17 +296,17 @@ fn fields_that_add_a_some_are_preserved() {
         age: None,
     });
     for value in all.clone() {
-        comes_back(value.clone());
-        comes_back(Buffered::Value(value.clone()));
-        comes_back([WithTag::Mixed(value.clone()), plain.clone()]);
-        comes_back(Flattened { value });
+        assert_round_trip(value.clone());
+        assert_round_trip(Buffered::Value(value.clone()));
+        assert_round_trip([WithTag::Mixed(value.clone()), plain.clone()]);
+        assert_round_trip(Flattened { value });
     }
-    comes_back(Buffered::Value(all.collect::<Vec<_>>()));
+    assert_round_trip(Buffered::Value(all.collect::<Vec<_>>()));
     let cleared = Present(Some(None::<u8>));
-    comes_back(Some(cleared.clone()));
-    comes_back(Present(Some(Some(None::<u8>))));
-    comes_back(BTreeMap::from([(1, cleared.clone())]));
-    comes_back((Ok::<_, u8>(cleared.clone()), cleared));
+    assert_round_trip(Some(cleared.clone()));
+    assert_round_trip(Present(Some(Some(None::<u8>))));
+    assert_round_trip(BTreeMap::from([(1, cleared.clone())]));
+    assert_round_trip((Ok::<_, u8>(cleared.clone()), cleared));
 }
 
 #[test]

@@ -1,4 +1,4 @@
-//! What becomes of a proposal between the queue and the log, and what its caller is told.
+//! Tests what happens to a proposal between the queue and the log, and which answer its caller receives.
 
 use std::rc::Rc;
 use std::time::Duration;
@@ -20,7 +20,7 @@ use crate::{
 };
 
 const SESSION: SessionId = SessionId(7);
-/// The first id of that session.
+/// The first proposal id in [`SESSION`].
 const ID: ProposalId = ProposalId {
     session: SESSION,
     sequence: 1,
@@ -46,7 +46,7 @@ fn propose(view: &View, queue: &Rc<ProposalQueue>, message: Propose) -> Caller {
     caller
 }
 
-/// A proposal with an id from the node's own session, of which so many copies may be in a log.
+/// A proposal with an id from the node's own session, of which `copies` copies may be in a log.
 fn proposed(copies: u32) -> (View, ProposalRouter, Proposal, Caller) {
     proposed_as(Propose::new("x"), copies)
 }
@@ -66,7 +66,7 @@ fn proposed_as(message: Propose, copies: u32) -> (View, ProposalRouter, Proposal
 fn forwarded(message: Propose) -> (View, ProposalRouter, Caller) {
     let (view, mut router, proposal, caller) = proposed_as(message, 0);
     router.wait(proposal);
-    router.were_forwarded(LEADER, 1);
+    router.mark_forwarded(LEADER, 1);
     (view, router, caller)
 }
 
@@ -98,14 +98,14 @@ fn a_proposal_gets_a_new_id_only_if_no_other_copy_can_have_been_applied() {
 fn a_proposal_is_refused_as_busy_only_if_no_copy_can_be_applied() {
     for (copies, expected) in [(0, Some(ProposeError::Busy)), (1, None)] {
         let (view, mut router, proposal, mut caller) = proposed(copies);
-        router.busy(vec![proposal], view.now.instant);
+        router.refuse_as_busy(vec![proposal], view.now.instant);
         assert_eq!(router.has_work(), expected.is_none());
         assert_eq!(caller.try_recv().ok(), expected.clone().map(Err));
 
-        // The same if it is the leader that is busy.
+        // The same holds if the proposal was forwarded, and the leader is busy.
         let (view, mut router, proposal, mut caller) = proposed(copies);
         router.wait(proposal);
-        router.were_forwarded(NodeId(2), 1);
+        router.mark_forwarded(NodeId(2), 1);
         let (request, outcome) = (1, ForwardOutcome::Busy);
         let answers = vec![Answer { request, outcome }];
         router.answered(NodeId(3), answers.clone(), &view);
@@ -120,7 +120,7 @@ fn a_proposal_is_refused_as_busy_only_if_no_copy_can_be_applied() {
 }
 
 #[test]
-fn a_proposal_is_not_refused_for_good_while_another_copy_can_be_applied() {
+fn a_proposal_is_not_finally_refused_while_another_copy_can_be_applied() {
     let (view, mut router, proposal, mut caller) = proposed(2);
     let (at, settlement) = (LogId::ZERO, Settlement::BeyondWindow { low: 0 });
     router.settled(proposal, Settled { at, settlement }, &view);
@@ -207,8 +207,8 @@ fn an_unknown_outcome_is_not_acknowledged_so_that_it_can_be_resolved() {
     for (error, low) in [(timed_out, 1), (ProposeError::Busy, 2)] {
         let (view, mut router, proposal, _) = proposed(1);
         proposal.answer(Err(error), view.now.instant);
-        let mut names = router.own_session.names(view.now.instant, 1).unwrap();
-        assert_eq!(names.next().unwrap().ticket.low(), low);
+        let mut next_ids = router.own_session.next_ids(view.now.instant, 1).unwrap();
+        assert_eq!(next_ids.next().unwrap().ticket.low(), low);
     }
 }
 
@@ -238,7 +238,7 @@ fn forwarding_continues_however_much_a_leader_has_refused_or_lost() {
         }
         view.now.instant += HOUR;
         assert!(router.may_forward(LEADER, view.now.instant), "{request}");
-        router.were_forwarded(LEADER, 1);
+        router.mark_forwarded(LEADER, 1);
     }
     assert_eq!(error_of(&mut caller), None);
 }
@@ -269,7 +269,7 @@ fn the_proposal_of_a_peer_is_returned_to_it_instead_of_being_passed_on() {
     let leader = Some(LEADER);
     let (request, outcome) = (1, ForwardOutcome::NotLeader { leader });
     let answer = Answer { request, outcome };
-    assert_eq!(router.keep(gathered, leader), [(OTHER, answer)]);
+    assert_eq!(router.wait_or_refuse(gathered, leader), [(OTHER, answer)]);
 }
 
 #[test]

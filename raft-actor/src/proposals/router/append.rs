@@ -10,18 +10,18 @@
 //! The limits are for new commands only. Every node accepts the entries that are in the log, whatever their length, so
 //! that nodes with different limits can lead and follow each other.
 
-use raft_core::{Input, Rejection, Role};
+use raft_core::{Input, Raft, Rejection};
 use raft_net::Abilities;
 
 use super::*;
-use crate::delivery::Await;
+use crate::delivery::AppendedProposals;
 use crate::proposals::Proposed;
 
 impl<P: Ports> Group<P> {
-    /// Appends or forwards all proposals, oldest first, if there is a leader, unless they are held back to gather.
+    /// Appends all queued proposals to the log, or forwards them to the leader, unless they are held back for batching.
     pub(crate) fn flush(&mut self) {
         let now = self.view.now.instant;
-        if self.gathers() {
+        if self.holds_proposals() {
             return;
         }
         let mut gathered = self.queue.take();
@@ -32,20 +32,15 @@ impl<P: Ports> Group<P> {
             gathered.extend(self.queue.open_for_node(to, now));
         }
         gathered.append(&mut self.router.from_peers);
-        let leader = match &self.view.life {
-            Lifecycle::Running(raft)
-                if raft.role() == Role::Leader && !self.router.is_avoided(self.view.id, now) =>
-            {
-                move_to_front(&mut self.router.waiting, &mut gathered);
-                if !gathered.is_empty() {
-                    self.append(gathered);
-                }
-                return;
+        if self.view.leads() && !self.router.is_avoided(self.view.id, now) {
+            move_to_front(&mut self.router.waiting, &mut gathered);
+            if !gathered.is_empty() {
+                self.append(gathered);
             }
-            Lifecycle::Running(raft) => raft.leader(),
-            _ => None,
-        };
-        let refused = self.router.keep(gathered, leader);
+            return;
+        }
+        let leader = self.view.life.running().and_then(Raft::leader);
+        let refused = self.router.wait_or_refuse(gathered, leader);
         self.answer_peers(refused);
         if let Some(leader) = leader {
             self.forward(leader);
@@ -66,20 +61,20 @@ impl<P: Ports> Group<P> {
                 for proposal in &mut proposals {
                     proposal.copies += 1;
                 }
-                self.backlog.proposals().add(Await {
+                self.backlog.proposals().add(AppendedProposals {
                     first,
                     term,
                     proposals,
                 });
             }
             Some(Proposed::Rejected(Rejection::Busy)) => {
-                let answers = self.router.busy(proposals, self.view.now.instant);
+                let answers = self.router.refuse_as_busy(proposals, self.view.now.instant);
                 self.answer_peers(answers);
             }
-            // They are certainly not in the log, and there will soon be another leader, or this one again.
+            // The proposals are not in the log. They wait until the leadership transfer has ended.
             Some(Proposed::Rejected(Rejection::Transferring { .. })) => {
                 self.router.avoid(self.view.id, self.view.now.instant);
-                let refused = self.router.keep(proposals, None);
+                let refused = self.router.wait_or_refuse(proposals, None);
                 self.answer_peers(refused);
             }
             // `None` means that the node has failed in this step. Then nothing that it appended was sent. The other
@@ -101,8 +96,8 @@ impl<P: Ports> Group<P> {
         }
     }
 
-    /// Answers the proposals in this node's log whose time is up. If the node has stopped leading and cannot serve,
-    /// sends the others to the next leader, which answers sooner than this node's state machine.
+    /// Times out the proposals in this node's log. If the node has stopped leading and cannot serve requests, sends the
+    /// others to the next leader, which answers sooner than this node's state machine.
     fn expire_appended(&mut self) {
         let now = self.view.now.instant;
         let is_stuck = self.view.leading().is_none() && !self.view.can_serve(self.view.id);
@@ -118,16 +113,16 @@ impl<P: Ports> Group<P> {
         }
         let time_out = |proposal: Proposal| proposal.answer_unknown(UnknownCause::TimedOut, now);
         let answers = late.into_iter().filter_map(time_out);
-        // Even without answers, this reports earlier ones that were dropped.
+        // An empty list still notifies peers of earlier answers that were dropped.
         self.answer_peers(answers.collect());
     }
 
-    /// Answers the proposals whose time is up, and tries again to send those that wait.
+    /// Fails the proposals whose deadline has passed, and tries again to send those that wait.
     pub(crate) fn expire_proposals(&mut self) {
         let is_forming = matches!(self.view.life, Lifecycle::Forming { .. });
         self.router.expire(self.view.now.instant, is_forming);
         self.expire_appended();
-        // This is also where gathering ends if nothing else ends it.
+        // This also releases held-back proposals if no other event has done so.
         if self.queued_count() > 0 {
             self.flush();
         }
@@ -135,7 +130,7 @@ impl<P: Ports> Group<P> {
 
     /// Refuses commands that are too long for a member, and returns the others.
     fn refuse_too_large(&mut self, proposals: Vec<Proposal>) -> Vec<Proposal> {
-        let (max, member) = self.cluster_command_bytes_max();
+        let (max, member) = self.cluster_max_command_bytes();
         let fits = |proposal: &Proposal| proposal.command_len() <= max;
         if proposals.iter().all(fits) {
             return proposals;
@@ -159,20 +154,25 @@ impl<P: Ports> Group<P> {
         fitting
     }
 
-    /// The longest command, in bytes, that this node and all connected members accept, and which member has a lower
-    /// limit than this node, if one has.
-    fn cluster_command_bytes_max(&self) -> (usize, Option<NodeId>) {
+    /// The smallest limit for commands among this node and the connected members, in bytes. Also returns the member
+    /// that has this limit, if it is lower than this node's.
+    fn cluster_max_command_bytes(&self) -> (usize, Option<NodeId>) {
         let members = self.view.peers.iter();
         let members = members.filter(|(_, peer)| peer.connected && !peer.is_provisional);
-        let limits = members.map(|(id, _)| (accepted_by(self.ports.abilities_of(*id)), Some(*id)));
-        let own = (self.router.command_bytes_max, None);
+        let limits = members.map(|(id, _)| {
+            (
+                max_command_bytes_of(self.ports.abilities_of(*id)),
+                Some(*id),
+            )
+        });
+        let own = (self.router.max_command_bytes, None);
         // `None` sorts first: a member with the same limit as this node is not named.
         limits.fold(own, Ord::min)
     }
 }
 
 /// The longest command, in bytes, that a member with these abilities accepts. There is no limit if it has not sent one.
-fn accepted_by(abilities: Option<Abilities>) -> usize {
+fn max_command_bytes_of(abilities: Option<Abilities>) -> usize {
     match abilities.unwrap_or_default().max_command_bytes {
         0 => usize::MAX,
         limit => usize::try_from(limit).unwrap_or(usize::MAX),
@@ -189,10 +189,10 @@ mod tests {
     #[test]
     fn a_member_without_a_limit_has_that_of_this_node() {
         let mut abilities = Abilities::default();
-        assert_eq!(accepted_by(Some(abilities)), usize::MAX);
-        assert_eq!(accepted_by(None), usize::MAX);
+        assert_eq!(max_command_bytes_of(Some(abilities)), usize::MAX);
+        assert_eq!(max_command_bytes_of(None), usize::MAX);
         abilities.max_command_bytes = 9;
-        assert_eq!(accepted_by(Some(abilities)), 9);
+        assert_eq!(max_command_bytes_of(Some(abilities)), 9);
     }
 
     #[test]

@@ -1,4 +1,4 @@
-//! Proposals between nodes: to the leader, and its answers.
+//! Forwards proposals to the leader, and sends the leader's answers back.
 
 use super::*;
 use crate::proposals::Waiter;
@@ -18,11 +18,11 @@ impl<P: Ports> Group<P> {
             if sent.is_err() {
                 return;
             }
-            self.router.were_forwarded(leader, count);
+            self.router.mark_forwarded(leader, count);
         }
     }
 
-    /// A peer has forwarded proposals. They are appended with the next flush.
+    /// Handles proposals that a peer has forwarded. They are appended with the next flush.
     pub(crate) fn forwarded_here(&mut self, from: NodeId, proposals: Vec<Forwarded>) {
         let refusal = match &self.view.life {
             Lifecycle::Running(_) if self.is_lagging() => Some(ForwardOutcome::Busy),
@@ -34,7 +34,7 @@ impl<P: Ports> Group<P> {
         self.answer_peers(refused);
     }
 
-    /// Tells peers the outcomes of the proposals that they have forwarded.
+    /// Sends peers the outcomes of the proposals that they have forwarded.
     pub(crate) fn answer_peers(&mut self, answers: Vec<PeerReply>) {
         let mut by_peer: BTreeMap<NodeId, Vec<PeerAnswer>> = BTreeMap::new();
         for (peer, answer) in answers {
@@ -61,7 +61,7 @@ impl ProposalRouter {
         for Forwarded { request, data } in proposals {
             let taken = match (&refusal, self.peer_budgets.get(&from)) {
                 (Some(refusal), _) => Err(refusal.clone()),
-                (None, Some(budget)) => take_in(&data, self.command_bytes_max, budget),
+                (None, Some(budget)) => admit(&data, self.max_command_bytes, budget),
                 (None, None) => Err(ForwardOutcome::NotLeader { leader: None }),
             };
             match taken {
@@ -70,7 +70,7 @@ impl ProposalRouter {
                         node: from,
                         request,
                     };
-                    // The peer knows the deadline. If this node gave up earlier, the peer would send a copy.
+                    // Only the peer knows the real deadline. If this node timed out earlier, the peer would resend.
                     let waiter = Waiter::new(to, now, now + TIMEOUT_MAX, permit);
                     self.from_peers.push(Proposal::new(asked, waiter));
                 }
@@ -82,9 +82,9 @@ impl ProposalRouter {
 }
 
 /// Checks a forwarded proposal, and reserves room for it.
-fn take_in(
+fn admit(
     data: &Bytes,
-    command_bytes_max: usize,
+    max_command_bytes: usize,
     budget: &Arc<Budget>,
 ) -> Result<(Request, crate::proposals::Permit), ForwardOutcome> {
     let malformed = |_| ForwardOutcome::NotApplied {
@@ -92,20 +92,20 @@ fn take_in(
     };
     let (_, asked) = Request::decode(data).map_err(malformed)?;
     if let Request::Plain { command } | Request::InSession { command, .. } = &asked
-        && command.len() > command_bytes_max
+        && command.len() > max_command_bytes
     {
-        let max = command_bytes_max as u64;
+        let max = max_command_bytes as u64;
         return Err(ForwardOutcome::TooLarge { max });
     }
     let permit = budget.take(data.len()).ok_or(ForwardOutcome::Busy)?;
     Ok((asked, permit))
 }
 
-/// Sends answers to peers. If the queue to a peer is full, the peer later learns that the outcomes are unknown, so that
-/// it sends the proposals again. If there is no connection, it does so when it accepts the next one.
+/// Sends answers to peers. If the queue to a peer is full, the peer later learns that the outcomes are unknown, and
+/// sends the proposals again. If there is no connection, the peer sends them again when it is reconnected.
 #[derive(Default)]
 pub(crate) struct AnswerSender {
-    /// The requests whose answers were dropped: the last [`IN_FLIGHT_MAX`] of each peer.
+    /// The requests whose answers were dropped: the last [`MAX_IN_FLIGHT`] of each peer.
     dropped: BTreeMap<NodeId, Vec<u64>>,
 }
 
@@ -129,7 +129,7 @@ impl AnswerSender {
         for (peer, answers) in answers {
             let mut dropped = send_answers(answers, |frame| send(peer, frame));
             if !dropped.is_empty() {
-                dropped.drain(..dropped.len().saturating_sub(IN_FLIGHT_MAX));
+                dropped.drain(..dropped.len().saturating_sub(MAX_IN_FLIGHT));
                 self.dropped.insert(peer, dropped);
             }
         }
@@ -144,8 +144,8 @@ fn send_answers(
     let mut answers = answers.into_iter().peekable();
     while answers.peek().is_some() {
         let (mut batch, mut bytes) = (Vec::new(), 0);
-        while batch.len() < FORWARD_MAX
-            && bytes < FORWARD_BYTES_MAX
+        while batch.len() < MAX_FRAME_ITEMS
+            && bytes < MAX_FRAME_BYTES
             && let Some(answer) = answers.next()
         {
             bytes += response_len(&answer);
@@ -153,7 +153,7 @@ fn send_answers(
         }
         let requests: Vec<u64> = batch.iter().map(|answer| answer.request).collect();
         let sent = match batch.last() {
-            Some(last) if response_len(last) >= FORWARD_BYTES_MAX => {
+            Some(last) if response_len(last) >= MAX_FRAME_BYTES => {
                 // The response may be longer than any frame. The peer must at least learn that the command was applied.
                 let short = without_response(batch.clone());
                 match send(Frame::Answers(batch)) {
@@ -181,7 +181,7 @@ fn response_len(answer: &PeerAnswer) -> usize {
 /// The same answers, without responses that may be too long for a frame.
 fn without_response(mut answers: Vec<PeerAnswer>) -> Vec<PeerAnswer> {
     for answer in &mut answers {
-        if response_len(answer) >= FORWARD_BYTES_MAX
+        if response_len(answer) >= MAX_FRAME_BYTES
             && let ForwardOutcome::Committed { index, term, .. } = answer.outcome
         {
             let why = NotApplied::AnswerForgotten { index, term };
@@ -209,7 +209,7 @@ mod tests {
         PeerAnswer { request, outcome }
     }
 
-    /// What the peer receives if its queue has room.
+    /// Sends `answers`, and returns what the peer receives if its queue has room.
     fn received(sender: &mut AnswerSender, answers: Vec<PeerAnswer>) -> Vec<PeerAnswer> {
         let mut received = Vec::new();
         sender.send([(PEER, answers)].into(), |_, frame| {

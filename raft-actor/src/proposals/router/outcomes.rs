@@ -10,9 +10,9 @@ use crate::proposals::outcome::{Settled, from_not_applied, from_response};
 use crate::view::GroupView;
 
 impl ProposalRouter {
-    /// There is no leader for `proposals`: those of this process wait. Returns the answers for the peers that have
-    /// forwarded the others.
-    pub(crate) fn keep(
+    /// Handles proposals that this node cannot append. Local ones wait for a leader. Returns the refusals for those
+    /// that peers have forwarded.
+    pub(crate) fn wait_or_refuse(
         &mut self,
         proposals: Vec<Proposal>,
         leader: Option<NodeId>,
@@ -30,9 +30,13 @@ impl ProposalRouter {
         refused
     }
 
-    /// The log accepts no more at the moment. Proposals that may have a copy in another log wait, because `Busy` would
-    /// be wrong for them. Returns the answers for peers.
-    pub(crate) fn busy(&mut self, proposals: Vec<Proposal>, now: Instant) -> Vec<PeerReply> {
+    /// Refuses proposals with `Busy`, because the log accepts no more at the moment. Those that may have a copy in
+    /// another log wait instead, because they may still be applied. Returns the answers for peers.
+    pub(crate) fn refuse_as_busy(
+        &mut self,
+        proposals: Vec<Proposal>,
+        now: Instant,
+    ) -> Vec<PeerReply> {
         let mut answers = Vec::new();
         for proposal in proposals {
             if proposal.copies == 0 {
@@ -44,7 +48,7 @@ impl ProposalRouter {
         answers
     }
 
-    /// The leader has answered forwarded proposals.
+    /// Handles the leader's answers to forwarded proposals.
     pub(crate) fn answered<L>(
         &mut self,
         from: NodeId,
@@ -113,15 +117,15 @@ impl ProposalRouter {
         }
     }
 
-    /// The connection to `peer` broke. Proposals that were forwarded over it may have arrived or not.
+    /// Handles a broken connection to `peer`. Proposals that were forwarded over it may or may not have arrived.
     pub(crate) fn connection_lost<L>(&mut self, peer: NodeId, view: &GroupView<L>) {
         for proposal in self.take_forwarded(|in_flight| in_flight.leader == peer) {
             self.may_be_applied(proposal, UnknownCause::ConnectionLost(peer), view);
         }
     }
 
-    /// A proposal of this process has an outcome. If the session from which it has its id has expired or is full, and
-    /// no other copy was sent, the proposal gets a new id instead.
+    /// Answers a local proposal with its outcome. If the node's session has expired or is full, and no other copy was
+    /// sent, the proposal is retried with a new id instead.
     pub(crate) fn settled<L>(
         &mut self,
         mut proposal: Proposal,
@@ -144,7 +148,7 @@ impl ProposalRouter {
         proposal.answer(Ok(settled), view.now.instant);
     }
 
-    /// One copy of the proposal is certainly not in the log, and never will be.
+    /// Handles a proposal of which one copy was overwritten in the log.
     pub(crate) fn superseded<L>(&mut self, mut proposal: Proposal, view: &GroupView<L>) {
         proposal.copies -= 1;
         let resend = !matches!(proposal.request, Request::Plain { .. }) && takes_proposals(view);
@@ -155,7 +159,7 @@ impl ProposalRouter {
         }
     }
 
-    /// A copy of the proposal may be in a log. It is sent again if that does no harm.
+    /// Handles a proposal of which a copy may be in a log. It is sent again if that is safe.
     pub(crate) fn may_be_applied<L>(
         &mut self,
         proposal: Proposal,
@@ -168,8 +172,7 @@ impl ProposalRouter {
         proposal.answer_unknown(cause, view.now.instant);
     }
 
-    /// The node's own session is open, or could not be opened. Returns whether the proposals that waited for it can be
-    /// sent.
+    /// Handles the result of opening the node's own session. Returns whether the waiting proposals can be sent now.
     pub(crate) fn own_session_opened(
         &mut self,
         opened: Result<SessionId, ProposeError>,
@@ -178,7 +181,7 @@ impl ProposalRouter {
         // With a session, they get ids. If the cluster has no room for one, they are sent without ids. After other
         // errors, the next tick tries again: a busy leader would refuse each attempt at once, and endless attempts
         // would occupy this thread.
-        let may_go = matches!(opened, Ok(_) | Err(ProposeError::TooManySessions));
+        let may_send = matches!(opened, Ok(_) | Err(ProposeError::TooManySessions));
         match opened {
             Ok(session) => {
                 tracing::debug!(%session, "opened a session");
@@ -186,7 +189,7 @@ impl ProposalRouter {
             }
             Err(error) => self.own_session.failed(error, now),
         }
-        may_go
+        may_send
     }
 }
 

@@ -90,18 +90,22 @@ fn invalid_envelopes_are_malformed() {
 /// A log whose ledger contains outcomes of each kind.
 pub(super) fn one_of_each() -> Log {
     let mut log = Log::new();
-    log.append(EntryKind::Birth, Bytes::from_static(b"born"), nothing());
+    log.append(
+        EntryKind::Birth,
+        Bytes::from_static(b"born"),
+        empty_response(),
+    );
     let a = log.open(5000);
     let b = log.at(1001).open(7000);
     log.answer(&in_session(a, 1, 1), Ok(Bytes::from_static(b"gone")));
     log.at(1002);
     log.answer(&in_session(a, 3, 2), Ok(Bytes::from_static(b"yes")));
     log.answer(&in_session(a, 2, 2), Err(Arc::from("no")));
-    log.answer(&in_session(a, 3, 2), nothing());
-    log.answer(&in_session(a, 5, 2), nothing());
+    log.answer(&in_session(a, 3, 2), empty_response());
+    log.answer(&in_session(a, 5, 2), empty_response());
     log.apply(&cancel(a, 6, 2));
     log.apply(&in_session(a, 6, 2));
-    let huge = Ok(Bytes::from(vec![0; answers::ANSWERS_BYTES_MAX]));
+    let huge = Ok(Bytes::from(vec![0; answers::MAX_ANSWER_BYTES]));
     log.answer(&in_session(b, 2, 1), huge);
     log
 }
