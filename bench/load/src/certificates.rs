@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use anyhow::Result;
 use rcgen::{BasicConstraints, CertificateParams, IsCa, Issuer, KeyPair};
 
-/// The authority; its files and those that it signs are in one folder.
+/// A certificate authority. It writes its own certificate and those that it issues to one folder.
 pub(crate) struct Authority {
     folder: PathBuf,
     issuer: Issuer<'static, KeyPair>,
@@ -26,8 +26,8 @@ impl Authority {
         })
     }
 
-    /// What a node of this name is told of its files.
-    pub(crate) fn arguments(&self, name: &str) -> Result<[String; 3]> {
+    /// Issues a certificate for the node `name`, and returns the node's TLS flags.
+    pub(crate) fn issue(&self, name: &str) -> Result<[String; 3]> {
         let key = KeyPair::generate()?;
         let certificate =
             CertificateParams::new([name.to_owned()])?.signed_by(&key, &self.issuer)?;

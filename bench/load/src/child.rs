@@ -1,6 +1,5 @@
 //! The parent's handle to a child process: sends requests and waits for each response with a timeout.
 
-use std::ffi::OsString;
 use std::io::{BufRead as _, BufReader, Write as _};
 use std::path::{Path, PathBuf};
 use std::process::{ChildStdin, Stdio};
@@ -8,38 +7,38 @@ use std::sync::mpsc;
 use std::thread;
 use std::time::Duration;
 
-use anyhow::{Context as _, Result, anyhow, bail};
-use processes::{Signal, command};
+use anyhow::{Result, anyhow, bail};
+use bench_common::this_program;
+use processes::{Process, Signal, command};
 
-use crate::protocol::{Answer, Request, State};
+use crate::protocol::{NodeState, Request, Response, WriteCounts};
 
-/// A process of a cluster. Dropped, it is killed.
+/// A child process that runs nodes. It is killed when this handle is dropped.
 #[derive(Debug)]
-pub(crate) struct Process {
+pub(crate) struct Child {
     pub(crate) name: String,
-    arguments: Vec<OsString>,
+    arguments: Vec<String>,
     folder: PathBuf,
-    process: processes::Process,
+    process: Process,
     input: ChildStdin,
-    answers: mpsc::Receiver<Answer>,
+    responses: mpsc::Receiver<Response>,
 }
 
-impl Process {
-    /// Starts this program with `arguments`; its log is `name` with `.log`, in `folder`.
-    pub(crate) fn start(name: &str, arguments: &[OsString], folder: &Path) -> Result<Self> {
-        let mut command =
-            command(std::env::current_exe().context("cannot find the path of this program")?);
+impl Child {
+    /// Starts this program with `arguments`. Its log is `NAME.log` in `folder`.
+    pub(crate) fn start(name: &str, arguments: &[String], folder: &Path) -> Result<Self> {
+        let mut command = command(this_program()?);
         command.args(arguments);
         command.stdin(Stdio::piped()).stdout(Stdio::piped());
         let log = folder.join(format!("{name}.log"));
-        let process = processes::Process::logging_to(&log, name, command)?;
+        let process = Process::logging_to(&log, name, command)?;
         let (input, output) = (process.stdin()?, process.stdout()?);
-        let (answer, answers) = mpsc::channel();
+        let (sender, responses) = mpsc::channel();
         thread::spawn(move || {
-            // Anything but an answer is as good as the end.
+            // A line that is not a response is treated as the end of the output.
             let lines = BufReader::new(output).lines().map_while(Result::ok);
             for parsed in lines.map_while(|line| serde_json::from_str(&line).ok()) {
-                if answer.send(parsed).is_err() {
+                if sender.send(parsed).is_err() {
                     break;
                 }
             }
@@ -50,11 +49,11 @@ impl Process {
             folder: folder.to_path_buf(),
             process,
             input,
-            answers,
+            responses,
         })
     }
 
-    /// Kills it, and starts it again.
+    /// Kills the process and starts it again with the same arguments.
     pub(crate) fn restart(&mut self) -> Result<()> {
         self.process.signal(Signal::KILL);
         self.process.wait(Duration::from_secs(10))?;
@@ -62,51 +61,57 @@ impl Process {
         Ok(())
     }
 
-    /// The process id.
     pub(crate) fn pid(&self) -> u32 {
         self.process.pid()
     }
 
-    /// Sends a request.
-    pub(crate) fn ask(&mut self, request: Request) -> Result<()> {
+    pub(crate) fn send(&mut self, request: Request) -> Result<()> {
         let line = serde_json::to_string(&request)? + "\n";
         self.input
             .write_all(line.as_bytes())
-            .map_err(|error| self.gone(&format!("does not accept requests: {error}")))
+            .map_err(|error| self.error(&format!("does not accept requests: {error}")))
     }
 
-    /// Waits for the next answer.
-    pub(crate) fn answer(&self, timeout: Duration) -> Result<Answer> {
-        match self.answers.recv_timeout(timeout) {
-            Ok(Answer::Failed(why)) => bail!("{}: {why}", self.name),
-            Ok(answer) => Ok(answer),
+    /// Waits for the next response. [`Response::Failed`] is returned as an error.
+    pub(crate) fn receive(&self, timeout: Duration) -> Result<Response> {
+        match self.responses.recv_timeout(timeout) {
+            Ok(Response::Failed(why)) => bail!("{}: {why}", self.name),
+            Ok(response) => Ok(response),
             Err(mpsc::RecvTimeoutError::Timeout) => {
-                Err(self.gone(&format!("did not answer in {timeout:?}")))
+                Err(self.error(&format!("did not answer in {timeout:?}")))
             }
-            Err(mpsc::RecvTimeoutError::Disconnected) => Err(self.gone("has exited")),
+            Err(mpsc::RecvTimeoutError::Disconnected) => Err(self.error("has exited")),
         }
     }
 
-    /// Its nodes as they see themselves.
-    pub(crate) fn states(&mut self) -> Result<Vec<State>> {
-        self.ask(Request::State)?;
-        // It answers when it has opened its log.
-        match self.answer(Duration::from_secs(60))? {
-            Answer::States(states) => Ok(states),
+    /// Returns the state of each node in the process.
+    pub(crate) fn states(&mut self) -> Result<Vec<NodeState>> {
+        self.send(Request::States)?;
+        // After a start, the child responds only when it has opened its log.
+        match self.receive(Duration::from_secs(60))? {
+            Response::States(states) => Ok(states),
             other => bail!("{} answered a state request with {other:?}", self.name),
         }
     }
 
-    /// Asks it to end, and waits until it has.
-    pub(crate) fn end(mut self) -> Result<()> {
-        self.ask(Request::End)?;
-        match self.answer(Duration::from_secs(30))? {
-            Answer::Ended => Ok(()),
+    pub(crate) fn receive_write_counts(&self) -> Result<WriteCounts> {
+        match self.receive(Duration::from_secs(60))? {
+            Response::WriteCounts(counts) => Ok(counts),
+            other => bail!("expected the write counts of {}, got {other:?}", self.name),
+        }
+    }
+
+    /// Shuts the nodes down cleanly, and waits until they have stopped.
+    pub(crate) fn stop(mut self) -> Result<()> {
+        self.send(Request::Stop)?;
+        match self.receive(Duration::from_secs(30))? {
+            Response::Stopped => Ok(()),
             other => bail!("{} answered a stop request with {other:?}", self.name),
         }
     }
 
-    fn gone(&self, why: &str) -> anyhow::Error {
+    /// Returns an error that includes the last lines of the child's log.
+    fn error(&self, why: &str) -> anyhow::Error {
         anyhow!(self.process.complain(why))
     }
 }

@@ -1,88 +1,49 @@
 //! Starts a cluster of child processes and measures it under load.
 
-use std::ffi::OsString;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::thread;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, bail, ensure};
-use clap::ValueEnum;
+use bench_common::{Load, Operation, Place, Row, UsageSample};
 use processes::free_ports;
 use raft_storage::StoreKind;
-use serde::{Deserialize, Serialize};
+use serde::Serialize;
 use tempfile::TempDir;
 
 use crate::certificates::Authority;
-use crate::child::Process;
-use crate::protocol::{Answer, Counted, Load, Operation, Replayed, Request, State};
-use crate::report::{Row, Share};
-use crate::usage::{Processors, Usage};
+use crate::child::Child;
+use crate::protocol::{NodeState, Request, Response, WriteCounts};
 
-/// From so many clients at once on, the followers of a process that has all nodes apply on a second thread,
-pub(crate) const FOLLOWERS_APART_FROM: usize = 64;
-/// and from so many on the leader does too, unless told otherwise.
-pub(crate) const ALL_APART_FROM: usize = 1_024;
-/// Up to so many proposals under way it is quicker to sync the log than to wake another thread that does.
-pub(crate) const INLINE_UP_TO: usize = 16;
+/// With at least this many clients, the followers of a single-process cluster apply entries on a second thread.
+pub(crate) const MIN_CLIENTS_FOR_FOLLOWER_THREAD: usize = 64;
+/// With at least this many clients, the leader of a single-process cluster also applies entries on the second thread.
+pub(crate) const MIN_CLIENTS_FOR_LEADER_THREAD: usize = 1_024;
+/// Up to this many proposals in flight, syncing the log on the node's thread is faster than waking a storage thread.
+pub(crate) const MAX_CLIENTS_FOR_INLINE_SYNC: usize = 16;
 /// After this many bytes, RocksDB reuses its log files, and segments have their full size.
-const WARM_BYTES: u64 = 100 << 20;
-
-/// Where the clients run.
-#[derive(
-    Clone,
-    Copy,
-    Debug,
-    Default,
-    PartialEq,
-    Eq,
-    PartialOrd,
-    Ord,
-    Hash,
-    ValueEnum,
-    Serialize,
-    Deserialize,
-)]
-#[serde(rename_all = "snake_case")]
-pub(crate) enum Place {
-    /// In the leader's process.
-    #[default]
-    Leader,
-    /// In a follower's process.
-    Follower,
-    /// In a separate process, with a node that joins as a learner and forwards their requests.
-    Outside,
-}
-
-impl Place {
-    pub(crate) fn name(self) -> &'static str {
-        match self {
-            Self::Leader => "leader",
-            Self::Follower => "follower",
-            Self::Outside => "outside",
-        }
-    }
-}
+const WARM_UP_BYTES: u64 = 100 << 20;
 
 /// Which nodes of a single-process cluster apply and deliver entries on a second thread.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, clap::ValueEnum)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, clap::ValueEnum)]
 #[serde(rename_all = "lowercase")]
-pub(crate) enum Apart {
+pub(crate) enum SecondThread {
     None,
     Followers,
     All,
 }
 
-impl Apart {
-    /// What is quickest under this load: to wake another thread costs more than it takes over, unless that is much.
-    fn under(load: &Load) -> Self {
-        match in_flight(load) {
-            ALL_APART_FROM.. => Self::All,
-            FOLLOWERS_APART_FROM.. => Self::Followers,
+impl SecondThread {
+    /// Returns the fastest choice for this load. Waking a second thread pays off only if it has enough work.
+    fn for_load(load: &Load) -> Self {
+        match load.concurrency() {
+            MIN_CLIENTS_FOR_LEADER_THREAD.. => Self::All,
+            MIN_CLIENTS_FOR_FOLLOWER_THREAD.. => Self::Followers,
             _ => Self::None,
         }
     }
 
-    /// As it is said on a command line.
+    /// Returns the value for `--apart`.
     pub(crate) fn name(self) -> &'static str {
         match self {
             Self::None => "none",
@@ -92,41 +53,29 @@ impl Apart {
     }
 }
 
-fn in_flight(load: &Load) -> usize {
-    load.clients * load.in_flight.max(1)
-}
-
-impl Load {
-    /// So few proposals under way at once that nodes are best to sync their logs themselves.
-    pub(crate) fn is_few(&self) -> bool {
-        let proposes = self.operation == Operation::Propose && self.rate.is_none();
-        proposes && in_flight(self) <= INLINE_UP_TO
-    }
-}
-
-/// What a cluster is made of.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
-pub(crate) struct Shape {
+/// The nodes of a cluster and their settings. The field names appear in the JSON report.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
+pub(crate) struct Setup {
     /// The log store, unless the logs are in memory.
     #[serde(serialize_with = "as_text")]
     pub(crate) store: StoreKind,
-    /// How many voters.
+    /// The number of voters.
     pub(crate) nodes: usize,
-    /// Whether there is a learner in a process of its own, for clients outside.
+    /// Whether a learner runs in an additional process, for the clients.
     pub(crate) outside: bool,
-    /// Whether all is in one process, without a wire, and no log is on a disk.
+    /// Whether all nodes run in one process, with in-memory logs and no network.
     pub(crate) memory: bool,
-    /// Who applies on a second thread where one process has all nodes; none if the load decides.
-    pub(crate) apart: Option<Apart>,
-    /// Whether the nodes speak TLS.
+    /// With `memory`, which nodes apply entries on a second thread. `None` chooses by the load.
+    pub(crate) apart: Option<SecondThread>,
+    /// Whether the nodes use TLS.
     pub(crate) tls: bool,
-    /// How many subscribers each node has.
+    /// The number of subscribers per node.
     pub(crate) subscribers: usize,
-    /// Whether the nodes have a state machine, of which they never take a snapshot.
+    /// Whether the nodes run a state machine. Snapshots are then disabled.
     pub(crate) tally: bool,
-    /// Whether each node runs on the thread of its clients and subscribers; where all share a process, it does.
+    /// Whether each node runs on the thread of its clients and subscribers. This is implied by `memory`.
     pub(crate) here: bool,
-    /// Whether each node syncs its log on its own thread; none if the load decides.
+    /// Whether each node syncs its log on the thread that it runs on. `None` chooses by the load.
     pub(crate) sync_inline: Option<bool>,
 }
 
@@ -134,27 +83,23 @@ fn as_text<S: serde::Serializer>(store: &StoreKind, serializer: S) -> Result<S::
     serializer.collect_str(store)
 }
 
-impl Shape {
+impl Setup {
     /// Three voters with the default settings and one subscriber each.
-    pub(crate) fn three(store: StoreKind) -> Self {
+    pub(crate) fn three_voters(store: StoreKind) -> Self {
         Self {
             store,
             nodes: 3,
-            outside: false,
-            memory: false,
-            apart: None,
-            tls: false,
             subscribers: 1,
-            tally: false,
-            here: false,
-            sync_inline: None,
+            ..Self::default()
         }
     }
 
-    /// The same for this load.
-    pub(crate) fn under(&self, load: &Load) -> Self {
-        let apart = self.apart.unwrap_or(Apart::under(load));
-        let inline = self.sync_inline.unwrap_or(self.here && load.is_few());
+    /// Returns this setup with the choices that depend on the load filled in.
+    pub(crate) fn for_load(&self, load: &Load) -> Self {
+        let apart = self.apart.unwrap_or(SecondThread::for_load(load));
+        let closed_loop = load.operation == Operation::Propose && load.rate.is_none();
+        let is_light = closed_loop && load.concurrency() <= MAX_CLIENTS_FOR_INLINE_SYNC;
+        let inline = self.sync_inline.unwrap_or(self.here && is_light);
         Self {
             apart: self.memory.then_some(apart),
             sync_inline: Some(inline && !self.memory),
@@ -163,258 +108,242 @@ impl Shape {
     }
 }
 
-/// A cluster that runs. Dropped, it is killed, and its data removed.
+/// A running cluster. Dropping it kills its processes and removes its data.
 #[derive(Debug)]
 pub(crate) struct Cluster {
-    shape: Shape,
-    processes: Vec<Process>,
-    /// What clients were told is committed.
-    committed: u64,
-    _folder: TempDir,
+    pub(crate) setup: Setup,
+    /// The number of proposals that clients have seen succeed.
+    pub(crate) committed: u64,
+    children: Vec<Child>,
+    folder: TempDir,
 }
 
-/// A node, by the place of its process and its place in there.
-type Seat = (usize, usize);
-
 impl Cluster {
-    /// Starts one whose data lie in a folder of its own below `data`, and waits until a node leads all.
-    pub(crate) fn start(shape: Shape, data: &Path) -> Result<Self> {
-        let folder = tempfile::Builder::new()
-            .prefix("bench-")
-            .tempdir_in(data)
+    /// Starts a cluster in a new folder below `data`, and waits until all nodes agree on a leader.
+    pub(crate) fn start(setup: Setup, data: &Path) -> Result<Self> {
+        let folder = TempDir::with_prefix_in("bench-", data)
             .with_context(|| format!("cannot create a folder in {}", data.display()))?;
-        let addresses = if shape.memory {
-            let ports = 1..=shape.nodes;
-            ports.map(|port| format!("memory/bench:{port}")).collect()
-        } else {
-            free_addresses(shape.nodes + usize::from(shape.outside))?
-        };
-        let voters = &addresses[..shape.nodes];
-        let processes = if shape.memory {
-            ensure!(
-                !shape.tls && !shape.outside,
-                "an in-memory cluster supports neither TLS nor clients in a separate process"
-            );
-            vec![start_all(&shape, voters, folder.path())?]
-        } else {
-            let authority = shape.tls.then(|| Authority::new(folder.path()));
-            let authority = authority.transpose().context("certificates")?;
-            (1..=shape.nodes)
-                .map(|id| start_node(id, &shape, voters, authority.as_ref(), folder.path()))
-                .collect::<Result<Vec<_>>>()
-                .and_then(|mut nodes| {
-                    await_leader(&mut nodes)?;
-                    if shape.outside {
-                        let own = &addresses[shape.nodes];
-                        let authority = authority.as_ref();
-                        nodes.push(start_outside(
-                            &shape,
-                            own,
-                            voters,
-                            authority,
-                            folder.path(),
-                        )?);
-                    }
-                    Ok(nodes)
-                })?
-        };
         let mut cluster = Self {
-            shape,
-            processes,
+            setup,
             committed: 0,
-            _folder: folder,
+            children: Vec::new(),
+            folder,
         };
-        await_leader(&mut cluster.processes)?;
+        if cluster.setup.memory {
+            cluster.start_in_one_process()?;
+        } else {
+            cluster.start_in_separate_processes()?;
+        }
+        cluster.wait_for_leader()?;
         Ok(cluster)
     }
 
-    /// Puts clients at a place and measures what they see and what it costs.
+    fn start_in_one_process(&mut self) -> Result<()> {
+        let setup = &self.setup;
+        ensure!(
+            !setup.tls && !setup.outside,
+            "an in-memory cluster supports neither TLS nor clients in a separate process"
+        );
+        let mut arguments = vec![
+            "nodes".to_owned(),
+            format!("--subscribers={}", setup.subscribers),
+            format!(
+                "--apart={}",
+                setup.apart.unwrap_or(SecondThread::None).name()
+            ),
+        ];
+        arguments.extend((1..=setup.nodes).map(|id| format!("--addresses=memory/bench:{id}")));
+        self.children
+            .push(Child::start("all", &arguments, self.folder.path())?);
+        Ok(())
+    }
+
+    fn start_in_separate_processes(&mut self) -> Result<()> {
+        let ports = free_ports(self.setup.nodes + 1)?.into_iter();
+        let addresses: Vec<_> = ports.map(|port| format!("127.0.0.1:{port}")).collect();
+        let (learner, voters) = (&addresses[0], &addresses[1..]);
+        let peers: Vec<_> = (1..)
+            .zip(voters)
+            .map(|(id, at)| format!("{id}={at}"))
+            .collect();
+        let authority = self.setup.tls.then(|| Authority::new(self.folder.path()));
+        let authority = authority.transpose().context("certificates")?;
+        for id in 1..=voters.len() {
+            let mut arguments = vec![format!("--id={id}"), format!("--peers={}", peers.join(","))];
+            if self.setup.tally {
+                let flags = "--tally --snapshot-every-entries=0 --snapshot-every-bytes=0";
+                arguments.extend(flags.split(' ').map(String::from));
+            }
+            self.start_node(&format!("node-{id}"), arguments, authority.as_ref())?;
+        }
+        if self.setup.outside {
+            self.wait_for_leader()?;
+            let mut arguments = vec![
+                format!("--at={learner}"),
+                format!("--join={}", voters.join(",")),
+                "--learner=on".to_owned(),
+            ];
+            arguments.extend(self.setup.tls.then(|| "--own-tls-name=outside".to_owned()));
+            self.start_node("outside", arguments, authority.as_ref())?;
+        }
+        Ok(())
+    }
+
+    /// Starts a node with `own_arguments` in addition to those that all nodes share.
+    fn start_node(
+        &mut self,
+        name: &str,
+        own_arguments: Vec<String>,
+        authority: Option<&Authority>,
+    ) -> Result<()> {
+        let (setup, folder) = (&self.setup, self.folder.path());
+        let mut arguments = vec![
+            "node".to_owned(),
+            format!("--data={}", folder.join(name).display()),
+            format!("--store={}", setup.store),
+            format!("--subscribers={}", setup.subscribers),
+        ];
+        arguments.extend(own_arguments);
+        arguments.extend(setup.here.then(|| "--here".to_owned()));
+        arguments.extend((setup.sync_inline == Some(true)).then(|| "--sync-inline=on".to_owned()));
+        if let Some(authority) = authority {
+            arguments.extend(authority.issue(name)?);
+        }
+        self.children.push(Child::start(name, &arguments, folder)?);
+        Ok(())
+    }
+
+    /// Runs `load` with the clients at `at`, and measures throughput, latency and resource usage.
     pub(crate) fn measure(&mut self, at: Place, load: Load) -> Result<Row> {
-        let states = await_leader(&mut self.processes)?;
-        let (process, node) = self.seat(at, &states)?;
-        let load = Load { node, ..load };
-        let patience =
-            Duration::from_millis(load.warm_up_ms + load.window_ms) + Duration::from_secs(30);
-        self.processes[process].ask(Request::Measure(load))?;
-        let opened = match self.processes[process].answer(patience)? {
-            Answer::Opened(counted) => self.look(process, counted)?,
-            other => bail!("expected the start of the measurement window, got {other:?}"),
-        };
-        let closed = match self.processes[process].answer(patience)? {
-            Answer::Closed(counted) => self.look(process, counted)?,
-            other => bail!("expected the end of the measurement window, got {other:?}"),
-        };
-        let Answer::Measured(measured) = self.processes[process].answer(patience)? else {
+        let states = self.wait_for_leader()?;
+        let (child, node) = self.locate(at, &states)?;
+        let timeout = load.duration() + Duration::from_secs(30);
+        self.children[child].send(Request::Measure { node, load })?;
+        let (start, counts_at_start) = self.sample_at_boundary(child, timeout)?;
+        let (end, counts_at_end) = self.sample_at_boundary(child, timeout)?;
+        let Response::Measured(measured) = self.children[child].receive(timeout)? else {
             bail!("no measurement was received")
         };
         if load.operation == Operation::Propose {
             self.committed += measured.commits_in_all;
         }
-        let per = measured.commits.max(1) as f64;
-        let elapsed_us = (closed.at - opened.at).as_secs_f64() * 1e6;
-        let mut own_us = closed.parent.cpu_us.saturating_sub(opened.parent.cpu_us);
-        let mut cpu_us = 0;
-        let mut processes = Vec::new();
-        for (place, ours) in self.processes.iter().enumerate() {
-            let used = closed.usage[place] - opened.usage[place];
-            let (before, after) = (opened.counted[place], closed.counted[place]);
-            own_us += used.cpu_us;
-            cpu_us += used.cpu_us;
-            processes.push(Share {
-                process: ours.name.clone(),
-                leads: states[place].iter().any(|state| state.leads),
-                clients: place == process,
-                cpu_us_per_commit: used.cpu_us as f64 / per,
-                voluntary_switches_per_commit: used.voluntary as f64 / per,
-                involuntary_switches_per_commit: used.involuntary as f64 / per,
-                syncs_per_commit: after.syncs.saturating_sub(before.syncs) as f64 / per,
-                writes_per_commit: after.writes.saturating_sub(before.writes) as f64 / per,
-                disk_bytes_per_commit: used.disk_bytes as f64 / per,
-            });
+        let commits = measured.commits.max(1) as f64;
+        let mut row = start.row(&end, at, load, measured);
+        for (index, cost) in row.processes.iter_mut().enumerate() {
+            let (before, after) = (counts_at_start[index], counts_at_end[index]);
+            cost.process = self.children[index].name.clone();
+            cost.leads = states[index].iter().any(|state| state.is_leader);
+            cost.clients = index == child;
+            cost.syncs_per_commit = (after.syncs - before.syncs) / commits;
+            cost.writes_per_commit = (after.writes - before.writes) / commits;
         }
-        let busy_us = closed
-            .machine
-            .busy_us
-            .saturating_sub(opened.machine.busy_us);
-        let stolen_us = (closed.machine.stolen_us).saturating_sub(opened.machine.stolen_us);
-        Ok(Row {
-            operation: load.operation,
-            at,
-            clients: load.clients,
-            in_flight: load.in_flight,
-            rate: load.rate,
-            payload: load.payload,
-            commits_per_s: (measured.commits as f64 / measured.seconds) as u64,
-            cpu_us_per_commit: cpu_us as f64 / per,
-            foreign_cores: busy_us.saturating_sub(own_us) as f64 / elapsed_us,
-            stolen_cores: stolen_us as f64 / elapsed_us,
-            processes,
-            measured,
-        })
+        Ok(row)
     }
 
-    /// Proposes until the stores write as they do for the rest of a node's life.
-    pub(crate) fn warm(&mut self) -> Result<()> {
-        let load = Load {
-            node: 0,
-            operation: Operation::Propose,
-            clients: 32,
-            in_flight: 1,
-            rate: None,
-            payload: 16 << 10,
-            compressible: false,
-            warm_up_ms: 0,
-            window_ms: 250,
-        };
-        let enough = self.committed + WARM_BYTES / load.payload as u64;
-        while !self.shape.memory && self.committed < enough {
+    /// Waits until the child `measuring` reports the start or end of its window, and then samples all children.
+    fn sample_at_boundary(
+        &mut self,
+        measuring: usize,
+        timeout: Duration,
+    ) -> Result<(UsageSample, Vec<WriteCounts>)> {
+        match self.children[measuring].receive(timeout)? {
+            Response::WindowBoundary => {}
+            other => bail!("expected the start or end of the measurement window, got {other:?}"),
+        }
+        let usage = UsageSample::take(&Vec::from_iter(self.children.iter().map(Child::pid)))?;
+        let mut counts = Vec::new();
+        for (index, child) in self.children.iter_mut().enumerate() {
+            // The measuring child handles no requests now, and sends its counts without one.
+            if index != measuring {
+                child.send(Request::WriteCounts)?;
+            }
+            counts.push(child.receive_write_counts()?);
+        }
+        Ok((usage, counts))
+    }
+
+    /// Proposes until the stores have reached their steady state.
+    pub(crate) fn warm_up(&mut self) -> Result<()> {
+        if self.setup.memory {
+            return Ok(());
+        }
+        let load = Load::proposals(32, 16 << 10, 250);
+        self.fill(self.committed + WARM_UP_BYTES / load.payload as u64, load)
+    }
+
+    /// Repeats `load`, without its warm-up, until at least `commands` commands are committed in total.
+    pub(crate) fn fill(&mut self, commands: u64, mut load: Load) -> Result<()> {
+        load.warm_up_ms = 0;
+        while self.committed < commands {
             self.measure(Place::Leader, load)?;
         }
         Ok(())
     }
 
-    /// How many commands were committed, as far as clients were told.
-    pub(crate) fn committed(&self) -> u64 {
-        self.committed
-    }
-
-    /// Replays the whole log to a new subscriber.
-    pub(crate) fn replay(&mut self, at: Place) -> Result<Replayed> {
-        let states = await_leader(&mut self.processes)?;
-        let (process, node) = self.seat(at, &states)?;
+    /// Replays the whole log to a new subscriber on a follower, and returns the duration in seconds.
+    pub(crate) fn replay(&mut self) -> Result<f64> {
+        let states = self.wait_for_leader()?;
+        let (child, node) = self.locate(Place::Follower, &states)?;
         let commands = self.committed;
-        self.processes[process].ask(Request::Replay { node, commands })?;
-        match self.processes[process].answer(Duration::from_secs(150))? {
-            Answer::Replayed(replayed) => Ok(replayed),
+        self.children[child].send(Request::Replay { node, commands })?;
+        match self.children[child].receive(Duration::from_secs(150))? {
+            Response::Replayed { seconds } => Ok(seconds),
             other => bail!("expected the result of a replay, got {other:?}"),
         }
     }
 
-    /// Kills a follower and starts it again: how long it takes, from the kill, until it has applied all
-    /// that the leader had, and which entry that was.
+    /// Kills and restarts a follower. Returns the time from the kill until it has applied all entries again, and the
+    /// index of the last entry.
     pub(crate) fn restart_follower(&mut self) -> Result<(Duration, u64)> {
-        let states = await_leader(&mut self.processes)?;
-        let (process, node) = self.seat(Place::Follower, &states)?;
+        let states = self.wait_for_leader()?;
+        let (child, node) = self.locate(Place::Follower, &states)?;
         let applied = states.iter().flatten().map(|state| state.applied).max();
         let applied = applied.context("no node")?;
-        let process = &mut self.processes[process];
+        let child = &mut self.children[child];
         let start = Instant::now();
-        process.restart()?;
+        child.restart()?;
         loop {
-            let states = process.states()?;
-            let state = states.get(node).context("no such node")?;
+            let state = *child.states()?.get(node).context("no such node")?;
             if state.running && state.applied >= applied {
                 return Ok((start.elapsed(), applied));
             }
             ensure!(
                 start.elapsed() < Duration::from_secs(120),
                 "{} did not reach entry {applied}: {state:?}",
-                process.name
+                child.name
             );
             thread::sleep(Duration::from_millis(2));
         }
     }
 
-    /// Where clients at this place ask.
-    fn seat(&self, at: Place, states: &[Vec<State>]) -> Result<Seat> {
-        let voters = self.shape.nodes as u64;
-        let seats = states.iter().enumerate().flat_map(|(process, nodes)| {
-            let node = nodes.iter().enumerate();
-            node.map(move |(node, state)| ((process, node), state))
-        });
-        let mut seats = seats.filter(|(_, state)| match at {
-            Place::Leader => state.leads,
-            Place::Follower => !state.leads && state.id <= voters,
+    /// Finds the node for clients at `at`. Returns the index of its child process, and its index within that process.
+    fn locate(&self, at: Place, states: &[Vec<NodeState>]) -> Result<(usize, usize)> {
+        let voters = self.setup.nodes as u64;
+        let matches = |state: &NodeState| match at {
+            Place::Leader => state.is_leader,
+            Place::Follower => !state.is_leader && state.id <= voters,
             Place::Outside => state.id > voters,
-        });
-        let found = seats.next().map(|(seat, _)| seat);
+        };
+        let mut children = states.iter().enumerate();
+        let found =
+            children.find_map(|(child, nodes)| Some((child, nodes.iter().position(matches)?)));
         found.with_context(|| format!("this cluster has no {}", at.name()))
     }
 
-    /// What all have used by now. The process that measures is busy, and has said by itself what it has counted.
-    fn look(&mut self, measuring: usize, its: Counted) -> Result<Look> {
-        let at = Instant::now();
-        let machine = Processors::now()?;
-        let parent = Usage::of(std::process::id())?;
-        let usage = self.processes.iter().map(|ours| Usage::of(ours.pid()));
-        let usage = usage.collect::<Result<_>>()?;
-        let mut counted = Vec::new();
-        for (place, ours) in self.processes.iter_mut().enumerate() {
-            counted.push(if place == measuring {
-                its
-            } else {
-                let states = ours.states()?;
-                states
-                    .first()
-                    .map(|state| state.counted)
-                    .unwrap_or_default()
-            });
-        }
-        Ok(Look {
-            at,
-            machine,
-            parent,
-            usage,
-            counted,
-        })
-    }
-
-    /// Waits until every subscriber has been handed every command that was committed; says so if one was not.
-    pub(crate) fn all_delivered(&mut self) -> Result<bool> {
+    /// Waits until every subscriber has received every committed command. Returns false after a timeout.
+    pub(crate) fn wait_for_deliveries(&mut self) -> Result<bool> {
         let deadline = Instant::now() + Duration::from_secs(20);
         loop {
-            let states = states(&mut self.processes)?;
-            let counts: Vec<_> = states
+            let states = self.states()?.concat();
+            let counts: Vec<_> = states.iter().filter_map(|state| state.delivered).collect();
+            let committed = self.committed;
+            if counts
                 .iter()
-                .flatten()
-                .filter_map(|state| state.delivered)
-                .collect();
-            let same = counts.windows(2).all(|two| two[0] == two[1]);
-            if same && counts.iter().all(|count| *count >= self.committed) {
+                .all(|count| *count == counts[0] && *count >= committed)
+            {
                 return Ok(true);
             }
             if Instant::now() > deadline {
-                let committed = self.committed;
                 eprintln!(
                     "bench: {committed} commands were committed, but the nodes delivered {counts:?}"
                 );
@@ -424,131 +353,34 @@ impl Cluster {
         }
     }
 
-    /// Ends all processes in order.
-    pub(crate) fn end(self) -> Result<()> {
-        // Who is outside first: the others could not do without each other.
-        self.processes.into_iter().rev().try_for_each(Process::end)
-    }
-}
-
-/// What was used by a moment.
-struct Look {
-    at: Instant,
-    machine: Processors,
-    parent: Usage,
-    usage: Vec<Usage>,
-    counted: Vec<Counted>,
-}
-
-fn states(processes: &mut [Process]) -> Result<Vec<Vec<State>>> {
-    processes.iter_mut().map(Process::states).collect()
-}
-
-/// Waits until one node leads all; the states that show it.
-fn await_leader(processes: &mut [Process]) -> Result<Vec<Vec<State>>> {
-    let deadline = Instant::now() + Duration::from_secs(30);
-    loop {
-        let states = states(processes)?;
-        let all = || states.iter().flatten();
-        if let Some(leading) = all().find(|state| state.running && state.leads)
-            && all().all(|state| {
-                state.running && state.leader == Some(leading.id) && state.term == leading.term
-            })
-        {
-            return Ok(states);
+    /// Waits until all nodes are running and agree on a leader, and returns their states by child process.
+    fn wait_for_leader(&mut self) -> Result<Vec<Vec<NodeState>>> {
+        let deadline = Instant::now() + Duration::from_secs(30);
+        loop {
+            let states = self.states()?;
+            let all = || states.iter().flatten();
+            if let Some(leader) = all().find(|state| state.is_leader)
+                && all().all(|state| {
+                    state.running && state.leader == Some(leader.id) && state.term == leader.term
+                })
+            {
+                return Ok(states);
+            }
+            ensure!(
+                Instant::now() < deadline,
+                "the nodes have no common leader: {states:?}"
+            );
+            thread::sleep(Duration::from_millis(20));
         }
-        ensure!(
-            Instant::now() < deadline,
-            "the nodes have no common leader: {states:?}"
-        );
-        thread::sleep(Duration::from_millis(20));
     }
-}
 
-fn peers(voters: &[String]) -> String {
-    let listed = (1..).zip(voters).map(|(id, at)| format!("{id}={at}"));
-    listed.collect::<Vec<_>>().join(",")
-}
-
-fn start_node(
-    id: usize,
-    shape: &Shape,
-    voters: &[String],
-    authority: Option<&Authority>,
-    folder: &Path,
-) -> Result<Process> {
-    let name = format!("node-{id}");
-    let data: PathBuf = folder.join(&name);
-    let mut arguments = arguments([
-        "node".to_owned(),
-        format!("--id={id}"),
-        format!("--peers={}", peers(voters)),
-        format!("--data={}", data.display()),
-        format!("--store={}", shape.store),
-        format!("--subscribers={}", shape.subscribers),
-    ]);
-    arguments.extend(threads(shape));
-    if shape.tally {
-        let more = [
-            "--tally",
-            "--snapshot-every-entries=0",
-            "--snapshot-every-bytes=0",
-        ];
-        arguments.extend(more.map(OsString::from));
+    fn states(&mut self) -> Result<Vec<Vec<NodeState>>> {
+        self.children.iter_mut().map(Child::states).collect()
     }
-    if let Some(authority) = authority {
-        arguments.extend(authority.arguments(&name)?.map(OsString::from));
+
+    /// Shuts all nodes down cleanly.
+    pub(crate) fn stop(self) -> Result<()> {
+        // The learner stops first, while the voters still have a majority.
+        self.children.into_iter().rev().try_for_each(Child::stop)
     }
-    Process::start(&name, &arguments, folder)
-}
-
-/// On which threads a node does what.
-fn threads(shape: &Shape) -> Vec<OsString> {
-    let here = shape.here.then_some("--here");
-    let inline = (shape.sync_inline == Some(true)).then_some("--sync-inline=on");
-    here.into_iter().chain(inline).map(OsString::from).collect()
-}
-
-fn start_outside(
-    shape: &Shape,
-    own: &str,
-    voters: &[String],
-    authority: Option<&Authority>,
-    folder: &Path,
-) -> Result<Process> {
-    let name = "outside";
-    let mut arguments = arguments([
-        "node".to_owned(),
-        format!("--at={own}"),
-        format!("--join={}", voters.join(",")),
-        "--learner=on".to_owned(),
-        format!("--data={}", folder.join(name).display()),
-        format!("--store={}", shape.store),
-        format!("--subscribers={}", shape.subscribers),
-    ]);
-    arguments.extend(threads(shape));
-    if let Some(authority) = authority {
-        arguments.push(format!("--own-tls-name={name}").into());
-        arguments.extend(authority.arguments(name)?.map(OsString::from));
-    }
-    Process::start(name, &arguments, folder)
-}
-
-fn start_all(shape: &Shape, voters: &[String], folder: &Path) -> Result<Process> {
-    let arguments = arguments([
-        "nodes".to_owned(),
-        format!("--addresses={}", voters.join(",")),
-        format!("--subscribers={}", shape.subscribers),
-        format!("--apart={}", shape.apart.unwrap_or(Apart::None).name()),
-    ]);
-    Process::start("all", &arguments, folder)
-}
-
-fn arguments<const N: usize>(arguments: [String; N]) -> Vec<OsString> {
-    arguments.map(OsString::from).into()
-}
-
-fn free_addresses(count: usize) -> Result<Vec<String>> {
-    let ports = free_ports(count)?.into_iter();
-    Ok(ports.map(|port| format!("127.0.0.1:{port}")).collect())
 }

@@ -4,43 +4,38 @@ use std::path::Path;
 
 use anyhow::{Context as _, Result};
 
-use crate::cluster::{Cluster, Shape};
+use crate::cluster::{Cluster, Setup};
 
-/// The cluster of the last load, which may do for the next one.
-pub(crate) struct Clusters {
-    last: Option<(Shape, Cluster)>,
-    /// Whether all nodes of all so far were handed the same commands.
-    pub(crate) delivered: bool,
+/// Holds the cluster of the most recent load.
+#[derive(Default)]
+pub(crate) struct ClusterCache {
+    current: Option<Cluster>,
+    /// Whether a subscriber in any stopped cluster missed a command.
+    missed_deliveries: bool,
 }
 
-impl Default for Clusters {
-    fn default() -> Self {
-        Self {
-            last: None,
-            delivered: true,
+impl ClusterCache {
+    /// Returns a warmed-up cluster with this setup. A running cluster with another setup is stopped first.
+    pub(crate) fn get_or_start(&mut self, setup: Setup, data: &Path) -> Result<&mut Cluster> {
+        if self
+            .current
+            .as_ref()
+            .is_none_or(|cluster| cluster.setup != setup)
+        {
+            self.stop()?;
+            self.current
+                .insert(Cluster::start(setup, data)?)
+                .warm_up()?;
         }
-    }
-}
-
-impl Clusters {
-    /// One of this shape, warm.
-    pub(crate) fn of(&mut self, shape: Shape, data: &Path) -> Result<&mut Cluster> {
-        if self.last.as_ref().is_none_or(|(last, _)| *last != shape) {
-            self.end()?;
-            let mut cluster = Cluster::start(shape.clone(), data)?;
-            cluster.warm()?;
-            self.last = Some((shape, cluster));
-        }
-        let (_, cluster) = self.last.as_mut().context("no cluster is running")?;
-        Ok(cluster)
+        self.current.as_mut().context("no cluster is running")
     }
 
-    /// Ends the last one in order.
-    pub(crate) fn end(&mut self) -> Result<()> {
-        if let Some((_, mut cluster)) = self.last.take() {
-            self.delivered &= cluster.all_delivered()?;
-            cluster.end()?;
+    /// Stops the current cluster. Returns whether all subscribers of all clusters so far received every command.
+    pub(crate) fn stop(&mut self) -> Result<bool> {
+        if let Some(mut cluster) = self.current.take() {
+            self.missed_deliveries |= !cluster.wait_for_deliveries()?;
+            cluster.stop()?;
         }
-        Ok(())
+        Ok(!self.missed_deliveries)
     }
 }

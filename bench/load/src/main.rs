@@ -1,22 +1,19 @@
-//! Benchmarks raft-actor on one machine, with either store and fsync. The nodes are child processes of this program. Clients
-//! run on their own threads in the process of the leader, of a follower, or of a node that joins to serve them.
+//! Benchmarks raft-actor on one machine, with either store and fsync. The nodes are child processes of this
+//! program. Clients run in the process of the leader, of a follower, or of a node that joins to serve them.
 //!
 //! - [`run`] the parent: starts a cluster, requests each measurement, prints the table, JSON and figures
 //! - [`matrix`] all benchmarks, in several rounds (`bench matrix`)
 //! - [`cluster`] starts the processes of a cluster and measures one load
+//! - [`clusters`] reuses a cluster for consecutive loads
 //! - [`node`] a child: runs a node, and clients on request
 //! - [`subscribers`] subscribers that count deliveries
-//! - [`tally`] a minimal state machine
+//! - [`command_counter`] a minimal state machine
 //! - [`clients`] closed-loop and open-loop clients
 //! - [`protocol`] messages between parent and child, one line of JSON each
 //! - [`child`] the parent's handle to a child
-//! - [`usage`] resource usage of the benchmark and of other processes
-//! - [`counted`] counts from the nodes' metrics
 //! - [`certificates`] certificates for clusters with TLS
-//! - [`machine`] the machine, its fsync latency and the date
-//! - [`physics`] the hardware's lower bound on the latency of a proposal
+//! - [`hardware`] the hardware's lower bound on the latency of a proposal
 //! - [`report`] table, JSON and figures
-//! - [`plot`] throughput and latency by number of clients, as an SVG
 //! - [`storage`] the log store alone, compared with a plain file (`bench storage`)
 
 mod certificates;
@@ -24,19 +21,15 @@ mod child;
 mod clients;
 mod cluster;
 mod clusters;
-mod counted;
-mod machine;
+mod command_counter;
+mod hardware;
 mod matrix;
 mod node;
-mod physics;
-mod plot;
 mod protocol;
 mod report;
 mod run;
 mod storage;
 mod subscribers;
-mod tally;
-mod usage;
 
 use std::process::ExitCode;
 
@@ -63,18 +56,18 @@ enum Command {
     Node(node::Options),
     /// Runs all nodes of a cluster in one process.
     #[command(hide = true)]
-    Nodes(node::AllOptions),
+    Nodes(node::ClusterOptions),
     /// Compares the log store alone with a plain file.
     Storage(storage::Options),
     /// Fills a store.
     #[command(hide = true)]
-    StorageFill(storage::Fill),
+    StorageFill(storage::FillOptions),
     /// Opens a store.
     #[command(hide = true)]
     StorageOpen(storage::Folder),
     /// Writes many entries.
     #[command(hide = true)]
-    StorageVolume(storage::Volume),
+    StorageVolume(storage::VolumeOptions),
 }
 
 fn main() -> ExitCode {
@@ -84,18 +77,11 @@ fn main() -> ExitCode {
         Some(Command::Run(options)) => run::run(&options),
         Some(Command::Matrix(options)) => matrix::run(&options),
         Some(Command::Node(options)) => node::run(&options).map(|()| true),
-        Some(Command::Nodes(options)) => node::run_all(&options).map(|()| true),
+        Some(Command::Nodes(options)) => node::run_cluster(&options).map(|()| true),
         Some(Command::Storage(options)) => storage::run(&options),
         Some(Command::StorageFill(options)) => storage::fill(&options).map(|()| true),
         Some(Command::StorageOpen(folder)) => storage::open(&folder).map(|()| true),
         Some(Command::StorageVolume(options)) => storage::volume(&options).map(|()| true),
     };
-    match result {
-        Ok(true) => ExitCode::SUCCESS,
-        Ok(false) => ExitCode::FAILURE,
-        Err(error) => {
-            eprintln!("bench: {error:#}");
-            ExitCode::FAILURE
-        }
-    }
+    bench_common::exit_code("bench", result)
 }

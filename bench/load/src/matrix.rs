@@ -1,41 +1,30 @@
 //! `bench matrix`: measures every group of the plan in several rounds, and computes figures over all rounds.
 //!
 //! - [`plan`] the clusters and the measurements on each
-//! - [`beside`] compares two clusters that differ in one setting
 //! - [`logs`] replay, restart, opening, and logs of different lengths
-//! - [`quiet`] repeats measurements that other processes disturbed
-//! - [`visits`] saves results so that an interrupted run can resume
 //! - [`ratios`] the figures
 //!
-//! Each group is measured once per round on a new cluster, so groups never run concurrently and none has a longer log
-//! than the rest. Every second round runs in reverse order, so that drift does not always favour the same group.
+//! Each group is measured once per round on a new cluster, so that none has a longer log than the others.
 
-mod beside;
 mod logs;
 mod plan;
-mod quiet;
 mod ratios;
-mod visits;
 
-use std::collections::BTreeMap;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::time::Duration;
 
-use anyhow::{Context as _, Result, ensure};
-use processes::{Verdict, figures_folder, write_figures};
+use anyhow::{Result, ensure};
+use bench_common::{
+    Machine, Place, Repeater, Rounds, Series, Trial, data_folder, plot, tables, target_folder,
+};
+use processes::{Verdict, write_figures};
 use raft_storage::StoreKind;
-use serde::Serialize;
 
-use crate::cluster::Place;
-use crate::clusters::Clusters;
-use crate::machine::Machine;
-use crate::physics::Physics;
-use crate::plot::{self, Point, Series};
-use crate::report::{Report, Row, target};
-use plan::{Cell, Group, Kind};
-use quiet::{Patience, quiet};
-use ratios::{BESIDE_RATIO, BOUND_US, QUORUM_US, median};
-use visits::{Visit, Visits};
+use crate::cluster::Setup;
+use crate::clusters::ClusterCache;
+use crate::hardware::HardwareLatency;
+use plan::{Experiment, Group, Workload};
+use ratios::{BOUND_US, QUORUM_US, VARIANT_RATIO};
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Options {
@@ -59,208 +48,154 @@ pub(crate) struct Options {
     data: Option<PathBuf>,
 }
 
-/// How long a whole run waits for others who are busy.
-const PATIENCE: Duration = Duration::from_secs(600);
-const PATIENCE_QUICK: Duration = Duration::from_secs(20);
-
-/// What is written as JSON.
-#[derive(Serialize)]
-struct Written<'a> {
-    machine: &'a Machine,
-    visits: &'a [Visit],
-}
-
-/// True when no floor was missed.
+/// Runs the matrix. Returns whether every figure met its floor.
 pub(crate) fn run(options: &Options) -> Result<bool> {
-    let target = target()?;
-    let data = options.data.as_deref().unwrap_or(&target);
-    std::fs::create_dir_all(data).with_context(|| format!("cannot create {}", data.display()))?;
-    let wanted = |group: &Group| {
-        let only = &options.only;
-        only.is_empty() || only.iter().any(|part| group.name.contains(part))
-    };
+    let target = target_folder()?;
     let mut groups = plan::groups(options.quick, &options.store);
-    groups.retain(wanted);
+    let only = &options.only;
+    groups.retain(|group| only.is_empty() || only.iter().any(|part| group.name.contains(part)));
     ensure!(!groups.is_empty(), "there is no such group");
-    let window_ms = options.secs.unwrap_or(if options.quick { 1 } else { 3 }) * 1_000;
-    let form = format!("{} {window_ms}", options.quick);
-    let mut visits = Visits::open(&target.join("bench-matrix"), &form)?;
-    let machine = Machine::look(data)?;
-    println!("{machine}\n{}", Report::COLUMNS);
-    let rounds = options.rounds as usize;
-    let mut patience = Patience(if options.quick {
-        PATIENCE_QUICK
-    } else {
-        PATIENCE
-    });
-    for round in 0..rounds {
-        let forwards = round % 2 == 0;
-        for number in 0..groups.len() {
-            let place = if forwards {
-                number
-            } else {
-                groups.len() - 1 - number
-            };
-            let group = &groups[place];
-            println!("round {} of {rounds}, {}", round + 1, group.name);
-            if let Some(visit) = visits.find(round, &group.name) {
-                for row in &visit.rows {
-                    print!("{}", Report::lines(row));
-                }
-                continue;
-            }
-            let visit = visit(round, group, window_ms, data, &mut patience);
-            visits.add(visit.with_context(|| format!("measuring {}", group.name))?)?;
-        }
-    }
-    let figures = ratios::figures(&visits, rounds, &options.store);
-    print!("\n{}\n{}", medians(&groups, &visits), figures.text());
-    write_figures("bench.txt", figures.text(), &target)?;
-    let written = serde_json::to_string_pretty(&Written {
-        machine: &machine,
-        visits: &visits.done,
+    let mut matrix = Matrix {
+        window_ms: options.secs.unwrap_or(if options.quick { 1 } else { 3 }) * 1_000,
+        data: data_folder(options.data.as_deref())?,
+        repeater: Repeater {
+            max_foreign_share: 0.1,
+            max_attempts: 4,
+            pause_budget: Duration::from_secs(if options.quick { 20 } else { 600 }),
+        },
+    };
+    let settings = format!("{} {}", options.quick, matrix.window_ms);
+    let mut rounds = Rounds::resume(&target.join("bench-matrix"), &settings, &[])?;
+    let machine = Machine::detect(&matrix.data)?;
+    println!("{machine}");
+    let names: Vec<_> = groups.iter().map(|group| group.name.clone()).collect();
+    rounds.run(options.rounds as usize, &names, |round, index| {
+        matrix.measure(&groups[index].experiment, round)
     })?;
-    write_figures("bench.json", &written, &target)?;
-    draw(&groups, &visits, &machine, &figures_folder(&target))?;
-    visits.remove()?;
+
+    let figures = ratios::figures(&rounds, &options.store);
+    let mut series: Vec<_> = groups
+        .iter()
+        .flat_map(|group| series(group, &rounds))
+        .collect();
+    print!(
+        "\nmedians of all rounds\n{}{}",
+        tables(&series),
+        figures.text()
+    );
+    write_figures("bench.txt", figures.text(), &target)?;
+    let json = serde_json::json!({ "machine": machine, "visits": rounds.trials });
+    write_figures("bench.json", &format!("{json:#}"), &target)?;
+    // Only proposals at the leader are measured with several numbers of clients.
+    series.retain(|line| line.cells.len() > 1);
+    if !series.is_empty() {
+        let date = machine.date;
+        let title = format!("Proposals of 256 bytes, with fsync unless in memory, {date}");
+        write_figures("bench.svg", &plot(&title, &series)?, &target)?;
+    }
+    rounds.finish()?;
     Ok(figures.verdict() == Verdict::Ok)
 }
 
-fn visit(
-    round: usize,
-    group: &Group,
+/// Returns one series for each set of workloads in `group` that differ only in the number of clients.
+fn series(group: &Group, rounds: &Rounds) -> Vec<Series> {
+    let mut all: Vec<Series> = Vec::new();
+    for workload in group.workloads() {
+        let name = format!("{}{}", group.name, workload.label());
+        if all.iter().all(|line| line.name != name) {
+            let rows = rounds.rows(|name| name == group.name);
+            all.push(Series::new(
+                &name,
+                rows.filter(|row| workload.is_same_kind(row)),
+            ));
+        }
+    }
+    all
+}
+
+/// The settings that all experiments of a run share.
+struct Matrix {
     window_ms: u64,
-    data: &Path,
-    patience: &mut Patience,
-) -> Result<Visit> {
-    let (mut rows, mut numbers, mut delivered) = (Vec::new(), BTreeMap::new(), true);
-    match &group.kind {
-        Kind::Loads(shape, cells) => {
-            let mut clusters = Clusters::default();
-            for cell in cells {
-                let load = cell.load(window_ms);
-                let cluster = clusters.of(shape.under(&load), data)?;
-                let alone = !shape.memory && *cell == Cell::propose(Place::Leader, 1);
-                let measure = || -> Result<_> {
-                    let before = alone.then(|| physics(data)).transpose()?;
-                    let row = cluster.measure(cell.at, load)?;
-                    let after = alone.then(|| physics(data)).transpose()?;
-                    Ok((before, row, after))
-                };
-                let (before, row, after) = quiet(patience, measure, |(_, row, _)| row)?;
-                print!("{}", Report::lines(&row));
-                if let (Some(before), Some(after)) = (before, after) {
+    /// The folder in which the clusters store their data.
+    data: PathBuf,
+    repeater: Repeater,
+}
+
+impl Matrix {
+    fn measure(&mut self, experiment: &Experiment, round: usize) -> Result<Trial> {
+        let numbers = match *experiment {
+            Experiment::Loads(ref setup, ref workloads) => {
+                return self.measure_loads(setup, workloads);
+            }
+            Experiment::Comparison(ref setups, workload) => {
+                return self.compare(setups, workload, round);
+            }
+            Experiment::Replay { store, entries } => {
+                logs::replay_and_restart(store, entries, &self.data)?
+            }
+            Experiment::Opening { store, entries } => logs::opening(store, entries, &self.data)?,
+            Experiment::Length { store, short, long } => {
+                logs::compare_lengths(self, store, short, long)?
+            }
+        };
+        let mut trial = Trial::new(Vec::new());
+        trial.numbers.extend(
+            numbers
+                .into_iter()
+                .map(|(name, value)| (name.to_owned(), value)),
+        );
+        Ok(trial)
+    }
+
+    fn measure_loads(&mut self, setup: &Setup, workloads: &[Workload]) -> Result<Trial> {
+        let mut all = Trial::new(Vec::new());
+        let mut clusters = ClusterCache::default();
+        for workload in workloads {
+            let load = workload.load(self.window_ms);
+            let cluster = clusters.get_or_start(setup.for_load(&load), &self.data)?;
+            // The latency of a single client is compared with that of the hardware, measured before and after it.
+            let single_client = !setup.memory && *workload == Workload::propose(Place::Leader, 1);
+            let hardware = || HardwareLatency::measure(&self.data, Duration::from_millis(400));
+            let trial = self.repeater.trial(|| {
+                let before = single_client.then(hardware).transpose()?;
+                let mut trial = Trial::new(vec![cluster.measure(workload.at, load)?]);
+                if let Some(before) = before {
+                    let after = hardware()?;
                     let bound = f64::midpoint(before.bound_us(), after.bound_us());
                     let quorum = f64::midpoint(before.quorum_us, after.quorum_us);
-                    println!(
-                        "           one write on each of three disks and a round trip: {bound:.0} µs; with a minimal leader and \
-                         two followers: {quorum:.0} µs"
-                    );
-                    numbers.insert(BOUND_US.to_owned(), bound);
-                    numbers.insert(QUORUM_US.to_owned(), quorum);
+                    trial.numbers = [(BOUND_US.into(), bound), (QUORUM_US.into(), quorum)].into();
                 }
-                rows.push(row);
+                Ok(trial)
+            })?;
+            println!("{}", trial.rows[0]);
+            if single_client {
+                println!(
+                    "           one write on each of three disks and a round trip: {:.0} µs; with a minimal leader and \
+                     two followers: {:.0} µs",
+                    trial.numbers[BOUND_US], trial.numbers[QUORUM_US]
+                );
             }
-            clusters.end()?;
-            delivered = clusters.delivered;
+            all.rows.extend(trial.rows);
+            all.numbers.extend(trial.numbers);
         }
-        Kind::Beside { plain, other, cell } => {
-            let both = beside::beside((plain, other), cell, round, window_ms, data, patience)?;
-            numbers.insert(BESIDE_RATIO.to_owned(), both.ratio);
-            (rows, delivered) = (both.rows, both.delivered);
-        }
-        Kind::Log { store, entries } => numbers = logs::replay_and_restart(*store, *entries, data)?,
-        Kind::Opening { store, entries } => numbers = logs::opening(*store, *entries, data)?,
-        Kind::Length { store, short, long } => {
-            numbers = logs::lengths(*store, (*short, *long), window_ms, data, patience)?;
-        }
+        all.delivered = clusters.stop()?;
+        Ok(all)
     }
-    Ok(Visit {
-        round,
-        group: group.name.clone(),
-        rows,
-        numbers,
-        delivered,
-    })
-}
 
-/// What bounds one client, now.
-fn physics(data: &Path) -> Result<Physics> {
-    Physics::measure(data, Duration::from_millis(400))
-}
-
-/// Returns the rows of a cell in all rounds.
-fn rows<'a>(visits: &'a Visits, group: &Group, cell: &Cell) -> Vec<&'a Row> {
-    let visits = visits.done.iter().filter(|visit| visit.group == group.name);
-    visits.filter_map(|visit| visit.row(cell)).collect()
-}
-
-/// Returns a table of all cells, with the medians of all rounds.
-fn medians(groups: &[Group], visits: &Visits) -> String {
-    let mut text = format!(
-        "{:<46} clients  payload     per s  median ms   p99 ms   CPU µs\n",
-        "medians of all rounds"
-    );
-    for group in groups {
-        for cell in group.cells() {
-            let rows = rows(visits, group, cell);
-            let over = |value: fn(&Row) -> f64| {
-                median(rows.iter().map(|row| value(row)).collect()).unwrap_or(f64::NAN)
-            };
-            text += &format!(
-                "{:<27} {:<18} {:>7} {:>8} {:>9.0} {:>10.3} {:>8.2} {:>8.1}\n",
-                group.name,
-                format!("{:?}, {}", cell.operation, cell.at.name()),
-                cell.clients,
-                cell.payload,
-                over(|row| row.commits_per_s as f64),
-                over(|row| row.measured.median_us as f64 / 1e3),
-                over(|row| row.measured.p99_us as f64 / 1e3),
-                over(|row| row.cpu_us_per_commit),
-            );
+    /// Measures a baseline and a variant back to back, each on a new cluster. Other groups cannot serve as the
+    /// baseline, because even an idle machine drifts by several percent within minutes.
+    fn compare(&mut self, setups: &[Setup; 2], workload: Workload, round: usize) -> Result<Trial> {
+        let mut both = Trial::new(Vec::new());
+        let mut rates = [0.0; 2];
+        // The order alternates, so that drift does not always favour the same cluster.
+        for index in [round % 2, 1 - round % 2] {
+            let trial = self.measure_loads(&setups[index], &[workload])?;
+            rates[index] = trial.rows[0].commits_per_s as f64;
+            both.delivered &= trial.delivered;
+            both.rows.extend(trial.rows);
         }
+        both.numbers
+            .insert(VARIANT_RATIO.to_owned(), rates[1] / rates[0]);
+        Ok(both)
     }
-    text
-}
-
-/// Plots proposals at the leader by the number of clients. Each point is the median of all rounds.
-fn draw(groups: &[Group], visits: &Visits, machine: &Machine, folder: &Path) -> Result<()> {
-    let line = |group: &Group| {
-        let cells = group
-            .cells()
-            .iter()
-            .filter(|cell| **cell == Cell::propose(Place::Leader, cell.clients));
-        Series {
-            name: group.name.clone(),
-            points: cells
-                .filter_map(|cell| middle(&rows(visits, group, cell)))
-                .collect(),
-        }
-    };
-    let series: Vec<_> = groups
-        .iter()
-        .map(line)
-        .filter(|line| line.points.len() > 1)
-        .collect();
-    if series.is_empty() {
-        return Ok(());
-    }
-    let title = format!(
-        "Proposals of 256 bytes, with fsync unless in memory, {}",
-        machine.date
-    );
-    plot::draw(&title, &series, &folder.join("bench.svg"))
-}
-
-/// The medians of several measurements of the same.
-fn middle(rows: &[&Row]) -> Option<Point> {
-    let over = |value: fn(&Row) -> u64| {
-        let values = rows.iter().map(|row| value(row) as f64).collect();
-        median(values).map(|value| value as u64)
-    };
-    Some(Point {
-        clients: rows.first()?.clients,
-        commits_per_s: over(|row| row.commits_per_s)?,
-        median_us: over(|row| row.measured.median_us)?,
-    })
 }

@@ -9,25 +9,28 @@ use std::time::{Duration, Instant};
 
 use actix::prelude::*;
 use anyhow::{Context as _, Result, anyhow, ensure};
+use bench_common::{Load, Measurement, Window};
+use futures_util::future::try_join_all;
 use raft_actor::{
-    Config, ConfigArgs, GetStatus, MemoryDisk, NodeId, Phase, RaftActor, Role, Shutdown,
-    TransferLeadership,
+    Config, ConfigArgs, GetMetrics, GetStatus, MemoryDisk, NodeId, Phase, RaftActor, Role,
+    Shutdown, TransferLeadership,
 };
-use tokio::sync::{mpsc, oneshot};
+use tokio::sync::mpsc;
 
 use crate::clients;
-use crate::cluster::Apart;
-use crate::counted::Counts;
-use crate::protocol::{Answer, Load, Measured, Request, State};
+use crate::cluster::SecondThread;
+use crate::command_counter::CommandCounter;
+use crate::protocol::{NodeState, Request, Response, WriteCounts};
 use crate::subscribers;
-use crate::tally::Tally;
 
-/// Who leads where one process has all nodes.
-const FIRST: NodeId = NodeId(1);
-/// So long that is waited for.
-const PATIENCE: Duration = Duration::from_secs(20);
-/// So much of a log stays in memory where there is no disk.
-const MEMORY_ENTRIES: u64 = 200_000;
+/// The node that is made the leader of a single-process cluster.
+const LEADER: NodeId = NodeId(1);
+const LEADER_TIMEOUT: Duration = Duration::from_secs(20);
+/// The number of entries that an in-memory log retains.
+const RETAINED_ENTRIES: u64 = 200_000;
+/// The histogram that records the number of writes in each synced batch.
+const BATCH_METRIC: &str = "raft_write_batch_size";
+const NO_RESPONSE: &str = "the node did not respond";
 
 /// Options of a child process that runs one node.
 #[derive(Debug, clap::Args)]
@@ -50,7 +53,7 @@ pub(crate) struct Options {
 
 /// Options of a child process that runs all nodes.
 #[derive(Debug, clap::Args)]
-pub(crate) struct AllOptions {
+pub(crate) struct ClusterOptions {
     /// The addresses of nodes 1, 2 and so on.
     #[arg(long, value_delimiter = ',')]
     addresses: Vec<String>,
@@ -59,126 +62,101 @@ pub(crate) struct AllOptions {
     subscribers: usize,
     /// Which nodes apply entries on a second thread.
     #[arg(long)]
-    apart: Apart,
+    apart: SecondThread,
 }
 
-/// Runs a node until the parent ends it.
+/// Runs a node until the parent stops it.
 pub(crate) fn run(options: &Options) -> Result<()> {
-    let counts = begin()?;
+    init_logging();
     let mut config = options.node.config()?;
-    let here = options.here;
-    if here {
+    if options.here {
         config = config.current_thread();
     }
-    let (join, subscribers) = (options.join.clone(), options.subscribers);
-    let tally = options.tally;
-    System::new().block_on(async move {
-        let raft = if !join.is_empty() {
-            RaftActor::join(config, join).await?
-        } else if tally {
-            RaftActor::spawn_with(config, Tally::default())?
+    System::new().block_on(async {
+        let raft = if !options.join.is_empty() {
+            RaftActor::join(config, options.join.clone()).await?
+        } else if options.tally {
+            RaftActor::spawn_with(config, CommandCounter::default())?
         } else {
             RaftActor::spawn(config)?
         };
-        if here {
-            let member = Member::new(raft, subscribers, &Arbiter::current()).await?;
-            return serve(vec![member], &counts, clients_here).await;
-        }
-        // Its subscribers have a thread of their own, as a program would have them.
-        let member = Member::new(raft, subscribers, &Arbiter::new().handle()).await?;
-        serve(vec![member], &counts, clients_apart).await
+        // By default the subscribers have their own thread, as in a typical application.
+        let arbiter = if options.here {
+            Arbiter::current()
+        } else {
+            Arbiter::new().handle()
+        };
+        let member = LocalNode::new(raft, options.subscribers, &arbiter).await?;
+        serve(vec![member], options.here).await
     })
 }
 
-/// Runs all nodes of a cluster, without disks, until the parent ends them, on this thread, with the clients. The first
-/// leads; who is `apart` applies on a second thread.
-pub(crate) fn run_all(options: &AllOptions) -> Result<()> {
-    let counts = begin()?;
+/// Runs all nodes of an in-memory cluster and their clients on this thread, until the parent stops them.
+pub(crate) fn run_cluster(options: &ClusterOptions) -> Result<()> {
+    init_logging();
     let peers: Vec<_> = (1..).map(NodeId).zip(options.addresses.clone()).collect();
     let subscribers = options.subscribers;
     let apart = options.apart;
     System::new().block_on(async move {
-        let here = Arbiter::current();
-        let there = (apart != Apart::None).then(|| Arbiter::new().handle());
+        let second_thread = (apart != SecondThread::None).then(|| Arbiter::new().handle());
         let mut members = Vec::new();
         for (id, _) in &peers {
             let mut config = Config::new(*id)
                 .peers(peers.clone())
                 .memory(MemoryDisk::new())
                 .current_thread()
-                .retention(MEMORY_ENTRIES);
-            let mut thread = here.clone();
-            let goes = apart == Apart::All || *id != FIRST;
-            if let Some(there) = there.as_ref().filter(|_| goes) {
-                config = config.delivery_arbiter(there.clone());
-                thread = there.clone();
+                .retention(RETAINED_ENTRIES);
+            let mut thread = Arbiter::current();
+            let is_moved = apart == SecondThread::All || *id != LEADER;
+            if let Some(second_thread) = second_thread.as_ref().filter(|_| is_moved) {
+                config = config.delivery_arbiter(second_thread.clone());
+                thread = second_thread.clone();
             }
             let raft = RaftActor::spawn(config)?;
-            members.push(Member::new(raft, subscribers, &thread).await?);
+            members.push(LocalNode::new(raft, subscribers, &thread).await?);
         }
-        first_leads(&members).await?;
-        serve(members, &counts, clients_here).await
+        make_first_node_leader(&members).await?;
+        serve(members, true).await
     })
 }
 
-/// Waits until the first node leads.
-async fn first_leads(members: &[Member]) -> Result<()> {
-    let deadline = Instant::now() + PATIENCE;
+async fn make_first_node_leader(members: &[LocalNode]) -> Result<()> {
+    let deadline = Instant::now() + LEADER_TIMEOUT;
     loop {
         for member in members {
-            let status = member
-                .raft
-                .send(GetStatus)
-                .await
-                .context("the node did not respond")?;
+            let status = member.raft.send(GetStatus).await.context(NO_RESPONSE)?;
             match (status.role, status.id) {
-                (Role::Leader, FIRST) => return Ok(()),
+                (Role::Leader, LEADER) => return Ok(()),
                 (Role::Leader, _) => {
-                    let to = Some(FIRST);
-                    // If it comes to nothing it is asked again.
+                    let to = Some(LEADER);
+                    // A failed transfer is retried in the next iteration.
                     let _ = member.raft.send(TransferLeadership { to }).await;
                 }
                 _ => {}
             }
         }
-        ensure!(Instant::now() < deadline, "node {FIRST} is not the leader");
+        ensure!(Instant::now() < deadline, "node {LEADER} is not the leader");
         tokio::time::sleep(Duration::from_millis(10)).await;
     }
 }
 
-/// Runs `task` on `thread`.
-async fn on<T: Send + 'static>(
-    thread: &ArbiterHandle,
-    task: impl AsyncFnOnce() -> T + Send + 'static,
-) -> Result<T> {
-    let (done, result) = oneshot::channel();
-    thread.spawn_fn(move || {
-        actix_rt::spawn(async move {
-            // Nobody waits for it when this process ends.
-            let _ = done.send(task().await);
-        });
-    });
-    result.await.context("a node thread stopped")
-}
-
-fn begin() -> Result<Counts> {
+fn init_logging() {
     let filter = tracing_subscriber::EnvFilter::try_from_default_env()
         .unwrap_or_else(|_| tracing_subscriber::EnvFilter::new("warn"));
     tracing_subscriber::fmt()
         .with_env_filter(filter)
         .with_writer(std::io::stderr)
         .init();
-    Counts::install()
 }
 
-/// A node, and how far its subscribers are.
-struct Member {
+/// A node and the delivery counters of its subscribers.
+struct LocalNode {
     raft: Addr<RaftActor>,
     delivered: Vec<Arc<AtomicU64>>,
 }
 
-impl Member {
-    /// With so many subscribers, which are on `thread`.
+impl LocalNode {
+    /// Starts `subscribers` subscribers of the node on `thread`.
     async fn new(
         raft: Addr<RaftActor>,
         subscribers: usize,
@@ -188,115 +166,102 @@ impl Member {
         Ok(Self { raft, delivered })
     }
 
-    async fn state(&self, counts: &Counts) -> Result<State> {
-        let status = self
-            .raft
-            .send(GetStatus)
-            .await
-            .context("the node did not respond")?;
+    async fn state(&self) -> Result<NodeState> {
+        let status = self.raft.send(GetStatus).await.context(NO_RESPONSE)?;
         let delivered = self.delivered.iter();
-        Ok(State {
+        Ok(NodeState {
             id: status.id.0,
             running: status.phase == Phase::Running,
-            leads: status.role == Role::Leader,
+            is_leader: status.role == Role::Leader,
             leader: status.leader.map(|id| id.0),
             term: status.term.0,
             applied: status.applied.0,
             delivered: delivered.map(|count| count.load(Ordering::Relaxed)).min(),
-            counted: counts.now(),
         })
     }
 }
 
-async fn serve(
-    members: Vec<Member>,
-    counts: &Counts,
-    clients: impl AsyncFn(&Member, Load, Counts) -> Result<Measured>,
-) -> Result<()> {
-    let mut requests = requests();
+/// Handles the parent's requests. With `same_thread`, closed-loop clients run on this thread.
+async fn serve(members: Vec<LocalNode>, same_thread: bool) -> Result<()> {
+    let mut requests = read_requests();
+    let raft = |node: usize| Some(members.get(node)?.raft.clone());
     while let Some(request) = requests.recv().await {
-        match request? {
-            Request::State => {
-                let mut states = Vec::new();
-                for member in &members {
-                    states.push(member.state(counts).await?);
-                }
-                say(&Answer::States(states))?;
+        let response = match request? {
+            Request::States => {
+                let states = try_join_all(members.iter().map(LocalNode::state));
+                Ok(Response::States(states.await?))
             }
-            Request::Measure(load) => say(&measure(&members, load, counts, &clients).await?)?,
+            Request::WriteCounts => write_counts(&members).await,
+            Request::Measure { node, load } => {
+                let raft = raft(node).context("no such node")?;
+                let measured = measure(&members, raft, load, same_thread).await;
+                measured.map(Response::Measured)
+            }
             Request::Replay { node, commands } => {
-                let member = members.get(node).context("no such node")?;
-                say(&match subscribers::replay(&member.raft, commands).await {
-                    Ok(replayed) => Answer::Replayed(replayed),
-                    Err(error) => Answer::Failed(format!("{error:#}")),
-                })?;
+                let raft = raft(node).context("no such node")?;
+                let seconds = subscribers::replay(&raft, commands).await;
+                seconds.map(|seconds| Response::Replayed { seconds })
             }
-            Request::End => {
-                for member in members {
-                    member
-                        .raft
-                        .send(Shutdown)
-                        .await
-                        .context("the node did not respond")?
-                        .context("the node stopped with an error")?;
+            Request::Stop => {
+                for member in &members {
+                    let stopped = member.raft.send(Shutdown).await.context(NO_RESPONSE)?;
+                    stopped.context("the node stopped with an error")?;
                 }
-                return say(&Answer::Ended);
+                return respond(&Response::Stopped);
             }
-        }
+        };
+        respond(&response.unwrap_or_else(|error| Response::Failed(format!("{error:#}"))))?;
     }
-    // The parent is gone, and nobody reads what a measurement under way would find.
+    // The parent has exited, so no result is needed any more.
     std::process::exit(1);
 }
 
+/// Runs the clients, and notifies the parent when the window opens and closes.
 async fn measure(
-    members: &[Member],
+    members: &[LocalNode],
+    raft: Addr<RaftActor>,
     load: Load,
-    counts: &Counts,
-    clients: &impl AsyncFn(&Member, Load, Counts) -> Result<Measured>,
-) -> Result<Answer> {
-    let Some(member) = members.get(load.node) else {
-        return Ok(Answer::Failed(format!("no node at index {}", load.node)));
+    same_thread: bool,
+) -> Result<Measurement> {
+    let commands = load.commands();
+    let window = Window::after_warm_up(load);
+    // An open loop always needs its own threads to keep its rate.
+    let clients = if same_thread && load.rate.is_none() {
+        actix_rt::spawn(clients::run_on_this_thread(raft, load, commands, window))
+    } else {
+        actix_rt::task::spawn_blocking(move || {
+            clients::run_on_threads(&raft, load, commands, window)
+        })
     };
-    let measured = clients(member, load, counts.clone()).await;
-    Ok(match measured {
-        Ok(measured) => Answer::Measured(measured),
-        Err(error) => Answer::Failed(format!("{error:#}")),
-    })
-}
-
-/// Clients on threads of their own.
-async fn clients_apart(member: &Member, load: Load, counts: Counts) -> Result<Measured> {
-    let raft = member.raft.clone();
-    let measured = actix_rt::task::spawn_blocking(move || {
-        clients::measure(&raft, load, || opened(&counts), || closed(&counts))
-    });
-    measured.await.context("the clients failed")?
-}
-
-/// Clients on the thread of their node, which is this one, unless they have a pace to keep.
-async fn clients_here(member: &Member, load: Load, counts: Counts) -> Result<Measured> {
-    if load.rate.is_some() {
-        return clients_apart(member, load, counts).await;
+    for boundary in [window.opens, window.closes] {
+        tokio::time::sleep_until(boundary.into()).await;
+        respond(&Response::WindowBoundary)?;
+        respond(&write_counts(members).await?)?;
     }
-    let raft = member.raft.clone();
-    let measure = async move || {
-        clients::measure_here(&raft, load, || opened(&counts), || closed(&counts)).await
-    };
-    on(&Arbiter::current(), measure).await?
+    let responses = clients.await.context("the clients failed")??;
+    Ok(responses.summarize(window.closes - window.opens, load.rate))
 }
 
-// If the parent is gone, so are we when its input ends.
-
-fn opened(counts: &Counts) {
-    drop(say(&Answer::Opened(counts.now())));
+/// Sums the log writes in the metrics of all nodes.
+async fn write_counts(members: &[LocalNode]) -> Result<Response> {
+    let mut counts = WriteCounts::default();
+    for member in members {
+        let metrics = member.raft.send(GetMetrics).await.context(NO_RESPONSE)?;
+        let value = |suffix| {
+            let name = format!("{BATCH_METRIC}_{suffix}");
+            let line = metrics.lines().find(|line| line.starts_with(&name));
+            let value = line.and_then(|line| line.rsplit(' ').next()?.parse::<f64>().ok());
+            value.with_context(|| format!("the metrics do not contain {name}"))
+        };
+        counts.syncs += value("count")?;
+        counts.writes += value("sum")?;
+    }
+    Ok(Response::WriteCounts(counts))
 }
 
-fn closed(counts: &Counts) {
-    drop(say(&Answer::Closed(counts.now())));
-}
-
-/// The lines of standard input, read by a thread that ends the process with its parent, whatever it is doing.
-fn requests() -> mpsc::Receiver<Result<Request>> {
+/// Reads requests from standard input on a separate thread. That thread exits the process when the input closes, even
+/// during a measurement.
+fn read_requests() -> mpsc::Receiver<Result<Request>> {
     let (requests, queue) = mpsc::channel(4);
     std::thread::spawn(move || {
         for line in std::io::stdin().lock().lines() {
@@ -312,9 +277,9 @@ fn requests() -> mpsc::Receiver<Result<Request>> {
     queue
 }
 
-fn say(answer: &Answer) -> Result<()> {
+fn respond(response: &Response) -> Result<()> {
     let mut out = std::io::stdout().lock();
-    serde_json::to_writer(&mut out, answer)?;
+    serde_json::to_writer(&mut out, response)?;
     out.write_all(b"\n")?;
     Ok(out.flush()?)
 }

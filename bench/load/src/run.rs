@@ -1,21 +1,19 @@
 //! `bench run`: starts a cluster, measures each requested load, and prints the results.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
-use anyhow::{Context as _, Result};
+use anyhow::Result;
+use bench_common::{Load, Machine, Operation, Place, Row, data_folder, plot, target_folder};
 use clap::builder::RangedU64ValueParser;
 use processes::{Verdict, write_figures};
 use raft_storage::StoreKind;
 
-use crate::cluster::{Apart, Place, Shape};
-use crate::clusters::Clusters;
-use crate::machine::Machine;
-use crate::plot;
-use crate::protocol::{Load, Operation};
-use crate::report::{Report, target};
+use crate::cluster::{SecondThread, Setup};
+use crate::clusters::ClusterCache;
+use crate::report::Report;
 
-/// More on their way than this in an open loop, and the node would call itself busy.
-const OPEN_IN_FLIGHT: usize = 32_768;
+/// The default limit on requests in flight in an open loop. With more, the node would reject them as busy.
+const OPEN_LOOP_IN_FLIGHT: usize = 32_768;
 
 fn at_least_one() -> RangedU64ValueParser<usize> {
     RangedU64ValueParser::new().range(1..)
@@ -69,7 +67,7 @@ pub(crate) struct Options {
     /// With `--memory`, which nodes apply and deliver entries on a second thread [default: none; followers with 64 or
     /// more clients; all with 1,024 or more].
     #[arg(long, requires = "memory")]
-    apart: Option<Apart>,
+    apart: Option<SecondThread>,
     /// Seconds per measurement, after a warm-up that is a third as long.
     #[arg(long, default_value_t = 5, value_parser = clap::value_parser!(u64).range(1..=3600))]
     secs: u64,
@@ -85,8 +83,8 @@ pub(crate) struct Options {
 }
 
 impl Options {
-    fn shape(&self) -> Shape {
-        Shape {
+    fn setup(&self) -> Setup {
+        Setup {
             store: self.store,
             nodes: self.nodes,
             outside: self.reads.unwrap_or(self.at) == Place::Outside,
@@ -101,83 +99,65 @@ impl Options {
     }
 
     fn loads(&self) -> Vec<Load> {
-        let window_ms = self.secs * 1000;
-        let load = Load {
-            node: 0,
-            operation: match self.reads {
-                None => Operation::Propose,
-                Some(_) => Operation::Read,
-            },
-            clients: 0,
-            in_flight: self.in_flight.unwrap_or(1),
-            rate: None,
-            payload: 0,
-            compressible: self.compressible,
-            warm_up_ms: (window_ms / 3).max(500),
-            window_ms,
+        let (operation, payloads) = match self.reads {
+            None => (Operation::Propose, &self.payload[..]),
+            Some(_) => (Operation::Read, &[0][..]),
         };
-        // A read has none.
-        let payloads = match self.reads {
-            None => &self.payload[..],
-            Some(_) => &[0],
-        };
-        let payloads = payloads.iter();
-        let loads = payloads.flat_map(|payload| {
-            let load = Load {
-                payload: *payload,
-                ..load
+        let mut loads = Vec::new();
+        for &payload in payloads {
+            let load = |clients, rate, default_in_flight| Load {
+                operation,
+                rate,
+                in_flight: self.in_flight.unwrap_or(default_in_flight),
+                compressible: self.compressible,
+                ..Load::proposals(clients, payload, self.secs * 1000)
             };
-            let closed = self.clients.iter().map(move |clients| Load {
-                clients: *clients,
-                ..load
-            });
-            let open = self.rate.iter().map(move |rate| Load {
-                rate: Some(*rate),
-                in_flight: self.in_flight.unwrap_or(OPEN_IN_FLIGHT),
-                ..load
-            });
-            let closed = closed.filter(|_| self.rate.is_empty());
-            open.chain(closed)
-        });
-        loads.collect()
+            if self.rate.is_empty() {
+                loads.extend(self.clients.iter().map(|&clients| load(clients, None, 1)));
+            }
+            loads.extend(
+                self.rate
+                    .iter()
+                    .map(|&rate| load(0, Some(rate), OPEN_LOOP_IN_FLIGHT)),
+            );
+        }
+        loads
     }
 }
 
-/// True when nothing failed and all nodes were handed the same commands.
+/// Measures each load. Returns whether no request failed and all subscribers received every command.
 pub(crate) fn run(options: &Options) -> Result<bool> {
-    let target = target()?;
-    let data = options.data.as_deref().unwrap_or(&target);
-    std::fs::create_dir_all(data).with_context(|| format!("cannot create {}", data.display()))?;
+    let data = &data_folder(options.data.as_deref())?;
     let mut report = Report {
-        machine: Machine::look(data)?,
-        shape: options.shape(),
+        machine: Machine::detect(data)?,
+        setup: options.setup(),
         rows: Vec::new(),
     };
-    let mut clusters = Clusters::default();
+    let mut clusters = ClusterCache::default();
     if !options.json {
-        println!("{}\n{}", report.heading(), Report::COLUMNS);
+        println!("{}\n{}", report.heading(), Row::COLUMNS);
     }
     for load in options.loads() {
-        let cluster = clusters.of(report.shape.under(&load), data)?;
+        let cluster = clusters.get_or_start(report.setup.for_load(&load), data)?;
         let row = cluster.measure(options.reads.unwrap_or(options.at), load)?;
         if !options.json {
-            print!("{}", Report::lines(&row));
+            println!("{row}");
         }
         report.rows.push(row);
     }
-    clusters.end()?;
-    let delivered = clusters.delivered;
+    let delivered = clusters.stop()?;
     let figures = report.figures();
     if options.json {
         println!("{}", serde_json::to_string_pretty(&report)?);
     } else {
-        print!("{}{}", report.shares(), figures.text());
+        print!("{}{}", report.process_costs(), figures.text());
     }
-    write_figures("bench-run.txt", figures.text(), &target)?;
+    write_figures("bench-run.txt", figures.text(), &target_folder()?)?;
     if let Some(file) = &options.svg {
         let machine = &report.machine;
         let title = format!("raft-actor, {} nodes, {}", options.nodes, machine.date);
-        plot::draw(&title, &report.series(), file)?;
+        std::fs::create_dir_all(file.parent().unwrap_or(Path::new("")))?;
+        std::fs::write(file, plot(&title, &report.series())?)?;
     }
     Ok(figures.verdict() == Verdict::Ok && delivered)
 }

@@ -19,15 +19,14 @@ use std::path::PathBuf;
 use std::process::Command;
 
 use anyhow::{Context as _, Result};
+use bench_common::{Machine, data_folder, target_folder, this_program};
 use processes::{Figures, Verdict, write_figures};
 use raft_storage::StoreKind;
 
-use crate::machine::Machine;
-use crate::report::target;
-pub(crate) use opening::{Fill, fill, growth, open};
-pub(crate) use volume::{Volume, volume};
+pub(crate) use opening::{FillOptions, fill, measure_growth, open};
+pub(crate) use volume::{VolumeOptions, volume};
 
-/// What each entry holds.
+/// The size of each command in bytes.
 const PAYLOAD: usize = 256;
 
 #[derive(Debug, clap::Args)]
@@ -71,8 +70,7 @@ impl Folder {
 
     /// Returns a command that runs a subcommand of this program on this folder.
     fn command(&self, subcommand: &str) -> Result<Command> {
-        let program = std::env::current_exe().context("cannot find the path of this program")?;
-        let mut command = processes::command(program);
+        let mut command = processes::command(this_program()?);
         command
             .args([subcommand, "--store", &self.store.to_string(), "--folder"])
             .arg(&self.path);
@@ -80,16 +78,12 @@ impl Folder {
     }
 }
 
-/// True when no floor was missed.
+/// Measures the selected parts for each store. Returns whether every figure met its floor.
 pub(crate) fn run(options: &Options) -> Result<bool> {
-    let target = target()?;
-    let data = options.data.as_deref().unwrap_or(&target);
-    std::fs::create_dir_all(data).with_context(|| format!("cannot create {}", data.display()))?;
-    let folder = tempfile::Builder::new()
-        .prefix("bench-storage-")
-        .tempdir_in(data)
+    let data = data_folder(options.data.as_deref())?;
+    let folder = tempfile::TempDir::with_prefix_in("bench-storage-", &data)
         .with_context(|| format!("cannot create a folder in {}", data.display()))?;
-    let machine = Machine::look(folder.path())?;
+    let machine = Machine::detect(folder.path())?;
     let (mut text, mut ok) = (String::new(), true);
     for &store in &options.store {
         println!("{store}, one thread ({machine}), entries of {PAYLOAD} random bytes");
@@ -106,7 +100,7 @@ pub(crate) fn run(options: &Options) -> Result<bool> {
         ok &= figures.verdict() == Verdict::Ok;
     }
     print!("\n{text}");
-    write_figures("bench-storage.txt", &text, &target)?;
+    write_figures("bench-storage.txt", &text, &target_folder()?)?;
     Ok(ok)
 }
 
@@ -122,17 +116,7 @@ fn measure(part: &str, folder: &Folder, quick: bool, figures: &mut Figures) -> R
     }
 }
 
-/// A number that the kernel gives under a name.
-fn field(path: &str, name: &str) -> Result<u64> {
-    let text = std::fs::read_to_string(path).with_context(|| path.to_owned())?;
-    let line = text.lines().find_map(|line| line.strip_prefix(name));
-    let number = line.and_then(|line| line.split_whitespace().next());
-    let number = number.with_context(|| format!("{path} does not contain {name}"))?;
-    Ok(number.parse()?)
-}
-
-/// The middle one.
-fn median(mut values: Vec<f64>) -> f64 {
-    values.sort_unstable_by(f64::total_cmp);
-    values.get(values.len() / 2).copied().unwrap_or(f64::NAN)
+/// Returns the median, or NaN if there are no values.
+fn median(values: impl IntoIterator<Item = f64>) -> f64 {
+    bench_common::median(values).unwrap_or(f64::NAN)
 }

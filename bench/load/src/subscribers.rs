@@ -9,12 +9,9 @@ use anyhow::{Context as _, Result, bail};
 use raft_actor::{DeliveredBatch, RaftActor, Subscribe};
 use tokio::sync::oneshot;
 
-use crate::protocol::Replayed;
+const REPLAY_TIMEOUT: Duration = Duration::from_secs(120);
 
-/// Longer than this no replay may take.
-const PATIENCE: Duration = Duration::from_secs(120);
-
-/// Subscribes `count` counters from the start, on the thread of `arbiter`.
+/// Starts `count` subscribers on `arbiter`, from the start of the log. Returns their delivery counters.
 pub(crate) async fn subscribe(
     raft: &Addr<RaftActor>,
     count: usize,
@@ -23,11 +20,11 @@ pub(crate) async fn subscribe(
     let mut counts = Vec::new();
     for _ in 0..count {
         let delivered = Arc::new(AtomicU64::new(0));
-        let counter = Counter {
+        let counter = CountingSubscriber {
             delivered: Arc::clone(&delivered),
-            until: None,
+            goal: None,
         };
-        let counter = Counter::start_in_arbiter(arbiter, |_| counter);
+        let counter = CountingSubscriber::start_in_arbiter(arbiter, |_| counter);
         raft.send(Subscribe::from_start(counter.recipient::<DeliveredBatch>()))
             .await
             .context("the node did not respond")?
@@ -37,15 +34,15 @@ pub(crate) async fn subscribe(
     Ok(counts)
 }
 
-/// Subscribes one more from the start, and waits until it has been handed so many.
-pub(crate) async fn replay(raft: &Addr<RaftActor>, deliveries: u64) -> Result<Replayed> {
-    let (told, reached) = oneshot::channel();
-    let counter = Counter {
+/// Subscribes from the start of the log, and returns the seconds until `deliveries` commands have arrived.
+pub(crate) async fn replay(raft: &Addr<RaftActor>, deliveries: u64) -> Result<f64> {
+    let (notify, reached) = oneshot::channel();
+    let counter = CountingSubscriber {
         delivered: Arc::default(),
-        until: Some((deliveries, told)),
+        goal: Some((deliveries, notify)),
     };
     let arbiter = Arbiter::new();
-    let counter = Counter::start_in_arbiter(&arbiter.handle(), |_| counter);
+    let counter = CountingSubscriber::start_in_arbiter(&arbiter.handle(), |_| counter);
     let start = Instant::now();
     let subscribed = raft
         .send(Subscribe::from_start(counter.recipient::<DeliveredBatch>()))
@@ -55,35 +52,32 @@ pub(crate) async fn replay(raft: &Addr<RaftActor>, deliveries: u64) -> Result<Re
     let reached = tokio::select! {
         reached = reached => reached.context("the subscriber stopped")?,
         ended = subscribed.ended() => bail!("the subscription ended: {ended}"),
-        () = tokio::time::sleep(PATIENCE) => bail!("fewer than {deliveries} deliveries within {PATIENCE:?}"),
+        () = tokio::time::sleep(REPLAY_TIMEOUT) => bail!("fewer than {deliveries} deliveries within {REPLAY_TIMEOUT:?}"),
     };
     subscribed.cancel();
     arbiter.stop();
-    Ok(Replayed {
-        deliveries,
-        seconds: (reached - start).as_secs_f64(),
-    })
+    Ok((reached - start).as_secs_f64())
 }
 
-struct Counter {
+struct CountingSubscriber {
     delivered: Arc<AtomicU64>,
-    /// Who is told when it has been handed so many.
-    until: Option<(u64, oneshot::Sender<Instant>)>,
+    /// A number of deliveries, and a channel that receives the time at which it is reached.
+    goal: Option<(u64, oneshot::Sender<Instant>)>,
 }
 
-impl Actor for Counter {
+impl Actor for CountingSubscriber {
     type Context = Context<Self>;
 }
 
-impl Handler<DeliveredBatch> for Counter {
+impl Handler<DeliveredBatch> for CountingSubscriber {
     type Result = ();
 
     fn handle(&mut self, DeliveredBatch(batch): DeliveredBatch, _: &mut Self::Context) {
         let more = batch.len() as u64;
         let delivered = self.delivered.fetch_add(more, Ordering::Relaxed) + more;
-        if let Some((_, told)) = self.until.take_if(|(until, _)| delivered >= *until) {
-            // Nobody may have the patience any more.
-            let _ = told.send(Instant::now());
+        if let Some((_, notify)) = self.goal.take_if(|(goal, _)| delivered >= *goal) {
+            // The receiver may have timed out.
+            let _ = notify.send(Instant::now());
         }
     }
 }

@@ -9,248 +9,117 @@
 use std::fs;
 use std::future::Future;
 use std::path::PathBuf;
-use std::sync::atomic::{AtomicU8, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, ensure};
-use hdrhistogram::Histogram;
-use processes::Commands;
+use bench_common::{Load, Place, Responses, Row, UsageSample, Window};
+use processes::lock;
 use serde::{Deserialize, Serialize};
 use tokio::task::JoinSet;
 
-use crate::cpu;
+/// How long outstanding requests may take after the window has closed.
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(if cfg!(test) { 1 } else { 10 });
 
-/// The parameters of a load.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, clap::Args)]
-pub(crate) struct Load {
-    /// The number of clients, each with one request in flight.
-    #[arg(long)]
-    pub(crate) clients: usize,
-    /// The size of each command in bytes.
-    #[arg(long)]
-    pub(crate) payload: usize,
-    /// Send commands that repeat one letter, instead of random bytes.
-    #[arg(long)]
-    pub(crate) compressible: bool,
-    /// How long the clients run before the measurement starts, in milliseconds.
-    #[arg(long)]
-    pub(crate) warm_up_ms: u64,
-    /// The duration of the measurement in milliseconds.
-    #[arg(long)]
-    pub(crate) window_ms: u64,
-}
+/// The number of histograms that the clients share. One for each of a thousand clients would use too much memory.
+const SHARDS: usize = 16;
 
-impl Load {
-    pub(crate) fn commands(&self) -> Commands {
-        Commands::new(self.payload, self.compressible)
-    }
-}
-
-/// What the clients saw, and what it cost.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub(crate) struct Measured {
-    /// Commits inside the window.
-    pub(crate) commits: u64,
-    /// How long the window was, in seconds.
-    pub(crate) seconds: f64,
-    /// Half of the commits in the window took at most this long, in microseconds.
-    pub(crate) median_us: u64,
-    /// 99 of 100.
-    pub(crate) p99_us: u64,
-    /// The slowest.
-    pub(crate) max_us: u64,
-    /// Requests that failed or never came back, warm-up included.
-    pub(crate) errors: u64,
-    /// The first of their errors.
-    pub(crate) first_error: Option<String>,
-    /// The CPU time of the system's servers in the window, in microseconds. None where it lives in the clients' process.
-    pub(crate) servers_cpu_us: Option<u64>,
-    /// The CPU time of the servers and the clients.
-    pub(crate) cpu_us: u64,
-    /// The CPU time of everybody else on the machine.
-    pub(crate) foreign_cpu_us: u64,
-}
-
-/// One client.
-pub(crate) trait Client: Send + 'static {
-    /// Asks for one commit, or one pipeline of them, and waits until the system says that all are done; how many they
-    /// were.
-    fn commit(&mut self) -> impl Future<Output = Result<u64>> + Send;
-}
-
-/// Whose CPU time is counted.
-#[derive(Clone, Debug)]
-pub(crate) struct Counted {
-    /// A file with the process ids of the servers, one a line: they are all there by the time that the window opens.
-    pub(crate) servers: PathBuf,
-    /// Whether the system lives in the processes of its clients, so that the two cannot be told apart.
+/// The instructions that the runner passes to a load process.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub(crate) struct Job {
+    /// The name of the system to measure.
+    pub(crate) peer: String,
+    /// The folder for the system's data, configuration and logs.
+    pub(crate) folder: PathBuf,
+    pub(crate) ports: Vec<u16>,
+    /// The cluster member that this process runs, counted from 0, if the system is embedded.
+    pub(crate) member: usize,
+    /// Whether the system runs inside the load processes, so that its CPU time includes that of the clients.
     pub(crate) embedded: bool,
+    /// A file with the ids of the system's processes, one per line. It is complete when the window opens.
+    pub(crate) pids_file: PathBuf,
+    pub(crate) load: Load,
 }
 
-impl Counted {
-    /// All of them but this process.
-    fn others(&self) -> Result<Vec<u32>> {
-        let what = || format!("the process ids in {}", self.servers.display());
-        let text = fs::read_to_string(&self.servers).with_context(what)?;
-        let me = std::process::id();
-        let mut pids: Vec<u32> = text
+impl Job {
+    /// Returns the id of this process, followed by those of the system's other processes.
+    fn pids(&self) -> Result<Vec<u32>> {
+        let context = || format!("the process ids in {}", self.pids_file.display());
+        let mut pids = vec![std::process::id()];
+        for line in fs::read_to_string(&self.pids_file)
+            .with_context(context)?
             .lines()
-            .map(|line| line.parse().with_context(what))
-            .collect::<Result<_>>()?;
-        pids.retain(|pid| *pid != me);
+        {
+            let pid: u32 = line.parse().with_context(context)?;
+            pids.extend((pid != pids[0]).then_some(pid));
+        }
         Ok(pids)
     }
 }
 
-const WARM_UP: u8 = 0;
-const OPEN: u8 = 1;
-const CLOSED: u8 = 2;
-
-/// How long the last requests may take once the window is closed.
-const LAST_ANSWERS: Duration = Duration::from_secs(10);
-
-/// Locks that clients share, so that a thousand of them do not take a histogram each.
-const SHARDS: usize = 16;
-
-struct Seen {
-    latencies: Histogram<u64>,
-    errors: u64,
-    first_error: Option<String>,
+/// A client of the measured system.
+pub(crate) trait Client: Send + 'static {
+    /// Sends one command, or one pipeline of commands, and waits for the response. Returns the number of commands.
+    fn commit(&mut self) -> impl Future<Output = Result<u64>> + Send;
 }
 
-impl Seen {
-    fn new() -> Result<Self> {
-        Ok(Self {
-            latencies: histogram()?,
-            errors: 0,
-            first_error: None,
-        })
-    }
-}
-
-/// Latencies from 1 µs to two minutes, with three digits.
-fn histogram() -> Result<Histogram<u64>> {
-    Histogram::new_with_bounds(1, 120_000_000, 3).context("cannot create a histogram")
-}
-
-/// Runs the clients through warm-up and window.
-pub(crate) async fn closed_loop<C: Client>(
-    clients: Vec<C>,
-    load: Load,
-    counted: &Counted,
-) -> Result<Measured> {
-    closed_loop_until(clients, load, counted, LAST_ANSWERS).await
-}
-
-async fn closed_loop_until<C: Client>(
-    clients: Vec<C>,
-    load: Load,
-    counted: &Counted,
-    last_answers: Duration,
-) -> Result<Measured> {
-    let phase = Arc::new(AtomicU8::new(WARM_UP));
-    let shards: Arc<Vec<_>> = Arc::new(
-        (0..SHARDS)
-            .map(|_| Seen::new().map(Mutex::new))
-            .collect::<Result<_>>()?,
-    );
-    let count = clients.len();
-    ensure!(count > 0, "at least one client is required");
+/// Runs the clients through the warm-up and the window.
+pub(crate) async fn closed_loop<C: Client>(clients: Vec<C>, job: &Job) -> Result<Row> {
+    let shards = (0..SHARDS).map(|_| Ok(Arc::new(Mutex::new(Responses::new()?))));
+    let shards = shards.collect::<Result<Vec<_>>>()?;
+    let mut unfinished = clients.len();
+    ensure!(unfinished > 0, "at least one client is required");
+    let window = Window::after_warm_up(job.load);
     let mut tasks = JoinSet::new();
-    for (number, client) in clients.into_iter().enumerate() {
-        let (phase, shards) = (Arc::clone(&phase), Arc::clone(&shards));
-        tasks.spawn(async move { run(client, &phase, &shards[number % SHARDS]).await });
+    for (client, shard) in clients.into_iter().zip(shards.iter().cycle()) {
+        tasks.spawn(run_client(client, window, Arc::clone(shard)));
     }
 
-    tokio::time::sleep(Duration::from_millis(load.warm_up_ms)).await;
-    let (me, others) = ([std::process::id()], counted.others()?);
-    let cpu = || -> Result<_> { Ok((cpu::of(&others)?, cpu::of(&me)?, cpu::of_machine()?)) };
-    let before = cpu()?;
-    let start = Instant::now();
-    phase.store(OPEN, Ordering::Relaxed);
-    tokio::time::sleep(Duration::from_millis(load.window_ms)).await;
-    phase.store(CLOSED, Ordering::Relaxed);
-    let seconds = start.elapsed().as_secs_f64();
-    let after = cpu()?;
+    tokio::time::sleep_until(window.opens.into()).await;
+    let pids = job.pids()?;
+    let start = UsageSample::take(&pids)?;
+    tokio::time::sleep_until(window.closes.into()).await;
+    let end = UsageSample::take(&pids)?;
 
-    // A client that panicked did not come back either.
-    let mut back = 0;
-    let all_back = async {
-        while let Some(end) = tasks.join_next().await {
-            back += usize::from(end.is_ok());
-        }
+    // A client that panicked also counts as unfinished.
+    let deadline = (window.closes + DRAIN_TIMEOUT).into();
+    while let Ok(Some(result)) = tokio::time::timeout_at(deadline, tasks.join_next()).await {
+        unfinished -= usize::from(result.is_ok());
+    }
+    let mut all = Responses::new()?;
+    for shard in &shards {
+        all.merge(&lock(shard))?;
+    }
+    for _ in 0..unfinished {
+        all.record_error(format!("{unfinished} requests were never answered"));
+    }
+    let measured = all.summarize(window.closes - window.opens, None);
+    let at = if job.embedded {
+        Place::Leader
+    } else {
+        Place::Outside
     };
-    // Whether it was in time is seen from the count.
-    let _ = tokio::time::timeout(last_answers, all_back).await;
-    let (latencies, mut errors, mut first_error) = gather(&shards)?;
-    let lost = (count - back) as u64;
-    if lost > 0 {
-        errors += lost;
-        first_error.get_or_insert_with(|| format!("{lost} requests were never answered"));
-    }
-    let servers = after.0 - before.0;
-    let with_load = servers + (after.1 - before.1);
-    Ok(Measured {
-        commits: latencies.len(),
-        seconds,
-        median_us: latencies.value_at_quantile(0.5),
-        p99_us: latencies.value_at_quantile(0.99),
-        max_us: latencies.max(),
-        errors,
-        first_error,
-        servers_cpu_us: (!counted.embedded).then_some(servers),
-        cpu_us: with_load,
-        foreign_cpu_us: (after.2 - before.2).saturating_sub(with_load),
-    })
+    let mut row = start.row(&end, at, job.load, measured);
+    (row.processes[0].clients, row.processes[0].leads) = (true, job.embedded);
+    Ok(row)
 }
 
-type Gathered = (Histogram<u64>, u64, Option<String>);
-
-fn gather(shards: &[Mutex<Seen>]) -> Result<Gathered> {
-    let (mut latencies, mut errors, mut first_error) = (histogram()?, 0, None);
-    for shard in shards {
-        let seen = shard.lock().unwrap_or_else(PoisonError::into_inner);
-        latencies
-            .add(&seen.latencies)
-            .context("cannot merge histograms with different bounds")?;
-        errors += seen.errors;
-        first_error = first_error.or_else(|| seen.first_error.clone());
-    }
-    Ok((latencies, errors, first_error))
-}
-
-async fn run<C: Client>(mut client: C, phase: &AtomicU8, seen: &Mutex<Seen>) {
-    let mut before = Instant::now();
+async fn run_client(mut client: impl Client, window: Window, responses: Arc<Mutex<Responses>>) {
+    let mut sent_at = Instant::now();
     loop {
-        let outcome = client.commit().await;
-        let answered = Instant::now();
-        let took = answered - before;
-        let now = phase.load(Ordering::Relaxed);
+        let outcome = client.commit().await.map_err(|error| format!("{error:#}"));
+        let now = Instant::now();
         let failed = outcome.is_err();
-        {
-            let mut seen = seen.lock().unwrap_or_else(PoisonError::into_inner);
-            match outcome {
-                Ok(commits) if now == OPEN => {
-                    let us = took.as_micros().max(1) as u64;
-                    seen.latencies.saturating_record_n(us, commits);
-                }
-                Ok(_) => {}
-                Err(error) => {
-                    seen.errors += 1;
-                    seen.first_error.get_or_insert_with(|| format!("{error:#}"));
-                }
-            }
-        }
-        if now == CLOSED {
+        lock(&responses).record(outcome, now - sent_at, window.contains(now));
+        if now >= window.closes {
             return;
         }
-        // It asks again as soon as it is answered: the same moment.
-        before = answered;
+        // The next request follows immediately, so the clock need not be read again.
+        sent_at = now;
         if failed {
-            // Something is wrong, and hammering will not mend it.
+            // An immediate retry would probably fail too.
             tokio::time::sleep(Duration::from_millis(10)).await;
-            before = Instant::now();
+            sent_at = Instant::now();
         }
     }
 }
@@ -258,123 +127,71 @@ async fn run<C: Client>(mut client: C, phase: &AtomicU8, seen: &Mutex<Seen>) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use std::sync::atomic::AtomicU64;
 
-    const LOAD: Load = Load {
-        clients: 2,
-        payload: 16,
-        compressible: false,
-        warm_up_ms: 50,
-        window_ms: 200,
-    };
-
-    fn alone() -> Counted {
-        Counted {
-            servers: PathBuf::from("/dev/null"),
-            embedded: true,
-        }
+    /// A client that responds after 10 ms.
+    struct FakeClient {
+        requests: u64,
+        /// Maps the number of a request to its result. `None` makes the request hang.
+        respond: fn(u64) -> Option<Result<u64, &'static str>>,
     }
 
-    /// Answers after `delay`, as `many` at once; every `fails`-th request fails, and none after `hangs` ends.
-    struct Fake {
-        delay: Duration,
-        many: u64,
-        fails: Option<u64>,
-        hangs: Option<u64>,
-        asked: u64,
-        commits: Arc<AtomicU64>,
-    }
-
-    impl Fake {
-        fn new(delay_ms: u64, commits: &Arc<AtomicU64>) -> Self {
-            Self {
-                delay: Duration::from_millis(delay_ms),
-                many: 1,
-                fails: None,
-                hangs: None,
-                asked: 0,
-                commits: Arc::clone(commits),
-            }
-        }
-    }
-
-    impl Client for Fake {
+    impl Client for FakeClient {
         async fn commit(&mut self) -> Result<u64> {
-            self.asked += 1;
-            if self.hangs.is_some_and(|hangs| self.asked > hangs) {
-                std::future::pending::<()>().await;
+            self.requests += 1;
+            tokio::time::sleep(Duration::from_millis(10)).await;
+            match (self.respond)(self.requests) {
+                Some(result) => result.map_err(anyhow::Error::msg),
+                None => std::future::pending().await,
             }
-            tokio::time::sleep(self.delay).await;
-            ensure!(
-                self.fails
-                    .is_none_or(|fails| !self.asked.is_multiple_of(fails)),
-                "as told"
-            );
-            self.commits.fetch_add(self.many, Ordering::Relaxed);
-            Ok(self.many)
         }
     }
 
-    fn measure(clients: Vec<Fake>) -> Measured {
-        tokio::runtime::Builder::new_current_thread()
-            .enable_time()
-            .build()
-            .unwrap()
-            .block_on(closed_loop_until(
-                clients,
-                LOAD,
-                &alone(),
-                Duration::from_millis(300),
-            ))
-            .unwrap()
+    async fn measure(respond: fn(u64) -> Option<Result<u64, &'static str>>) -> Row {
+        let job = Job {
+            embedded: true,
+            pids_file: "/dev/null".into(),
+            load: Load::proposals(2, 16, 200),
+            ..Job::default()
+        };
+        let clients = [0, 0].map(|requests| FakeClient { requests, respond });
+        closed_loop(clients.into(), &job).await.unwrap()
     }
 
-    #[test]
-    fn only_the_window_counts() {
-        let all = Arc::new(AtomicU64::new(0));
-        let measured = measure(vec![Fake::new(10, &all), Fake::new(10, &all)]);
-        // Twice twenty at most; sleeps take longer than they are told, never shorter.
-        assert!((10..=40).contains(&measured.commits), "{measured:?}");
-        assert!(measured.commits < all.load(Ordering::Relaxed));
+    #[tokio::test]
+    async fn only_responses_in_the_window_count() {
+        let row = measure(|_| Some(Ok(1))).await;
+        // Each of the two clients completes at most 20 requests in 200 ms.
+        assert!((10..=40).contains(&row.measured.commits), "{row}");
+        assert!(row.measured.commits < row.measured.commits_in_all);
+        assert!((10_000..100_000).contains(&row.measured.median_us), "{row}");
+        assert_eq!((row.measured.errors, row.servers_cpu_us()), (0, None));
+    }
+
+    #[tokio::test]
+    async fn every_command_of_a_pipeline_counts() {
+        let commits = measure(|_| Some(Ok(64))).await.measured.commits;
+        assert!(commits >= 64 && commits.is_multiple_of(64), "{commits}");
+    }
+
+    #[tokio::test]
+    async fn a_client_continues_after_an_error() {
+        let row = measure(|number| Some([Ok(1), Err("busy")][number as usize % 2])).await;
         assert!(
-            (10_000..100_000).contains(&measured.median_us),
-            "{measured:?}"
+            row.measured.errors >= 2 && row.measured.commits >= 2,
+            "{row}"
         );
-        assert!((0.2..2.0).contains(&measured.seconds));
-        assert_eq!((measured.errors, measured.servers_cpu_us), (0, None));
+        assert_eq!(row.measured.first_error.as_deref(), Some("busy"));
     }
 
-    #[test]
-    fn a_pipeline_counts_as_many() {
-        let all = Arc::new(AtomicU64::new(0));
-        let mut client = Fake::new(10, &all);
-        client.many = 64;
-        let measured = measure(vec![client]);
-        assert!(
-            measured.commits >= 64 && measured.commits.is_multiple_of(64),
-            "{measured:?}"
+    #[tokio::test]
+    async fn a_request_without_a_response_is_an_error() {
+        let measured = measure(|number| (number <= 3).then_some(Ok(1)))
+            .await
+            .measured;
+        assert_eq!(measured.errors, 2);
+        assert_eq!(
+            measured.first_error.unwrap(),
+            "2 requests were never answered"
         );
-    }
-
-    #[test]
-    fn errors_count_and_the_client_goes_on() {
-        let all = Arc::new(AtomicU64::new(0));
-        let mut client = Fake::new(5, &all);
-        client.fails = Some(2);
-        let measured = measure(vec![client]);
-        assert!(measured.errors >= 2, "{measured:?}");
-        assert_eq!(measured.first_error.as_deref(), Some("as told"));
-        assert!(measured.commits >= 2);
-    }
-
-    #[test]
-    fn who_never_comes_back_is_an_error() {
-        let all = Arc::new(AtomicU64::new(0));
-        let mut stuck = Fake::new(5, &all);
-        stuck.hangs = Some(3);
-        let measured = measure(vec![stuck, Fake::new(5, &all)]);
-        assert_eq!(measured.errors, 1);
-        let error = measured.first_error.unwrap();
-        assert_eq!(error, "1 requests were never answered");
     }
 }

@@ -15,78 +15,56 @@ mod openraft;
 mod redis;
 
 use std::future::Future;
-use std::path::PathBuf;
+use std::path::Path;
 use std::pin::Pin;
 use std::process::Command;
 use std::time::Duration;
 
-use anyhow::{Context as _, Result, bail, ensure};
+use anyhow::{Context as _, Result, bail};
+use bench_common::Row;
 
-use crate::load::{Counted, Load, Measured};
-use crate::process::{Interrupted, Process};
+use crate::load::Job;
 
-/// How long servers may take to listen, or a cluster to have a leader.
-const PATIENCE: Duration = Duration::from_secs(30);
+/// How long servers may take to accept connections, or a cluster to elect a leader.
+pub(crate) const START_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Where a peer runs.
-#[derive(Clone, Debug)]
-pub(crate) struct Ground {
-    /// For data, configuration and logs; on the disk that is measured.
-    pub(crate) folder: PathBuf,
-    /// As many as the peer asked for, free when they were looked for.
-    pub(crate) ports: Vec<u16>,
-    /// Seen by whoever waits.
-    pub(crate) interrupted: Interrupted,
-}
+/// A running measurement. On an embedded member that is not the leader, it never completes.
+pub(crate) type LoadFuture<'a> = Pin<Box<dyn Future<Output = Result<Row>> + 'a>>;
 
-/// What a load process is told.
-#[derive(Clone, Debug)]
-#[cfg_attr(
-    not(feature = "d-engine"),
-    expect(dead_code, reason = "only a member has a folder")
-)]
-pub(crate) struct Stage {
-    pub(crate) folder: PathBuf,
-    pub(crate) ports: Vec<u16>,
-    /// Which of the members this process is, from 0.
-    pub(crate) member: usize,
-    pub(crate) load: Load,
-    pub(crate) counted: Counted,
-}
-
-/// What a load comes to. A member that does not lead has only to be there, and comes to nothing.
-pub(crate) type Outcome<'a> = Pin<Box<dyn Future<Output = Result<Measured>> + 'a>>;
-
-/// One system beside ours.
+/// A system that raft-actor is compared with.
 pub(crate) trait Peer: Sync {
-    /// Its name in tables and figures.
+    /// Returns the name that tables and figures use.
     fn name(&self) -> &'static str;
 
-    /// What it is and how it is run, in a line.
-    fn what(&self) -> String;
+    /// Returns one line with the system's version and how it is run.
+    fn description(&self) -> String;
 
-    /// What differs from ours, in a line.
-    fn differs(&self) -> &'static str;
+    /// Returns one line on how its guarantees or its setup differ from those of raft-actor.
+    fn differences(&self) -> &'static str;
 
-    /// The program that must be there. None: a library, which is linked in.
-    fn program(&self) -> Option<&'static str>;
+    /// Returns the server program that must be installed, or `None` for a library.
+    fn program(&self) -> Option<&'static str> {
+        None
+    }
 
-    /// How many ports it needs.
+    /// Returns the number of free ports that the system needs.
     fn ports(&self) -> usize;
 
-    /// Starts its servers, and waits until they listen.
-    fn start(&self, ground: &Ground) -> Result<Vec<Process>>;
+    /// Returns the commands that start the servers. Server `i` must accept clients at `ports[i]`.
+    fn server_commands(&self, _folder: &Path, _ports: &[u16]) -> Result<Vec<Command>> {
+        Ok(Vec::new())
+    }
 
-    /// How many load processes there are: one, or one for each member that lives in them.
+    /// Returns the number of load processes, which is more than one if each embeds a member of the cluster.
     fn members(&self) -> usize {
         1
     }
 
-    /// Puts the load on the system, from within a load process.
-    fn load<'a>(&'a self, stage: &'a Stage) -> Outcome<'a>;
+    /// Runs the clients. This is called in a load process.
+    fn load<'a>(&'a self, job: &'a Job) -> LoadFuture<'a>;
 }
 
-/// All that this program was built with, in the order in which they are measured.
+/// Returns the peers whose features are enabled in this build.
 pub(crate) fn all() -> Vec<&'static dyn Peer> {
     vec![
         #[cfg(feature = "etcd")]
@@ -106,7 +84,7 @@ pub(crate) fn all() -> Vec<&'static dyn Peer> {
     ]
 }
 
-/// Every name that there can be, so that what this program was built without is skipped by name.
+/// The names of all peers, including those that this build lacks, in the order of the first round.
 pub(crate) const NAMES: [&str; 7] = [
     "etcd",
     "nats",
@@ -117,39 +95,30 @@ pub(crate) const NAMES: [&str; 7] = [
     "openraft_memory",
 ];
 
-/// The peer of that name.
-pub(crate) fn named(name: &str) -> Result<&'static dyn Peer> {
+pub(crate) fn by_name(name: &str) -> Result<&'static dyn Peer> {
     let found = all().into_iter().find(|peer| peer.name() == name);
     found.with_context(|| format!("unknown peer {name}; the peers are {}", NAMES.join(", ")))
 }
 
-/// Whether a program can be run.
-pub(crate) fn is_here(program: &str) -> bool {
-    version(program).is_ok()
+/// Returns the version that `program --version` prints, or `None` if the program cannot be run.
+pub(crate) fn version(program: &str) -> Option<String> {
+    let output = Command::new(program).arg("--version").output().ok()?;
+    let version = parse_version(&String::from_utf8_lossy(&output.stdout));
+    output
+        .status
+        .success()
+        .then(|| version.unwrap_or("unknown".to_owned()))
 }
 
-/// What a program says when it is asked `--version`: the first line that holds a digit, in the words from there on.
-fn version(program: &str) -> Result<String> {
-    let output = Command::new(program)
-        .arg("--version")
-        .output()
-        .with_context(|| format!("cannot run {program}"))?;
-    ensure!(output.status.success(), "{program} --version failed");
-    Ok(
-        version_in(&String::from_utf8_lossy(&output.stdout))
-            .unwrap_or_else(|| "unknown".to_owned()),
-    )
-}
-
-/// The first word of the shape `1.2…`, without what is around it.
-fn version_in(text: &str) -> Option<String> {
+/// Returns the first word that looks like a version number, without a leading `v` or trailing punctuation.
+fn parse_version(text: &str) -> Option<String> {
     text.split_whitespace()
         .map(|word| word.trim_start_matches("v=").trim_start_matches('v'))
         .find(|word| word.starts_with(|c: char| c.is_ascii_digit()) && word.contains('.'))
         .map(|word| word.trim_end_matches([',', ';']).to_owned())
 }
 
-/// The version of a crate that this program is linked with.
+/// Returns the version of a dependency, from Cargo.lock.
 #[cfg(any(feature = "openraft", feature = "d-engine"))]
 fn locked_version(krate: &str) -> &'static str {
     let lock = include_str!("../Cargo.lock");
@@ -160,20 +129,21 @@ fn locked_version(krate: &str) -> &'static str {
         .map_or("unknown", |rest| rest.trim_end_matches('"'))
 }
 
-/// Asks again and again until there is an answer, or patience is over.
-async fn until<T, F: Future<Output = Result<T>>>(
+/// Repeats `attempt` until it succeeds or [`START_TIMEOUT`] has passed.
+async fn retry<T, F: Future<Output = Result<T>>>(
     what: &str,
-    mut ask: impl FnMut() -> F,
+    mut attempt: impl FnMut() -> F,
 ) -> Result<T> {
-    let deadline = tokio::time::Instant::now() + PATIENCE;
+    let deadline = tokio::time::Instant::now() + START_TIMEOUT;
     loop {
-        let error = match tokio::time::timeout_at(deadline, ask()).await {
+        let error = match tokio::time::timeout_at(deadline, attempt()).await {
             Ok(Ok(answer)) => return Ok(answer),
             Ok(Err(error)) => error,
-            Err(_) => bail!("{what}: no answer within {PATIENCE:?}"),
+            Err(_) => bail!("{what}: no answer within {START_TIMEOUT:?}"),
         };
         if tokio::time::Instant::now() + Duration::from_millis(50) > deadline {
-            return Err(error).with_context(|| format!("{what}: timed out after {PATIENCE:?}"));
+            return Err(error)
+                .with_context(|| format!("{what}: timed out after {START_TIMEOUT:?}"));
         }
         tokio::time::sleep(Duration::from_millis(50)).await;
     }
@@ -184,30 +154,30 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_peer_has_its_name() {
+    fn every_peer_is_found_by_its_name() {
         for peer in all() {
             assert!(NAMES.contains(&peer.name()), "{}", peer.name());
-            assert_eq!(named(peer.name()).unwrap().name(), peer.name());
+            assert_eq!(by_name(peer.name()).unwrap().name(), peer.name());
         }
-        assert!(named("zookeeper").is_err());
+        assert!(by_name("zookeeper").is_err());
     }
 
     #[test]
-    fn versions_are_found_in_what_programs_say() {
+    fn versions_are_parsed_from_program_output() {
         let etcd = "etcd Version: 3.4.23\nGit SHA: Not provided\nGo Version: go1.19.8\n";
         let redis = "Redis server v=7.0.15 sha=00000000:0 malloc=jemalloc-5.3.0 bits=64 build=1\n";
-        assert_eq!(version_in(etcd).as_deref(), Some("3.4.23"));
-        assert_eq!(version_in(redis).as_deref(), Some("7.0.15"));
+        assert_eq!(parse_version(etcd).as_deref(), Some("3.4.23"));
+        assert_eq!(parse_version(redis).as_deref(), Some("7.0.15"));
         assert_eq!(
-            version_in("nats-server: v2.15.1\n").as_deref(),
+            parse_version("nats-server: v2.15.1\n").as_deref(),
             Some("2.15.1")
         );
-        assert_eq!(version_in("no number here\n"), None);
+        assert_eq!(parse_version("no number here\n"), None);
     }
 
     #[cfg(feature = "openraft")]
     #[test]
-    fn a_crates_version_is_the_locked_one() {
+    fn crate_versions_come_from_the_lock_file() {
         assert!(locked_version("openraft").starts_with("0.10."));
         assert_eq!(locked_version("no-such-crate"), "unknown");
     }

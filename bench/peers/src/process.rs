@@ -1,11 +1,11 @@
-//! The servers and load processes of a turn, and the signals that interrupt it.
+//! The servers and load processes of a measurement, and the signals that interrupt it.
 //!
 //! Each process is in its own process group, so that a ctrl-c in the terminal reaches only the runner, which then stops
 //! the processes in order.
 
 use std::net::TcpStream;
 use std::os::unix::process::CommandExt as _;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::process::{Command, ExitStatus, Stdio};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -13,34 +13,31 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result, anyhow, ensure};
 use processes::{Capture, wait_for};
+use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
 
-/// Set by SIGINT, SIGTERM and SIGHUP. Whoever waits looks at it.
+/// A flag that SIGINT, SIGTERM and SIGHUP set. Every waiting loop checks it.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Interrupted(Arc<AtomicBool>);
 
 impl Interrupted {
-    /// From now on signals do not end this process, but are seen.
-    pub(crate) fn watch() -> Result<Self> {
+    /// Installs signal handlers that set the flag instead of terminating this process.
+    pub(crate) fn install() -> Result<Self> {
         let flag = Self::default();
-        for signal in [
-            signal_hook::consts::SIGINT,
-            signal_hook::consts::SIGTERM,
-            signal_hook::consts::SIGHUP,
-        ] {
+        for signal in [SIGINT, SIGTERM, SIGHUP] {
             signal_hook::flag::register(signal, Arc::clone(&flag.0))
                 .with_context(|| format!("cannot watch for signal {signal}"))?;
         }
         Ok(flag)
     }
 
-    /// An error once a signal has come.
+    /// Returns an error if a signal has arrived.
     pub(crate) fn check(&self) -> Result<()> {
         ensure!(!self.0.load(Ordering::Relaxed), "interrupted");
         Ok(())
     }
 }
 
-/// A process that was started here. Dropped, it is killed.
+/// A child process whose standard output is captured. It is killed when dropped.
 #[derive(Debug)]
 pub(crate) struct Process {
     process: processes::Process,
@@ -60,31 +57,30 @@ impl Process {
         Ok(Self { process, output })
     }
 
-    /// The process id.
     pub(crate) fn pid(&self) -> u32 {
         self.process.pid()
     }
 
-    /// What it has said on its standard output so far.
-    pub(crate) fn said(&self) -> String {
+    /// Returns the standard output so far.
+    pub(crate) fn output(&self) -> String {
         self.output.text()
     }
 
-    /// How it has ended, if it has.
+    /// Returns the exit status, or `None` while the process is running.
     pub(crate) fn ended(&self) -> Option<ExitStatus> {
         self.process.ended()
     }
 
-    /// Waits until it has ended.
+    /// Waits until the process exits.
     pub(crate) fn wait(&self, timeout: Duration, interrupted: &Interrupted) -> Result<ExitStatus> {
         let ended = wait_for(timeout, || {
             interrupted.check().map(|()| self.ended()).transpose()
         });
-        ended.unwrap_or_else(|| Err(self.complain(&format!("did not exit within {timeout:?}"))))
+        ended.unwrap_or_else(|| Err(self.error(&format!("did not exit within {timeout:?}"))))
     }
 
-    /// Waits until it accepts connections at `port`.
-    pub(crate) fn listens(
+    /// Waits until the process accepts connections at `port`.
+    pub(crate) fn wait_for_port(
         &self,
         port: u16,
         timeout: Duration,
@@ -98,21 +94,16 @@ impl Process {
                 return Some(Ok(()));
             }
             let status = self.ended()?;
-            Some(Err(self.complain(&format!("has exited ({status})"))))
+            Some(Err(self.error(&format!("has exited ({status})"))))
         });
-        let not = || self.complain(&format!("did not listen on port {port} within {timeout:?}"));
-        listens.unwrap_or_else(|| Err(not()))
+        let timed_out = || self.error(&format!("did not listen on port {port} within {timeout:?}"));
+        listens.unwrap_or_else(|| Err(timed_out()))
     }
 
-    /// An error with the end of what the process has logged.
-    pub(crate) fn complain(&self, why: &str) -> anyhow::Error {
+    /// Returns an error that includes the last lines of the log.
+    pub(crate) fn error(&self, why: &str) -> anyhow::Error {
         anyhow!(self.process.complain(why))
     }
-}
-
-/// Where this program lies.
-pub(crate) fn this_program() -> Result<PathBuf> {
-    std::env::current_exe().context("cannot find the path of this program")
 }
 
 #[cfg(test)]
@@ -120,7 +111,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_interruption_is_seen() {
+    fn check_fails_after_an_interruption() {
         let interrupted = Interrupted::default();
         interrupted.check().unwrap();
         interrupted.0.store(true, Ordering::Relaxed);

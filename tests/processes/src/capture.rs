@@ -9,7 +9,7 @@ use std::process::Stdio;
 use anyhow::{Context as _, Result};
 use rustix::fs::{MemfdFlags, memfd_create};
 
-/// See the [module](self).
+/// A file that receives a process's output, and that can be read while the process runs.
 #[derive(Debug)]
 pub struct Capture {
     file: File,
@@ -18,7 +18,7 @@ pub struct Capture {
 }
 
 impl Capture {
-    /// In memory.
+    /// Captures to an anonymous in-memory file.
     pub fn in_memory() -> Result<Self> {
         let file = memfd_create("capture", MemfdFlags::CLOEXEC).context("a file in memory")?;
         Ok(Self {
@@ -27,7 +27,7 @@ impl Capture {
         })
     }
 
-    /// At the end of the file `path`, which is created if it does not exist.
+    /// Appends to the file `path`, which is created if it does not exist.
     pub fn in_file(path: &Path) -> Result<Self> {
         let file = File::options()
             .create(true)
@@ -38,18 +38,18 @@ impl Capture {
         Ok(Self { file, read: 0 })
     }
 
-    /// For a command's standard output or standard error.
+    /// Returns a handle to use as a command's standard output or standard error.
     pub fn stdio(&self) -> Result<Stdio> {
         Ok(self.file.try_clone().context("a captured stream")?.into())
     }
 
-    /// Everything that was written so far.
+    /// Returns everything that was written so far.
     #[must_use]
     pub fn text(&self) -> String {
         String::from_utf8_lossy(&self.bytes_from(0)).into_owned()
     }
 
-    /// The lines that were completed since the last call. A line without its newline is not returned: a kill may have cut it.
+    /// Returns the lines completed since the last call. A line without a newline is held back: it may be truncated.
     pub fn lines(&mut self) -> Vec<String> {
         let bytes = self.bytes_from(self.read);
         let end = bytes.iter().rposition(|byte| *byte == b'\n');
@@ -62,7 +62,7 @@ impl Capture {
     fn bytes_from(&self, mut at: u64) -> Vec<u8> {
         let mut bytes = Vec::new();
         let mut buffer = [0; 1 << 14];
-        // An error is the end: these are files in memory, and logs.
+        // A read error is treated as the end of the file.
         while let Ok(len @ 1..) = self.file.read_at(&mut buffer, at) {
             bytes.extend_from_slice(&buffer[..len]);
             at += len as u64;
@@ -71,7 +71,7 @@ impl Capture {
     }
 }
 
-/// The last `count` lines, indented, for an error message.
+/// Returns the last `count` lines, indented, for an error message.
 pub fn tail<'a>(lines: impl DoubleEndedIterator<Item = &'a str>, count: usize) -> String {
     let mut last: Vec<_> = lines.rev().take(count).collect();
     if last.is_empty() {

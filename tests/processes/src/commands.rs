@@ -5,11 +5,11 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 use bytes::Bytes;
 
-/// Bytes repeat only at this distance, which is far more than a compressed block of any measured system.
+/// The commands repeat after this many bytes, which is far more than a compression block of any measured system.
 const POOL_BYTES: usize = 8 << 20;
 
-/// Commands of one size. They are consecutive slices of one buffer, so that making one costs a client almost nothing.
-/// Clones share their position, so that concurrent clients get different commands.
+/// A generator of equally sized commands. They are consecutive slices of one buffer, so they cost almost nothing to
+/// create. Clones share their position, so that concurrent clients get different commands.
 #[derive(Clone, Debug)]
 pub struct Commands {
     pool: Bytes,
@@ -18,7 +18,7 @@ pub struct Commands {
 }
 
 impl Commands {
-    /// Commands of `size` random bytes, the same in each run. If `compressible`, they repeat one letter instead.
+    /// Generates commands of `size` random bytes, with a fixed seed. If `compressible`, they repeat one letter instead.
     #[must_use]
     pub fn new(size: usize, compressible: bool) -> Self {
         let mut pool = vec![b'x'; POOL_BYTES + size];

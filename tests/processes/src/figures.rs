@@ -7,18 +7,18 @@ use std::{env, fs};
 
 use anyhow::{Context as _, Result};
 
-/// Units of what gets worse on a machine that is busy with something else: everything takes longer there, and a leader that gets no
-/// processor or disk steps down. Elections that have another cause are counted in another unit.
-const OF_THE_MACHINE: [&str; 4] = ["ms", "%", "percent", "elections"];
+/// The units of figures that get worse on a busy machine: everything takes longer, and a starved leader steps down.
+/// Elections with other causes are counted in a different unit.
+const LOAD_SENSITIVE_UNITS: [&str; 4] = ["ms", "%", "percent", "elections"];
 
-/// What the figures of a run say.
+/// The overall result of a run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Verdict {
-    /// Every figure is as it must be.
+    /// Every figure is within its limit.
     Ok,
-    /// All are but some that a busy machine makes worse.
+    /// Only figures that get worse on a busy machine missed their limits.
     Slow,
-    /// One is not.
+    /// At least one other figure missed its limit.
     Missed,
 }
 
@@ -32,7 +32,7 @@ impl Display for Verdict {
     }
 }
 
-/// The figures of one area.
+/// A list of figures whose names share a prefix, the area.
 #[derive(Debug)]
 pub struct Figures {
     area: String,
@@ -41,7 +41,7 @@ pub struct Figures {
 }
 
 impl Figures {
-    /// None yet.
+    /// Returns an empty list for `area`.
     #[must_use]
     pub fn of(area: &str) -> Self {
         Self {
@@ -51,13 +51,13 @@ impl Figures {
         }
     }
 
-    /// A figure that must be exactly `wanted`.
+    /// Adds a figure that must be exactly `wanted`.
     pub fn exactly<T: Display + PartialEq>(&mut self, name: &str, value: T, unit: &str, wanted: T) {
         let ok = value == wanted;
-        self.line(name, value, unit, wanted, ok);
+        self.push_line(name, value, unit, wanted, ok);
     }
 
-    /// A figure that must be at least `floor`.
+    /// Adds a figure that must be at least `floor`.
     pub fn at_least<T: Display + PartialOrd>(
         &mut self,
         name: &str,
@@ -66,10 +66,10 @@ impl Figures {
         floor: T,
     ) {
         let ok = value >= floor;
-        self.line(name, value, unit, floor, ok);
+        self.push_line(name, value, unit, floor, ok);
     }
 
-    /// A figure that must be at most `ceiling`.
+    /// Adds a figure that must be at most `ceiling`.
     pub fn at_most<T: Display + PartialOrd>(
         &mut self,
         name: &str,
@@ -78,27 +78,42 @@ impl Figures {
         ceiling: T,
     ) {
         let ok = value <= ceiling;
-        self.line(name, value, unit, ceiling, ok);
+        self.push_line(name, value, unit, ceiling, ok);
     }
 
-    /// A figure that must be on the floor's side of it, and is meant to reach the target: above the floor if the target is above it.
-    pub fn aimed(&mut self, name: &str, value: f64, unit: &str, floor: f64, target: f64) {
-        let ok = match target >= floor {
-            true => value >= floor,
-            false => value <= floor,
-        };
-        self.line(name, value, unit, floor, ok);
+    /// Adds a figure that must not be worse than `floor`, if there is one, and that should reach `target`. Higher
+    /// values are better if the target is at or above the floor. NaN always misses.
+    pub fn aimed(
+        &mut self,
+        name: &str,
+        value: f64,
+        unit: &str,
+        floor: impl Into<Option<f64>>,
+        target: f64,
+    ) {
+        match floor.into() {
+            Some(floor) if target >= floor => self.at_least(name, value, unit, floor),
+            Some(floor) => self.at_most(name, value, unit, floor),
+            None => self.push_line(name, value, unit, "-", !value.is_nan()),
+        }
         self.text.pop();
         // Writing to a string cannot fail.
         let _ = writeln!(self.text, " target {target}");
     }
 
-    /// A figure that has no floor.
+    /// Adds a figure that is only reported and has no limit.
     pub fn seen(&mut self, name: &str, value: f64, unit: &str) {
-        self.line(name, value, unit, "-", true);
+        self.push_line(name, value, unit, "-", true);
     }
 
-    fn line(&mut self, name: &str, value: impl Display, unit: &str, floor: impl Display, ok: bool) {
+    fn push_line(
+        &mut self,
+        name: &str,
+        value: impl Display,
+        unit: &str,
+        floor: impl Display,
+        ok: bool,
+    ) {
         // Integers ignore the precision.
         let value = format!("{value:.3}");
         let value = value.strip_suffix(".000").unwrap_or(&value);
@@ -109,7 +124,7 @@ impl Figures {
             "FIGURE {area}.{name} {value} {unit} {floor} {verdict}"
         );
         if !ok && self.verdict != Verdict::Missed {
-            let is_slow = OF_THE_MACHINE.contains(&unit);
+            let is_slow = LOAD_SENSITIVE_UNITS.contains(&unit);
             self.verdict = if is_slow {
                 Verdict::Slow
             } else {
@@ -118,20 +133,20 @@ impl Figures {
         }
     }
 
-    /// All lines.
+    /// Returns the figures, one per line.
     #[must_use]
     pub fn text(&self) -> &str {
         &self.text
     }
 
-    /// What they say.
+    /// Returns the overall result of the figures so far.
     #[must_use]
     pub fn verdict(&self) -> Verdict {
         self.verdict
     }
 }
 
-/// The folder for figures: the one that `FIGURES_DIR` names, or `figures` in the target folder.
+/// Returns the folder for figures: `FIGURES_DIR` if it is set, otherwise `figures` in the target folder.
 #[must_use]
 pub fn figures_folder(target: &Path) -> PathBuf {
     env::var_os("FIGURES_DIR").map_or_else(|| target.join("figures"), PathBuf::from)
@@ -150,7 +165,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_wrong_is_not_only_slow() {
+    fn missed_takes_precedence_over_slow() {
         let mut figures = Figures::of("area");
         figures.at_most("gap", 3, "ms", 2);
         assert_eq!(figures.verdict(), Verdict::Slow);
@@ -160,7 +175,7 @@ mod tests {
     }
 
     #[test]
-    fn a_target_is_on_the_good_side_of_its_floor() {
+    fn the_target_determines_the_direction_of_the_floor() {
         let mut figures = Figures::of("area");
         figures.aimed("more", 0.7, "ratio", 0.6, 0.8);
         figures.aimed("less", 1.2, "ratio", 1.35, 1.1);
@@ -180,7 +195,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_not_a_number_misses() {
+    fn nan_misses() {
         let mut figures = Figures::of("area");
         figures.aimed("none", f64::NAN, "ratio", 1.35, 1.1);
         assert_eq!(figures.verdict(), Verdict::Missed);

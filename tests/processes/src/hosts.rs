@@ -11,19 +11,19 @@ use std::process::{Command, Stdio};
 
 use anyhow::{Context as _, Result, ensure};
 
-/// What all names begin with; the id of the process that made them comes next.
+/// The prefix of all interface and namespace names. The id of the creating process follows it.
 const PREFIX: &str = "rwire";
 
 /// Which packets between a host and the others are dropped.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Silence {
-    /// All.
+    /// Packets in both directions.
     Both,
-    /// Those that it sends.
+    /// Only the packets that the host sends.
     Out,
 }
 
-/// See the [module](self).
+/// Network namespaces on a bridge, numbered from 1. Dropping this removes them.
 #[derive(Debug)]
 pub struct Hosts {
     count: u8,
@@ -32,11 +32,11 @@ pub struct Hosts {
 }
 
 impl Hosts {
-    /// Makes `count` hosts.
+    /// Creates `count` hosts. This needs root, `ip` and `nft`.
     pub fn new(count: u8) -> Result<Self> {
-        sweep();
+        remove_stale_networks();
         let pid = std::process::id();
-        // Of the private addresses, those of this process: runs do not meet.
+        // The subnet depends on the process id, so that concurrent runs use different addresses.
         let net = (200 + (pid >> 8 & 31) as u8, (pid & 255) as u8);
         let hosts = Self { count, net };
         let bridge = bridge();
@@ -54,13 +54,13 @@ impl Hosts {
             ip(&["-n", &name, "addr", "add", &address, "dev", "eth0"])?;
             ip(&["-n", &name, "link", "set", "eth0", "up"])?;
             ip(&["-n", &name, "link", "set", "lo", "up"])?;
-            // Whether rules can be had is better known now.
-            hosts.rules(host, "table inet silence {}\ndelete table inet silence")?;
+            // Fail early if nftables is not available.
+            hosts.apply_rules(host, "table inet silence {}\ndelete table inet silence")?;
         }
         Ok(hosts)
     }
 
-    /// The arguments of `ip` that run a program on host number `host`, of which the first has the number 1.
+    /// Returns the arguments for `ip` that run a program on `host`.
     #[must_use]
     pub fn enter(host: u8) -> [String; 3] {
         ["netns".to_owned(), "exec".to_owned(), namespace(host)]
@@ -81,21 +81,21 @@ impl Hosts {
                 " chain in {{\n  type filter hook input priority 0;\n  ip saddr {{ {others} }} drop\n }}\n"
             );
         }
-        self.rules(host, &(rules + "}\n"))
+        self.apply_rules(host, &(rules + "}\n"))
     }
 
     /// Connects a host with the others again.
     pub fn restore(&self, host: u8) -> Result<()> {
-        self.rules(host, "delete table inet silence")
+        self.apply_rules(host, "delete table inet silence")
     }
 
-    /// The address of a host.
+    /// Returns the address of a host. Host 0 is this process.
     #[must_use]
     pub fn address(&self, host: u8) -> Ipv4Addr {
         Ipv4Addr::new(10, self.net.0, self.net.1, host + 1)
     }
 
-    fn rules(&self, host: u8, rules: &str) -> Result<()> {
+    fn apply_rules(&self, host: u8, rules: &str) -> Result<()> {
         let mut command = Command::new("ip");
         command.args(["netns", "exec", &namespace(host), "nft", "-f", "-"]);
         run(command, rules)
@@ -104,7 +104,7 @@ impl Hosts {
 
 impl Drop for Hosts {
     fn drop(&mut self) {
-        remove(&format!("{PREFIX}{}", std::process::id()));
+        remove_network(&format!("{PREFIX}{}", std::process::id()));
     }
 }
 
@@ -116,8 +116,8 @@ fn namespace(host: u8) -> String {
     format!("{PREFIX}{}n{host}", std::process::id())
 }
 
-/// Removes what is left of runs that are over.
-fn sweep() {
+/// Removes the networks of processes that no longer exist.
+fn remove_stale_networks() {
     let names = fs::read_dir("/sys/class/net")
         .into_iter()
         .flatten()
@@ -130,13 +130,13 @@ fn sweep() {
             continue;
         };
         if !Path::new("/proc").join(pid).exists() {
-            remove(&format!("{PREFIX}{pid}"));
+            remove_network(&format!("{PREFIX}{pid}"));
         }
     }
 }
 
-/// Removes what one run made, as far as it is there. A namespace takes its end of the wire with it, and that the other.
-fn remove(run_name: &str) {
+/// Removes whatever exists of one run's network. Deleting a namespace also deletes its veth pair.
+fn remove_network(run_name: &str) {
     for host in 1..=9 {
         let _ = ip(&["netns", "del", &format!("{run_name}n{host}")]);
     }
@@ -157,13 +157,13 @@ fn run(mut command: Command, input: &str) -> Result<()> {
     let what = format!("{command:?}");
     let mut child = command.spawn().with_context(|| format!("run {what}"))?;
     if let Some(mut stdin) = child.stdin.take() {
-        // It says itself what it misses.
+        // If the write fails, the command reports the incomplete input itself.
         let _ = stdin.write_all(input.as_bytes());
     }
     let output = child
         .wait_with_output()
         .with_context(|| format!("run {what}"))?;
-    let said = String::from_utf8_lossy(&output.stderr);
-    ensure!(output.status.success(), "{what}: {}", said.trim());
+    let stderr = String::from_utf8_lossy(&output.stderr);
+    ensure!(output.status.success(), "{what}: {}", stderr.trim());
     Ok(())
 }

@@ -6,7 +6,7 @@
 //! - [`free_ports`]: ports that are not in use
 //! - [`Proxy`]: the connections from one process to another, which can be cut
 //! - [`Hosts`]: network namespaces, each of which can be cut off from the others
-//! - [`Commands`]: what benchmarks propose
+//! - [`Commands`]: the commands that benchmarks propose
 //! - [`Figures`]: the measurements that decide whether a run passes, in all programs that start processes
 //!
 //! Every wait in this crate has a timeout.
@@ -32,14 +32,14 @@ pub use process::{Ended, Process, Watcher, command, run};
 pub use proxy::Proxy;
 pub use rustix::process::Signal;
 
-/// Calls `look` every few milliseconds until it finds something; `None` when `timeout` is over.
-pub fn wait_for<T>(timeout: Duration, mut look: impl FnMut() -> Option<T>) -> Option<T> {
+/// Calls `poll` every 10 ms until it returns a value. Returns `None` after `timeout`.
+pub fn wait_for<T>(timeout: Duration, mut poll: impl FnMut() -> Option<T>) -> Option<T> {
     let deadline = Instant::now() + timeout;
     loop {
-        // Looked at once more after the deadline: this thread may not have run for a while.
-        let is_over = Instant::now() > deadline;
-        let found = look();
-        if found.is_some() || is_over {
+        // Poll once more after the deadline, because this thread may not have run for a while.
+        let timed_out = Instant::now() > deadline;
+        let found = poll();
+        if found.is_some() || timed_out {
             return found;
         }
         thread::sleep(Duration::from_millis(10));

@@ -7,27 +7,25 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use anyhow::{Context as _, Result};
 
-/// Below 32768, where Linux's range of source ports begins. From that range the kernel also takes port 0: while a node is down,
-/// another that dials it could be given the very port that it dials. It would be connected with itself (TCP's simultaneous
-/// open), and the node could not come back.
-const FIRST: u64 = 10_000;
-const RANGE: u64 = 22_000;
+/// The ports stay below 32768, where Linux's ephemeral ports begin. Otherwise a connection to a stopped node could get
+/// that node's port as its source port and connect to itself (TCP simultaneous open), and the node could not restart.
+const FIRST_PORT: u64 = 10_000;
+const PORT_COUNT: u64 = 22_000;
 
-/// `count` ports in a row that nobody listens on. No call returns what an earlier call of this process returned, until all ports
-/// have had their turn.
+/// Returns `count` consecutive free ports. This process gets no port twice until it has used the whole range.
 pub fn free_ports(count: usize) -> Result<Vec<u16>> {
     static NEXT: OnceLock<AtomicU64> = OnceLock::new();
-    // At random, so that processes that look at the same time rarely meet.
-    let next = NEXT.get_or_init(|| AtomicU64::new(RandomState::new().hash_one(0) % RANGE));
+    // A random start makes it unlikely that concurrent processes choose the same ports.
+    let next = NEXT.get_or_init(|| AtomicU64::new(RandomState::new().hash_one(0) % PORT_COUNT));
     let count = count as u64;
     let is_free = |port: &u16| TcpListener::bind((Ipv4Addr::LOCALHOST, *port)).is_ok();
-    (0..RANGE)
-        .map(|_| next.fetch_add(count.max(1), Ordering::Relaxed) % RANGE)
-        .filter(|start| start + count <= RANGE)
-        .map(|start| (FIRST + start..FIRST + start + count).map(|port| port as u16))
+    (0..PORT_COUNT)
+        .map(|_| next.fetch_add(count.max(1), Ordering::Relaxed) % PORT_COUNT)
+        .filter(|start| start + count <= PORT_COUNT)
+        .map(|start| (FIRST_PORT + start..FIRST_PORT + start + count).map(|port| port as u16))
         .find(|ports| ports.clone().all(|port| is_free(&port)))
         .map(Iterator::collect)
-        .with_context(|| format!("no {count} consecutive free ports at or above {FIRST}"))
+        .with_context(|| format!("no {count} consecutive free ports at or above {FIRST_PORT}"))
 }
 
 #[cfg(test)]
@@ -35,7 +33,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn ports_are_free_and_in_a_row_and_below_the_kernels() {
+    fn ports_are_free_consecutive_and_below_the_ephemeral_range() {
         let held = free_ports(1).unwrap()[0];
         let _listener = TcpListener::bind((Ipv4Addr::LOCALHOST, held)).unwrap();
         for _ in 0..100 {

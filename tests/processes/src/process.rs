@@ -18,7 +18,7 @@ use rustix::process::{Pid, Signal, kill_process};
 
 use crate::{Capture, lock, tail, wait_for};
 
-/// A command that runs `program`, which is killed when this process ends.
+/// Returns a command that runs `program` and kills it when this process exits.
 #[must_use]
 pub fn command(program: impl AsRef<OsStr>) -> Command {
     let mut command = Command::new("setpriv");
@@ -32,17 +32,17 @@ pub fn command(program: impl AsRef<OsStr>) -> Command {
 
 /// Starts `command` from the thread that outlives all others.
 fn spawn(command: Command) -> Result<Child> {
-    type Order = (Command, mpsc::SyncSender<std::io::Result<Child>>);
-    static SPAWNER: OnceLock<mpsc::Sender<Order>> = OnceLock::new();
+    type SpawnRequest = (Command, mpsc::SyncSender<std::io::Result<Child>>);
+    static SPAWNER: OnceLock<mpsc::Sender<SpawnRequest>> = OnceLock::new();
     let spawner = SPAWNER.get_or_init(|| {
-        let (orders, queue) = mpsc::channel::<Order>();
+        let (requests, queue) = mpsc::channel::<SpawnRequest>();
         thread::spawn(move || {
             for (mut command, answer) in queue {
-                // If nobody waits any more, the child is of no use, and ends with this process.
+                // If the caller has stopped waiting, the child is killed when this process exits.
                 let _ = answer.send(command.spawn());
             }
         });
-        orders
+        requests
     });
     let (answer, spawned) = mpsc::sync_channel(1);
     let sent = spawner.send((command, answer)).ok();
@@ -51,7 +51,7 @@ fn spawn(command: Command) -> Result<Child> {
     spawned.context("setpriv from util-linux")
 }
 
-/// A process that was started here. Dropped, it is killed and waited for.
+/// A child process. Dropping it kills the process and waits for it to exit.
 #[derive(Debug)]
 pub struct Process {
     name: String,
@@ -60,8 +60,7 @@ pub struct Process {
 }
 
 impl Process {
-    /// Starts a command, which [`command`] has made. `log` takes its standard error; without one, that goes where the command
-    /// says.
+    /// Starts a command that [`command`] created. If there is a `log`, it captures the standard error.
     pub fn start(name: &str, mut command: Command, log: Option<Capture>) -> Result<Self> {
         if let Some(log) = &log {
             command.stderr(log.stdio()?);
@@ -74,7 +73,7 @@ impl Process {
         })
     }
 
-    /// The same, with `path` as its log, to which it is added.
+    /// Like [`start`](Self::start), but appends the standard error to the file `path`.
     pub fn logging_to(path: &Path, name: &str, command: Command) -> Result<Self> {
         Self::start(name, command, Some(Capture::in_file(path)?))
     }
@@ -83,37 +82,37 @@ impl Process {
         lock(&self.child)
     }
 
-    /// What it was called when it was started.
+    /// Returns the name that was passed to [`start`](Self::start).
     #[must_use]
     pub fn name(&self) -> &str {
         &self.name
     }
 
-    /// The process id.
+    /// Returns the id of the process in the operating system.
     #[must_use]
     pub fn pid(&self) -> u32 {
         self.child().id()
     }
 
-    /// Its standard input, if that is a pipe and was not taken before.
+    /// Takes the pipe to the standard input. Fails if there is none, or if it was already taken.
     pub fn stdin(&self) -> Result<ChildStdin> {
         self.child().stdin.take().context("no standard input")
     }
 
-    /// Its standard output, if that is a pipe and was not taken before.
+    /// Takes the pipe from the standard output. Fails if there is none, or if it was already taken.
     pub fn stdout(&self) -> Result<ChildStdout> {
         self.child().stdout.take().context("no standard output")
     }
 
-    /// Its standard error, if that is a pipe and was not taken before.
+    /// Takes the pipe from the standard error. Fails if there is none, or if it was already taken.
     pub fn stderr(&self) -> Result<ChildStderr> {
         self.child().stderr.take().context("no standard error")
     }
 
-    /// Sends it a signal. A process that has ended already is not an error.
+    /// Sends a signal to the process. Does nothing if it has already exited.
     pub fn signal(&self, signal: Signal) {
         let mut child = self.child();
-        // Not yet waited for, so the id cannot belong to another process.
+        // The child has not been reaped, so its id cannot belong to another process.
         if matches!(child.try_wait(), Ok(None))
             && let Some(pid) = i32::try_from(child.id()).ok().and_then(Pid::from_raw)
         {
@@ -121,26 +120,26 @@ impl Process {
         }
     }
 
-    /// How it has ended, if it has.
+    /// Returns the exit status, or `None` while the process is running.
     #[must_use]
     pub fn ended(&self) -> Option<ExitStatus> {
-        // It fails only for a process that somebody else has waited for.
+        // `try_wait` fails only if other code has already reaped the child.
         self.child().try_wait().ok().flatten()
     }
 
-    /// Waits for its end.
+    /// Waits until the process exits. Fails after `timeout`.
     pub fn wait(&self, timeout: Duration) -> Result<ExitStatus> {
         let ended = wait_for(timeout, || self.ended());
         ended.with_context(|| self.complain(&format!("has not ended within {timeout:?}")))
     }
 
-    /// What it has written to its log so far, and others before it.
+    /// Returns the contents of the log, including the output of earlier processes that used the same file.
     #[must_use]
     pub fn log(&self) -> String {
         self.log.as_ref().map(Capture::text).unwrap_or_default()
     }
 
-    /// An error message about this process, with the last lines of its log.
+    /// Returns an error message about this process, with the last lines of its log.
     #[must_use]
     pub fn complain(&self, what: &str) -> String {
         let log = self.log.as_ref().map(Capture::text);
@@ -152,23 +151,23 @@ impl Process {
 impl Drop for Process {
     fn drop(&mut self) {
         self.signal(Signal::KILL);
-        // A killed process ends; a zombie is what is left if this fails, and only until this process ends.
+        // If this fails, a zombie remains until this process exits.
         let _ = self.child().wait();
     }
 }
 
-/// A process that has ended, and what it wrote.
+/// The exit status and output of a process that has exited.
 #[derive(Debug)]
 pub struct Ended {
-    /// How it ended.
+    /// The exit code or the terminating signal.
     pub status: ExitStatus,
-    /// Its standard output.
+    /// Everything that the process wrote to standard output.
     pub output: String,
-    /// Its standard error.
+    /// Everything that the process wrote to standard error.
     pub errors: String,
 }
 
-/// Runs a command, which [`command`] has made, to its end, which must come within `timeout`.
+/// Runs a command that [`command`] created until it exits. Kills it and fails after `timeout`.
 pub fn run(name: &str, mut command: Command, timeout: Duration) -> Result<Ended> {
     let output = Capture::in_memory()?;
     command.stdin(Stdio::null()).stdout(output.stdio()?);
@@ -180,13 +179,13 @@ pub fn run(name: &str, mut command: Command, timeout: Duration) -> Result<Ended>
     })
 }
 
-/// A process that waits for the end of this one, and then cleans up what would outlive it. It has a process group of its own, so
-/// that a ctrl-c does not end it too. Dropped, it cleans up at once.
+/// A helper process that cleans up after this process exits, or when the watcher is dropped. It has its own process
+/// group, so that ctrl-c does not kill it.
 #[derive(Debug)]
 pub struct Watcher(Child);
 
 impl Watcher {
-    /// Starts a command that waits for the end of its standard input before it does anything.
+    /// Starts the clean-up command, which must wait until its standard input closes.
     pub fn start(mut command: Command) -> Result<Self> {
         command.stdin(Stdio::piped()).process_group(0);
         let child = command.spawn();
@@ -207,13 +206,13 @@ mod tests {
 
     use super::*;
 
-    const SOON: Duration = Duration::from_secs(10);
+    const TIMEOUT: Duration = Duration::from_secs(10);
 
     #[test]
-    fn a_program_runs_to_its_end_or_is_killed() {
+    fn run_returns_the_output_or_times_out() {
         let mut script = command("sh");
         script.args(["-c", "echo out; echo err >&2; exit 3"]);
-        let ended = run("script", script, SOON).unwrap();
+        let ended = run("script", script, TIMEOUT).unwrap();
         assert_eq!(ended.status.code(), Some(3));
         assert_eq!((&*ended.output, &*ended.errors), ("out\n", "err\n"));
 
@@ -222,12 +221,12 @@ mod tests {
         sleep.arg("60");
         let error = run("sleep", sleep, Duration::from_millis(100)).unwrap_err();
         assert!(error.to_string().contains("has not ended"), "{error}");
-        assert!(started.elapsed() < SOON);
+        assert!(started.elapsed() < TIMEOUT);
     }
 
     #[test]
     fn a_program_whose_parent_is_gone_does_not_start() {
-        // As if this process had ended before the kernel was asked.
+        // A wrong parent id simulates a parent that exited before `setpriv` ran.
         let mut other = Command::new("setpriv");
         let args: Vec<_> = command("true").get_args().map(OsStr::to_owned).collect();
         let own = std::process::id().to_string();
@@ -235,12 +234,17 @@ mod tests {
             true => OsStr::new("1"),
             false => arg,
         }));
-        assert_eq!(run("other", other, SOON).unwrap().status.code(), Some(1));
-        assert!(run("true", command("true"), SOON).unwrap().status.success());
+        assert_eq!(run("other", other, TIMEOUT).unwrap().status.code(), Some(1));
+        assert!(
+            run("true", command("true"), TIMEOUT)
+                .unwrap()
+                .status
+                .success()
+        );
     }
 
     #[test]
-    fn a_process_outlives_the_thread_that_asked_for_it() {
+    fn a_process_outlives_the_thread_that_started_it() {
         let start = || {
             let mut sleep = command("sleep");
             sleep.arg("60");
@@ -249,6 +253,6 @@ mod tests {
         let process = thread::spawn(start).join().unwrap();
         assert!(process.wait(Duration::from_millis(300)).is_err());
         process.signal(Signal::TERM);
-        assert!(!process.wait(SOON).unwrap().success());
+        assert!(!process.wait(TIMEOUT).unwrap().success());
     }
 }

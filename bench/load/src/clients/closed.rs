@@ -5,67 +5,48 @@ use std::future::Future;
 use std::time::{Duration, Instant};
 
 use anyhow::Result;
+use bench_common::{Responses, Window};
 
-use super::Window;
-use super::seen::Seen;
+/// The pause after a failed request, because an immediate retry would probably fail too.
+const ERROR_PAUSE: Duration = Duration::from_millis(10);
 
-/// After an error: something is wrong, and hammering will not mend it.
-const PAUSE: Duration = Duration::from_millis(10);
-
-/// Runs `clients` clients on this thread until the window closes. What is answered inside the window counts.
-pub(super) fn run<F>(ask: impl Fn() -> F, clients: usize, window: Window) -> Result<Seen>
+/// Runs `clients` clients in the current task until the window closes. Only responses inside the window count.
+pub(super) async fn run<F>(
+    send: impl Fn() -> F,
+    clients: usize,
+    window: Window,
+) -> Result<Responses>
 where
     F: Future<Output = Result<(), String>>,
 {
-    let runtime = tokio::runtime::Builder::new_current_thread()
-        .enable_time()
-        .build()?;
-    runtime.block_on(self::clients(ask, clients, window))
-}
-
-/// The same, on the thread on which it is polled.
-pub(super) async fn clients<F>(ask: impl Fn() -> F, clients: usize, window: Window) -> Result<Seen>
-where
-    F: Future<Output = Result<(), String>>,
-{
-    let seen = RefCell::new(Seen::new()?);
-    let loops = (0..clients).map(|_| client(&ask, window, &seen));
-    // All on this thread: they share `seen`, and borrow from it only between awaits.
-    // Without the runtime's budget for a task, which would have most of many clients asked in vain.
+    // The clients share one task, and never hold a borrow across an await.
+    let responses = RefCell::new(Responses::new()?);
+    let loops = (0..clients).map(|_| run_client(&send, window, &responses));
+    // With tokio's cooperative budget, most clients would be polled without making progress.
     tokio::task::unconstrained(futures_util::future::join_all(loops)).await;
-    Ok(seen.into_inner())
+    Ok(responses.into_inner())
 }
 
-async fn client<F>(ask: &impl Fn() -> F, window: Window, seen: &RefCell<Seen>)
+async fn run_client<F>(send: &impl Fn() -> F, window: Window, responses: &RefCell<Responses>)
 where
     F: Future<Output = Result<(), String>>,
 {
-    let mut before = Instant::now();
+    let mut sent_at = Instant::now();
     loop {
-        let outcome = ask().await;
+        let outcome = send().await.map(|()| 1);
         let now = Instant::now();
         let failed = outcome.is_err();
-        {
-            let mut seen = seen.borrow_mut();
-            match outcome {
-                Ok(()) => {
-                    let inside = window.contains(now);
-                    seen.answered(inside);
-                    if inside {
-                        seen.took(now - before);
-                    }
-                }
-                Err(error) => seen.failed(error),
-            }
-        }
+        responses
+            .borrow_mut()
+            .record(outcome, now - sent_at, window.contains(now));
         if now >= window.closes {
             return;
         }
-        // It asks again as soon as it is answered: the same moment.
-        before = now;
+        // The next request follows immediately, so the clock need not be read again.
+        sent_at = now;
         if failed {
-            tokio::time::sleep(PAUSE).await;
-            before = Instant::now();
+            tokio::time::sleep(ERROR_PAUSE).await;
+            sent_at = Instant::now();
         }
     }
 }

@@ -14,46 +14,45 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, anyhow};
+use bench_common::{Responses, Window};
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
 use tokio::sync::mpsc;
 
-use super::Window;
-use super::seen::Seen;
+/// The shortest sleep of the pacer. The operating system cannot sleep for less anyway.
+const MIN_SLEEP: Duration = Duration::from_micros(50);
 
-/// The clock is looked at so often, at most: less is less than a sleep takes anyway.
-const NAP: Duration = Duration::from_micros(50);
-
-/// Asks at `rate` per second until the window closes, with at most `in_flight` on their way, and waits for all answers.
+/// Sends `rate` requests per second until the window closes, with at most `in_flight` outstanding, and waits for all
+/// responses.
 pub(super) fn run<F>(
-    ask: impl Fn() -> F + Send + 'static,
+    send: impl Fn() -> F + Send + 'static,
     rate: u64,
     in_flight: usize,
     window: Window,
-) -> Result<Seen>
+) -> Result<Responses>
 where
     F: Future<Output = Result<(), String>> + Send + 'static,
 {
-    // With those that the channel holds and the one in hand, no more than `in_flight`.
-    let (sent, answers) = mpsc::channel(in_flight.div_ceil(2));
-    let outstanding_max = (in_flight / 2).max(1);
+    // Half of `in_flight` is for the channel, and half for the requests that `collect` polls.
+    let (sent, pending) = mpsc::channel(in_flight.div_ceil(2));
+    let max_outstanding = (in_flight / 2).max(1);
     let pacer = thread::Builder::new().name("pacer".into());
-    let pacer = pacer.spawn(move || pace(&ask, rate, window, &sent))?;
+    let pacer = pacer.spawn(move || pace(&send, rate, window, &sent))?;
     let runtime = tokio::runtime::Builder::new_current_thread()
         .build()
         .context("cannot start a runtime")?;
-    let mut seen = Seen::new()?;
-    runtime.block_on(collect(answers, outstanding_max, window, &mut seen));
+    let mut responses = Responses::new()?;
+    runtime.block_on(collect(pending, max_outstanding, window, &mut responses));
     let unsent = pacer.join().map_err(|_| anyhow!("the pacer panicked"))?;
     for due in unsent {
         if window.contains(due) {
-            seen.took(window.closes - due);
+            responses.record_latency(1, window.closes - due);
         }
     }
-    Ok(seen)
+    Ok(responses)
 }
 
-/// The moments at which proposals are due, from `start` on.
+/// Returns the times at which requests are due, beginning at `start`.
 fn schedule(start: Instant, rate: u64) -> impl Iterator<Item = Instant> {
     let rate = u128::from(rate.max(1));
     (0u128..).map(move |n| {
@@ -62,9 +61,9 @@ fn schedule(start: Instant, rate: u64) -> impl Iterator<Item = Instant> {
     })
 }
 
-/// Sends each proposal when it is due, or as soon after as there is room; tells which were due and never sent.
+/// Sends each request when it is due, or as soon as the limit allows. Returns the due times of the unsent requests.
 fn pace<F>(
-    ask: &impl Fn() -> F,
+    send: &impl Fn() -> F,
     rate: u64,
     window: Window,
     sent: &mpsc::Sender<(Instant, F)>,
@@ -77,36 +76,36 @@ fn pace<F>(
             if due <= now {
                 break;
             }
-            thread::sleep((due - now).max(NAP));
+            thread::sleep((due - now).max(MIN_SLEEP));
         }
-        // Room first, and then the question: what is asked has a place to be waited for.
-        let Some(place) = place(sent, window.closes) else {
+        // Reserve a slot first, so that every request that is sent can be awaited.
+        let Some(slot) = reserve_slot(sent, window.closes) else {
             unsent.push(due);
             break;
         };
-        place.send((due, ask()));
+        slot.send((due, send()));
     }
     unsent.extend(moments);
     unsent
 }
 
-/// A place on the way to those who wait for answers, unless there is none before `until`.
-fn place<T>(sent: &mpsc::Sender<T>, until: Instant) -> Option<mpsc::Permit<'_, T>> {
+/// Waits for a free slot in the channel. Returns `None` if there is none before `until`.
+fn reserve_slot<T>(sent: &mpsc::Sender<T>, until: Instant) -> Option<mpsc::Permit<'_, T>> {
     loop {
         match sent.try_reserve() {
-            Ok(place) => return Some(place),
+            Ok(slot) => return Some(slot),
             Err(mpsc::error::TrySendError::Closed(())) => return None,
             Err(mpsc::error::TrySendError::Full(())) if Instant::now() >= until => return None,
-            Err(mpsc::error::TrySendError::Full(())) => thread::sleep(NAP),
+            Err(mpsc::error::TrySendError::Full(())) => thread::sleep(MIN_SLEEP),
         }
     }
 }
 
 async fn collect<F>(
-    mut answers: mpsc::Receiver<(Instant, F)>,
-    outstanding_max: usize,
+    mut pending: mpsc::Receiver<(Instant, F)>,
+    max_outstanding: usize,
     window: Window,
-    seen: &mut Seen,
+    responses: &mut Responses,
 ) where
     F: Future<Output = Result<(), String>>,
 {
@@ -115,8 +114,8 @@ async fn collect<F>(
     while more || !outstanding.is_empty() {
         tokio::select! {
             biased;
-            Some((due, outcome)) = outstanding.next() => note(due, outcome, window, seen),
-            asked = answers.recv(), if more && outstanding.len() < outstanding_max => match asked {
+            Some((due, outcome)) = outstanding.next() => record(due, outcome, window, responses),
+            request = pending.recv(), if more && outstanding.len() < max_outstanding => match request {
                 Some((due, answer)) => outstanding.push(async move { (due, answer.await) }),
                 None => more = false,
             },
@@ -124,16 +123,16 @@ async fn collect<F>(
     }
 }
 
-fn note(due: Instant, outcome: Result<(), String>, window: Window, seen: &mut Seen) {
+fn record(due: Instant, outcome: Result<(), String>, window: Window, responses: &mut Responses) {
     let now = Instant::now();
     match outcome {
         Ok(()) => {
-            seen.answered(window.contains(now));
+            responses.record_successes(1, window.contains(now));
             if window.contains(due) {
-                seen.took(now - due);
+                responses.record_latency(1, now - due);
             }
         }
-        Err(error) => seen.failed(error),
+        Err(error) => responses.record_error(error),
     }
 }
 
@@ -144,7 +143,7 @@ mod tests {
     const RATE: u64 = 2_000;
 
     fn window() -> Window {
-        // Long enough for a thread to begin on a busy machine.
+        // Long enough for a thread to start on a busy machine.
         let opens = Instant::now() + Duration::from_millis(500);
         Window {
             opens,
@@ -153,7 +152,7 @@ mod tests {
     }
 
     #[test]
-    fn the_schedule_is_the_rates_and_does_not_drift() {
+    fn the_schedule_follows_the_rate_without_drift() {
         let start = Instant::now();
         let mut moments = schedule(start, 3);
         assert_eq!(moments.next(), Some(start));
@@ -169,22 +168,22 @@ mod tests {
     }
 
     #[test]
-    fn a_stall_counts_for_all_who_were_due_in_it() {
+    fn a_stall_delays_every_request_that_was_due_during_it() {
         let window = window();
-        // Answers at once, but for 200 ms in the middle of the window, in which nobody is answered.
+        // Responds immediately, except during a stall of 200 ms in the middle of the window.
         let stall = window.opens + Duration::from_millis(150);
         let over = stall + Duration::from_millis(200);
-        let ask = move || async move {
+        let send = move || async move {
             if (stall..over).contains(&Instant::now()) {
-                // As the system would: everybody behind the stalled one waits as well.
+                // Blocking the thread also delays all later requests, as a real stall would.
                 thread::sleep(over.saturating_duration_since(Instant::now()));
             }
             Ok(())
         };
-        let seen = run(ask, RATE, 10_000, window).unwrap();
-        let measured = seen.measured(Duration::from_millis(500), Some(RATE));
-        // Two fifths were due in the stall, and waited for 100 ms on average: a closed loop of one client
-        // would have seen one such latency in a thousand.
+        let responses = run(send, RATE, 10_000, window).unwrap();
+        let measured = responses.summarize(Duration::from_millis(500), Some(RATE));
+        // Two fifths of the requests were due during the stall, and waited 100 ms on average. A closed loop with one
+        // client would record only one such latency in a thousand.
         assert!(measured.p90_us > 120_000, "{measured:?}");
         assert!(measured.max_us > 190_000, "{measured:?}");
         assert_eq!(measured.errors, 0);
@@ -192,20 +191,20 @@ mod tests {
     }
 
     #[test]
-    fn what_could_not_be_sent_counts_and_the_rate_was_not_held() {
+    fn unsent_requests_count_and_the_rate_is_not_sustained() {
         let window = window();
         let closes = window.closes;
-        // Nothing is answered before the window has closed, and two may be on their way.
-        let ask = move || async move {
+        // No request completes before the window closes, and only two may be in flight.
+        let send = move || async move {
             let left = closes.saturating_duration_since(Instant::now());
             thread::sleep(left + Duration::from_millis(1));
             Ok(())
         };
-        let seen = run(ask, RATE, 2, window).unwrap();
-        let measured = seen.measured(Duration::from_millis(500), Some(RATE));
+        let responses = run(send, RATE, 2, window).unwrap();
+        let measured = responses.summarize(Duration::from_millis(500), Some(RATE));
         assert!(!measured.held, "{measured:?}");
         assert_eq!(measured.commits, 0);
-        // A thousand were due in the window; those at its beginning waited for all of it.
+        // A thousand requests were due in the window, and the first ones waited for its whole length.
         assert!(measured.max_us > 490_000, "{measured:?}");
         assert!(
             (200_000..300_000).contains(&measured.median_us),

@@ -1,115 +1,74 @@
 //! Measures how a long log affects replay, restart and further writes.
 
-use std::collections::BTreeMap;
 use std::path::Path;
 
 use anyhow::Result;
+use bench_common::{Load, Place, median};
 use raft_storage::StoreKind;
 
+use super::Matrix;
 use super::plan::PAYLOAD;
-use super::quiet::{Patience, quiet};
-use super::ratios::{LENGTH_RATIO, MB_PER_GB, OPEN_RATIO, REPLAY_PER_S, RESTART_S, median};
-use crate::cluster::{Cluster, Place, Shape};
-use crate::protocol::{Load, Operation};
-use crate::storage::{Folder, growth};
+use super::ratios::{LENGTH_RATIO, MB_PER_GB, OPEN_RATIO, REPLAY_PER_S, RESTART_S};
+use crate::cluster::{Cluster, Setup};
+use crate::storage::{Folder, measure_growth};
 
-/// So often each is done.
-const TIMES: usize = 3;
+/// The number of replays and restarts whose median is reported.
+const REPETITIONS: usize = 3;
 
-fn load(clients: usize, warm_up_ms: u64, window_ms: u64) -> Load {
-    Load {
-        node: 0,
-        operation: Operation::Propose,
-        clients,
-        in_flight: 1,
-        rate: None,
-        payload: PAYLOAD,
-        compressible: false,
-        warm_up_ms,
-        window_ms,
-    }
-}
+type NamedValues = Vec<(&'static str, f64)>;
 
-/// Proposes until so many are committed, and a few more.
-fn fill(cluster: &mut Cluster, entries: u64) -> Result<()> {
-    while cluster.committed() < entries {
-        cluster.measure(Place::Leader, load(2_048, 0, 500))?;
-    }
-    Ok(())
-}
-
-/// How fast a new subscriber is handed the log from the disk, and how long a node that was killed takes until its state
-/// machine, which has no snapshot, has applied all of it again.
+/// Measures how fast a new subscriber receives the log from disk, and how long a killed node without a snapshot takes
+/// to apply the log again.
 pub(super) fn replay_and_restart(
     store: StoreKind,
     entries: u64,
     data: &Path,
-) -> Result<BTreeMap<String, f64>> {
-    let shape = Shape {
-        subscribers: 0,
-        tally: true,
-        ..Shape::three(store)
-    };
-    let mut cluster = Cluster::start(shape, data)?;
-    fill(&mut cluster, entries)?;
-    let mut replays = Vec::new();
-    let mut restarts = Vec::new();
-    for _ in 0..TIMES {
-        let replayed = cluster.replay(Place::Follower)?;
-        println!(
-            "           replay: {} deliveries in {:.2} s",
-            replayed.deliveries, replayed.seconds
-        );
-        replays.push(replayed.deliveries as f64 / replayed.seconds);
+) -> Result<NamedValues> {
+    let mut setup = Setup::three_voters(store);
+    (setup.subscribers, setup.tally) = (0, true);
+    let mut cluster = Cluster::start(setup, data)?;
+    cluster.fill(entries, Load::proposals(2_048, PAYLOAD, 500))?;
+    let (mut replays, mut restarts) = (Vec::new(), Vec::new());
+    for _ in 0..REPETITIONS {
+        let (deliveries, seconds) = (cluster.committed, cluster.replay()?);
+        println!("           replay: {deliveries} deliveries in {seconds:.2} s");
+        replays.push(deliveries as f64 / seconds);
         let (took, applied) = cluster.restart_follower()?;
-        // By the entry: there may be a few more than were asked for.
-        let seconds = took.as_secs_f64() * entries as f64 / applied as f64;
         println!("           restart with {applied} entries: {took:.2?}");
-        restarts.push(seconds);
+        // The log is slightly longer than requested, so the time is scaled to `entries`.
+        restarts.push(took.as_secs_f64() * entries as f64 / applied as f64);
     }
-    cluster.end()?;
-    let medians = [(REPLAY_PER_S, replays), (RESTART_S, restarts)];
-    let medians = medians.map(|(name, values)| (name.to_owned(), median(values)));
-    Ok(medians
-        .into_iter()
-        .filter_map(|(name, value)| Some((name, value?)))
-        .collect())
+    cluster.stop()?;
+    let [replay, restart] = [replays, restarts].map(|values| median(values).unwrap_or(f64::NAN));
+    Ok(vec![(REPLAY_PER_S, replay), (RESTART_S, restart)])
 }
 
-/// Throughput with a log of `long` entries, divided by the throughput with one of `short`.
-pub(super) fn lengths(
+/// Measures the throughput with a log of `long` entries, divided by the throughput with a log of `short` entries.
+pub(super) fn compare_lengths(
+    matrix: &mut Matrix,
     store: StoreKind,
-    (short, long): (u64, u64),
-    window_ms: u64,
-    data: &Path,
-    patience: &mut Patience,
-) -> Result<BTreeMap<String, f64>> {
-    let mut cluster = Cluster::start(Shape::three(store), data)?;
+    short: u64,
+    long: u64,
+) -> Result<NamedValues> {
+    let mut cluster = Cluster::start(Setup::three_voters(store), &matrix.data)?;
+    let mut load = Load::proposals(1_024, PAYLOAD, matrix.window_ms);
+    load.warm_up_ms = 500;
     let mut rate = |entries| -> Result<f64> {
-        fill(&mut cluster, entries)?;
-        let measure = || cluster.measure(Place::Leader, load(1_024, 500, window_ms));
-        let rate = quiet(patience, measure, |row| row)?.commits_per_s;
+        cluster.fill(entries, Load::proposals(2_048, PAYLOAD, 500))?;
+        let measure = || cluster.measure(Place::Leader, load);
+        let rate = matrix.repeater.row(measure)?.commits_per_s;
         println!("           {rate}/s with at least {entries} entries");
         Ok(rate as f64)
     };
-    let with_short = rate(short)?;
-    let ratio = rate(long)? / with_short;
-    cluster.end()?;
-    Ok([(LENGTH_RATIO.to_owned(), ratio)].into())
+    let (with_short, with_long) = (rate(short)?, rate(long)?);
+    cluster.stop()?;
+    Ok(vec![(LENGTH_RATIO, with_long / with_short)])
 }
 
-/// How the time to open a log, and the memory that it needs, grow with its length.
-pub(super) fn opening(
-    store: StoreKind,
-    entries: u64,
-    data: &Path,
-) -> Result<BTreeMap<String, f64>> {
+/// Measures how the time and memory needed to open a log grow with its length.
+pub(super) fn opening(store: StoreKind, entries: u64, data: &Path) -> Result<NamedValues> {
     let folder = tempfile::tempdir_in(data)?;
     let path = folder.path().join("store");
-    let (time, memory) = growth(&Folder { path, store }, entries)?;
-    Ok([
-        (OPEN_RATIO.to_owned(), time),
-        (MB_PER_GB.to_owned(), memory),
-    ]
-    .into())
+    let (time, memory) = measure_growth(&Folder { path, store }, entries)?;
+    Ok(vec![(OPEN_RATIO, time), (MB_PER_GB, memory)])
 }

@@ -1,63 +1,59 @@
-//! The groups of the matrix. Each consists of a new cluster and the cells measured on it.
+//! The groups of the matrix. Each consists of a new cluster and the workloads measured on it.
 
+use bench_common::{Load, Operation, Place, Row};
 use raft_storage::StoreKind;
 
-use crate::cluster::{Place, Shape};
-use crate::protocol::{Load, Operation};
+use crate::cluster::Setup;
 
-/// What most is measured with.
+/// The command size of most workloads, in bytes.
 pub(super) const PAYLOAD: usize = 256;
 
-/// A cluster, and what is measured on it, one after the other.
+/// An experiment with a unique name. It is measured once per round.
 #[derive(Clone, Debug)]
 pub(super) struct Group {
-    /// Includes the store.
+    /// The name ends with the store, unless the logs are in memory.
     pub(super) name: String,
-    pub(super) kind: Kind,
+    pub(super) experiment: Experiment,
 }
 
 impl Group {
-    pub(super) fn cells(&self) -> &[Cell] {
-        match &self.kind {
-            Kind::Loads(_, cells) => cells,
+    pub(super) fn workloads(&self) -> &[Workload] {
+        match &self.experiment {
+            Experiment::Loads(_, workloads) => workloads,
             _ => &[],
         }
     }
 }
 
-/// What is done with a group.
+/// The measurements that a group consists of.
 #[derive(Clone, Debug)]
-pub(super) enum Kind {
-    /// Loads.
-    Loads(Shape, Vec<Cell>),
-    /// One load on two clusters in turns: what the difference between them costs.
-    Beside {
-        plain: Shape,
-        other: Shape,
-        cell: Cell,
-    },
-    /// Replay and restart, with so many entries behind the last snapshot.
-    Log { store: StoreKind, entries: u64 },
-    /// A log of so many entries beside one of so many.
+pub(super) enum Experiment {
+    /// Several workloads on one cluster, one after the other.
+    Loads(Setup, Vec<Workload>),
+    /// One workload on a baseline cluster and on a variant, to measure the cost of their difference.
+    Comparison([Setup; 2], Workload),
+    /// Replay and restart of a log with `entries` entries and no snapshot.
+    Replay { store: StoreKind, entries: u64 },
+    /// Throughput with a log of `short` entries, and then of `long` entries.
     Length {
         store: StoreKind,
         short: u64,
         long: u64,
     },
-    /// Opening a log of so many entries, and one of ten times as many.
+    /// Opening a log of `entries` entries, and one of ten times as many.
     Opening { store: StoreKind, entries: u64 },
 }
 
-/// One load.
+/// The parameters that distinguish the loads of the matrix from each other.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Cell {
+pub(super) struct Workload {
     pub(super) at: Place,
     pub(super) operation: Operation,
     pub(super) clients: usize,
     pub(super) payload: usize,
 }
 
-impl Cell {
+impl Workload {
     pub(super) fn propose(at: Place, clients: usize) -> Self {
         Self {
             at,
@@ -75,8 +71,8 @@ impl Cell {
         }
     }
 
-    /// Commands of 16 KiB.
-    pub(super) fn large() -> Self {
+    /// Proposals of 16 KiB from 64 clients.
+    pub(super) fn large_proposals() -> Self {
         Self {
             payload: 16 << 10,
             ..Self::propose(Place::Leader, 64)
@@ -85,52 +81,59 @@ impl Cell {
 
     pub(super) fn load(&self, window_ms: u64) -> Load {
         Load {
-            node: 0,
             operation: self.operation,
-            clients: self.clients,
-            in_flight: 1,
-            rate: None,
-            payload: self.payload,
-            compressible: false,
-            warm_up_ms: (window_ms / 3).max(500),
-            window_ms,
+            ..Load::proposals(self.clients, self.payload, window_ms)
+        }
+    }
+
+    /// Returns whether `row` was measured with this workload, ignoring the number of clients.
+    pub(super) fn is_same_kind(&self, row: &Row) -> bool {
+        (row.at, row.operation, row.payload) == (self.at, self.operation, self.payload)
+    }
+
+    /// Returns the text that follows the group's name in tables. It is empty for ordinary proposals at the leader.
+    pub(super) fn label(&self) -> String {
+        match (self.operation, self.at, self.payload) {
+            (Operation::Read, at, _) => format!(", reads, {}", at.name()),
+            (_, Place::Leader, PAYLOAD) => String::new(),
+            (_, at, payload) => format!(", {payload} bytes, {}", at.name()),
         }
     }
 }
 
-/// The names of groups that figures compare.
-pub(super) const THREE: &str = "three nodes";
-pub(super) const FIVE: &str = "five nodes";
-pub(super) const ONE: &str = "one node";
-pub(super) const OUTSIDE: &str = "clients outside";
+// The names of the groups, without their store.
+pub(super) const THREE_NODES: &str = "three nodes";
+pub(super) const FIVE_NODES: &str = "five nodes";
+pub(super) const ONE_NODE: &str = "one node";
+pub(super) const CLIENTS_OUTSIDE: &str = "clients outside";
 pub(super) const TLS: &str = "TLS";
 pub(super) const CURRENT_THREAD: &str = "current thread";
 pub(super) const SUBSCRIBERS: &str = "ten more subscribers";
 pub(super) const MEMORY: &str = "memory";
-pub(super) const LOG: &str = "log";
-pub(super) const LENGTH: &str = "length";
+pub(super) const REPLAY: &str = "log";
+pub(super) const LOG_LENGTH: &str = "length";
 pub(super) const OPENING: &str = "opening";
 
-/// Returns the name of a group with a store.
-pub(super) fn name(group: &str, store: StoreKind) -> String {
+pub(super) fn group_name(group: &str, store: StoreKind) -> String {
     format!("{group}, {store}")
 }
 
-/// All groups, in the order of a first round. The stores alternate, so that they are compared at nearly the same time.
+/// Returns all groups in the order of the first round. The stores alternate,
+/// so that they are compared at nearly the same time.
 pub(super) fn groups(quick: bool, stores: &[StoreKind]) -> Vec<Group> {
     let of_stores = stores
         .iter()
-        .flat_map(|store| with_store(quick, *store).into_iter().enumerate());
+        .flat_map(|store| groups_for_store(quick, *store).into_iter().enumerate());
     let mut groups: Vec<_> = of_stores.collect();
     groups.sort_by_key(|(place, _)| *place);
-    let memory = Shape {
+    let memory = Setup {
         memory: true,
         here: true,
-        ..Shape::three(StoreKind::default())
+        ..Setup::three_voters(StoreKind::default())
     };
     let memory = Group {
         name: MEMORY.to_owned(),
-        kind: Kind::Loads(memory, proposals(Place::Leader, &[1, 1024])),
+        experiment: Experiment::Loads(memory, proposals(Place::Leader, &[1, 1024])),
     };
     groups
         .into_iter()
@@ -139,64 +142,77 @@ pub(super) fn groups(quick: bool, stores: &[StoreKind]) -> Vec<Group> {
         .collect()
 }
 
-fn proposals(at: Place, clients: &[usize]) -> Vec<Cell> {
-    let cells = clients.iter().map(|clients| Cell::propose(at, *clients));
-    cells.collect()
+fn proposals(at: Place, clients: &[usize]) -> Vec<Workload> {
+    let workloads = clients
+        .iter()
+        .map(|clients| Workload::propose(at, *clients));
+    workloads.collect()
 }
 
-fn with_store(quick: bool, store: StoreKind) -> Vec<Group> {
-    // What is compared is adjacent, and what leaves the disk with the most work comes last.
+fn groups_for_store(quick: bool, store: StoreKind) -> Vec<Group> {
+    // Workloads that are compared are adjacent. The one that leaves the most background disk work comes last.
     let three = vec![
-        Cell::propose(Place::Leader, 1),
-        Cell::propose(Place::Leader, 64),
-        Cell::read(Place::Leader, 256),
-        Cell::read(Place::Follower, 256),
-        Cell::propose(Place::Leader, 256),
-        Cell::propose(Place::Follower, 1024),
-        Cell::propose(Place::Leader, 1024),
-        Cell::propose(Place::Leader, 4096),
-        Cell::large(),
+        Workload::propose(Place::Leader, 1),
+        Workload::propose(Place::Leader, 64),
+        Workload::read(Place::Leader, 256),
+        Workload::read(Place::Follower, 256),
+        Workload::propose(Place::Leader, 256),
+        Workload::propose(Place::Follower, 1024),
+        Workload::propose(Place::Leader, 1024),
+        Workload::propose(Place::Leader, 4096),
+        Workload::large_proposals(),
     ];
-    let with = |change: fn(&mut Shape)| {
-        let mut shape = Shape::three(store);
-        change(&mut shape);
-        shape
+    let with = |change: fn(&mut Setup)| {
+        let mut setup = Setup::three_voters(store);
+        change(&mut setup);
+        setup
     };
-    let loads = |change, at, clients| Kind::Loads(with(change), proposals(at, clients));
+    let loads = |change, at, clients| Experiment::Loads(with(change), proposals(at, clients));
     let entries = 1_000_000;
-    let mut kinds = vec![
-        (THREE, Kind::Loads(Shape::three(store), three)),
+    let mut experiments = vec![
+        (
+            THREE_NODES,
+            Experiment::Loads(Setup::three_voters(store), three),
+        ),
         (
             CURRENT_THREAD,
-            loads(|shape| shape.here = true, Place::Leader, &[1, 1024]),
+            loads(|setup| setup.here = true, Place::Leader, &[1, 1024]),
         ),
-        (FIVE, loads(|shape| shape.nodes = 5, Place::Leader, &[1024])),
-        (ONE, loads(|shape| shape.nodes = 1, Place::Leader, &[1024])),
         (
-            OUTSIDE,
-            loads(|shape| shape.outside = true, Place::Outside, &[1024]),
+            FIVE_NODES,
+            loads(|setup| setup.nodes = 5, Place::Leader, &[1024]),
         ),
-        (TLS, loads(|shape| shape.tls = true, Place::Leader, &[1024])),
+        (
+            ONE_NODE,
+            loads(|setup| setup.nodes = 1, Place::Leader, &[1024]),
+        ),
+        (
+            CLIENTS_OUTSIDE,
+            loads(|setup| setup.outside = true, Place::Outside, &[1024]),
+        ),
+        (TLS, loads(|setup| setup.tls = true, Place::Leader, &[1024])),
         (
             SUBSCRIBERS,
-            Kind::Beside {
-                plain: Shape::three(store),
-                other: with(|shape| shape.subscribers = 11),
-                cell: Cell::propose(Place::Leader, 1024),
-            },
+            Experiment::Comparison(
+                [
+                    Setup::three_voters(store),
+                    with(|setup| setup.subscribers = 11),
+                ],
+                Workload::propose(Place::Leader, 1024),
+            ),
         ),
-        (LOG, Kind::Log { store, entries }),
+        (REPLAY, Experiment::Replay { store, entries }),
     ];
     if !quick {
         let (short, long) = (entries, 5 * entries);
-        kinds.push((LENGTH, Kind::Length { store, short, long }));
-        kinds.push((OPENING, Kind::Opening { store, entries }));
+        experiments.push((LOG_LENGTH, Experiment::Length { store, short, long }));
+        experiments.push((OPENING, Experiment::Opening { store, entries }));
     }
-    let group = |(group, kind)| Group {
-        name: name(group, store),
-        kind,
+    let group = |(group, experiment)| Group {
+        name: group_name(group, store),
+        experiment,
     };
-    kinds.into_iter().map(group).collect()
+    experiments.into_iter().map(group).collect()
 }
 
 #[cfg(test)]
@@ -204,14 +220,20 @@ mod tests {
     use super::*;
 
     #[test]
-    fn no_load_asks_for_more_than_a_node_takes_in() {
+    fn workloads_are_unique_and_within_the_proposal_limit() {
         for quick in [true, false] {
             for group in groups(quick, &[StoreKind::Segments]) {
-                if let Kind::Loads(_, cells) = group.kind {
-                    assert!(!cells.is_empty(), "{}", group.name);
-                    for cell in &cells {
-                        assert!(cell.clients * cell.payload <= 64 << 20, "{cell:?}");
-                        assert_eq!(cells.iter().filter(|other| *other == cell).count(), 1);
+                if let Experiment::Loads(_, workloads) = group.experiment {
+                    assert!(!workloads.is_empty(), "{}", group.name);
+                    for workload in &workloads {
+                        assert!(
+                            workload.clients * workload.payload <= 64 << 20,
+                            "{workload:?}"
+                        );
+                        assert_eq!(
+                            workloads.iter().filter(|other| *other == workload).count(),
+                            1
+                        );
                     }
                 }
             }

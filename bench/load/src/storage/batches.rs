@@ -5,20 +5,19 @@ use processes::Figures;
 
 use super::Folder;
 use super::median;
-use super::writer::{Plain, Round, Store, Writer};
+use super::writer::{PlainFile, Store, WriteStats, Writer};
 
-/// Entries of a batch, and batches of a turn: a turn takes a tenth of a second or so, and what others do to the
-/// disk meanwhile hits both alike.
+/// The entries per batch and the batches per turn. A turn takes about 0.1 s, so other disk activity affects the store
+/// and the plain file equally.
 const SIZES: [(usize, usize); 3] = [(1, 200), (64, 512), (1_024, 64)];
 
-/// Turns of each in a round: enough for the store to move what it holds in memory to its tables, more than
-/// once, so that it pays for it. What that takes from the plain file's turns meanwhile, it takes from its own too.
-const TURNS: usize = 16;
+/// The turns of each writer in a round. They are enough for RocksDB to flush its memtable more than once, so the cost
+/// of flushing is included. A flush slows down the turns of both writers.
+const TURNS_PER_ROUND: usize = 16;
 
-/// What the store has written before it is measured. The first two log files of a start are new ones that grow;
-/// from then on it overwrites old ones. A node runs for days, and is measured as it is then; how it begins is in
-/// the table.
-const LIVED: u64 = 1_000_000;
+/// The entries written before the measurement, to reach the steady state in which the store reuses its log files. The
+/// table also shows the performance of a new store.
+const WARM_UP_ENTRIES: u64 = 1_000_000;
 
 pub(crate) fn measure(folder: &Folder, quick: bool, figures: &mut Figures) -> Result<()> {
     println!(
@@ -27,26 +26,22 @@ pub(crate) fn measure(folder: &Folder, quick: bool, figures: &mut Figures) -> Re
     for (entries, batches) in SIZES {
         let rounds = if quick { 3 } else { 9 };
         let mut store = Store::open(&folder.join("store"))?;
-        let mut plain = Plain::create(&folder.path.join("plain"))?;
-        let (fresh, _) = round(&mut store, &mut plain, entries, batches)?;
-        store.fill(LIVED, 1_024)?;
+        let mut plain = PlainFile::create(&folder.path.join("plain"))?;
+        let (fresh, _) = measure_round(&mut store, &mut plain, entries, batches)?;
+        store.fill(WARM_UP_ENTRIES, 1_024)?;
         let (mut ours, mut theirs) = (Vec::new(), Vec::new());
         for _ in 0..rounds {
-            let (our, their) = round(&mut store, &mut plain, entries, batches)?;
+            let (our, their) = measure_round(&mut store, &mut plain, entries, batches)?;
             ours.push(our);
             theirs.push(their);
         }
         store.close()?;
-        line(entries, "new store", fresh);
-        line(entries, "raft-storage", Round::median(&ours));
-        line(entries, "plain file", Round::median(&theirs));
+        print_row(entries, "new store", fresh);
+        print_row(entries, "raft-storage", WriteStats::median(&ours));
+        print_row(entries, "plain file", WriteStats::median(&theirs));
         let pairs = || ours.iter().zip(&theirs);
-        let throughput = median(
-            pairs()
-                .map(|(a, b)| a.entries_per_s / b.entries_per_s)
-                .collect(),
-        );
-        let latency = median(pairs().map(|(a, b)| a.median_us / b.median_us).collect());
+        let throughput = median(pairs().map(|(a, b)| a.entries_per_s / b.entries_per_s));
+        let latency = median(pairs().map(|(a, b)| a.median_us / b.median_us));
         println!("{entries:>7}    ratio       {throughput:>12.2} {latency:>11.2}");
         match entries {
             1 => figures.at_most("latency_1", latency, "ratio", 1.3),
@@ -59,24 +54,27 @@ pub(crate) fn measure(folder: &Folder, quick: bool, figures: &mut Figures) -> Re
     Ok(())
 }
 
-/// A round of both.
-fn round(
+/// Alternates between the store and the plain file for one round, and returns their results in that order.
+fn measure_round(
     store: &mut Store,
-    plain: &mut Plain,
+    plain: &mut PlainFile,
     entries: usize,
     batches: usize,
-) -> Result<(Round, Round)> {
+) -> Result<(WriteStats, WriteStats)> {
     let (mut ours, mut theirs) = (Vec::new(), Vec::new());
-    for _ in 0..TURNS {
-        ours.extend(store.turn(entries, batches)?);
-        theirs.extend(plain.turn(entries, batches)?);
+    for _ in 0..TURNS_PER_ROUND {
+        ours.extend(store.write_batches(entries, batches)?);
+        theirs.extend(plain.write_batches(entries, batches)?);
     }
-    Ok((Round::new(entries, ours), Round::new(entries, theirs)))
+    Ok((
+        WriteStats::new(entries, ours),
+        WriteStats::new(entries, theirs),
+    ))
 }
 
-fn line(entries: usize, who: &str, round: Round) {
+fn print_row(entries: usize, label: &str, round: WriteStats) {
     println!(
-        "{entries:>7}    {who:<12}{:>12.0} {:>11.1} {:>11.1}",
+        "{entries:>7}    {label:<12}{:>12.0} {:>11.1} {:>11.1}",
         round.entries_per_s, round.median_us, round.p99_us
     );
 }

@@ -9,16 +9,16 @@ use std::process::Stdio;
 use std::time::{Duration, Instant};
 
 use anyhow::{Result, ensure};
-use processes::Figures;
-use processes::{Process, run};
+use bench_common::proc_field;
+use processes::{Figures, Process, run};
 use raft_storage::open_folder;
 
 use super::writer::{NODE, Store};
-use super::{Folder, PAYLOAD, field, median};
+use super::{Folder, PAYLOAD, median};
 
 /// Options of the child process that fills a store.
 #[derive(Debug, clap::Args)]
-pub(crate) struct Fill {
+pub(crate) struct FillOptions {
     #[command(flatten)]
     folder: Folder,
     /// The number of entries to write.
@@ -32,8 +32,8 @@ pub(crate) struct Fill {
     close: bool,
 }
 
-/// The child that fills a store.
-pub(crate) fn fill(options: &Fill) -> Result<()> {
+/// Runs in a child process: fills a store, and then closes it or waits to be killed.
+pub(crate) fn fill(options: &FillOptions) -> Result<()> {
     let mut store = Store::open(&options.folder)?;
     store.fill(options.entries, options.batch)?;
     if options.close {
@@ -57,12 +57,12 @@ pub(crate) fn measure(folder: &Folder, quick: bool, figures: &mut Figures) -> Re
         (1_000_000, 64, false),
         (20_000, 1, false),
     ] {
-        let made = folder.join("made");
-        make(&made, entries, batch, close)?;
+        let original = folder.join("original");
+        fill_in_child(&original, entries, batch, close)?;
         let mut times = Vec::new();
         for _ in 0..rounds {
             let copied = folder.join("copy");
-            copy(&made.path, &copied.path)?;
+            copy_folder(&original.path, &copied.path)?;
             let before = Instant::now();
             let opened = open_folder(&copied.path, Some(NODE), copied.store)?;
             times.push(before.elapsed().as_secs_f64());
@@ -71,7 +71,7 @@ pub(crate) fn measure(folder: &Folder, quick: bool, figures: &mut Figures) -> Re
             drop(opened);
             fs::remove_dir_all(&copied.path)?;
         }
-        fs::remove_dir_all(&made.path)?;
+        fs::remove_dir_all(&original.path)?;
         let end = if close { "closed" } else { "killed" };
         let what = format!("{entries} entries, {batch} at once, {end}");
         let slowest = times.iter().copied().fold(0.0, f64::max);
@@ -86,21 +86,21 @@ pub(crate) fn measure(folder: &Folder, quick: bool, figures: &mut Figures) -> Re
     Ok(())
 }
 
-/// The child that opens a store. It prints the seconds that this takes, and the bytes of memory that it uses then.
+/// Runs in a child process: opens a store, and prints the duration in seconds and the memory use in bytes.
 pub(crate) fn open(folder: &Folder) -> Result<()> {
     let before = Instant::now();
     let mut opened = open_folder(&folder.path, Some(NODE), folder.store)?;
     let seconds = before.elapsed().as_secs_f64();
-    let memory = 1024 * field("/proc/self/status", "RssAnon:")?;
+    let memory = 1024 * proc_field("/proc/self/status", "RssAnon:")?;
     println!("[{seconds}, {memory}]");
     Ok(opened.store.close()?)
 }
 
 /// Opens a log of `entries` entries, and one of ten times as many. Returns the ratio of the times, and the additional
 /// memory in MB for each additional GB of commands.
-pub(crate) fn growth(folder: &Folder, entries: u64) -> Result<(f64, f64)> {
+pub(crate) fn measure_growth(folder: &Folder, entries: u64) -> Result<(f64, f64)> {
     let grow_and_open = |more| -> Result<(f64, f64)> {
-        make(folder, more, 1_024, true)?;
+        fill_in_child(folder, more, 1_024, true)?;
         let open = |_| -> Result<(f64, f64)> {
             let mut command = folder.command("storage-open")?;
             // The allocator must return large buffers when they are freed.
@@ -118,7 +118,7 @@ pub(crate) fn growth(folder: &Folder, entries: u64) -> Result<(f64, f64)> {
             );
             Ok(serde_json::from_str(&ended.output)?)
         };
-        let (seconds, memory) = (0..3).map(open).collect::<Result<_>>()?;
+        let (seconds, memory): (Vec<_>, Vec<_>) = (0..3).map(open).collect::<Result<_>>()?;
         Ok((median(seconds), median(memory)))
     };
     let (short, long) = (grow_and_open(entries)?, grow_and_open(9 * entries)?);
@@ -130,8 +130,8 @@ pub(crate) fn growth(folder: &Folder, entries: u64) -> Result<(f64, f64)> {
     Ok((long.0 / short.0, (long.1 - short.1) / added * 1e3))
 }
 
-/// Fills a store in a process of its own.
-fn make(folder: &Folder, entries: u64, batch: u64, close: bool) -> Result<()> {
+/// Fills a store in a child process. Unless `close` is set, the child is then killed.
+fn fill_in_child(folder: &Folder, entries: u64, batch: u64, close: bool) -> Result<()> {
     let mut command = folder.command("storage-fill")?;
     command
         .args(["--entries", &entries.to_string()])
@@ -153,14 +153,14 @@ fn make(folder: &Folder, entries: u64, batch: u64, close: bool) -> Result<()> {
     Ok(())
 }
 
-/// Copies a folder, and has it on the disk before anybody measures.
-fn copy(from: &Path, to: &Path) -> Result<()> {
+/// Copies a folder and syncs its files, so that writeback does not disturb the measurement.
+fn copy_folder(from: &Path, to: &Path) -> Result<()> {
     fs::create_dir(to)?;
     for file in fs::read_dir(from)? {
         let file = file?;
         let to = to.join(file.file_name());
         if file.file_type()?.is_dir() {
-            copy(&file.path(), &to)?;
+            copy_folder(&file.path(), &to)?;
         } else {
             fs::copy(file.path(), &to)?;
             File::open(&to)?.sync_all()?;

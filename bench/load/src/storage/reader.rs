@@ -12,60 +12,54 @@ use raft_storage::LogReader;
 
 use super::Folder;
 use super::median;
-use super::writer::{Round, Store, Writer};
+use super::writer::{Store, WriteStats, Writer, print_comparison};
 
-/// What the writer writes at once.
-const BATCH: usize = 64;
-/// Batches of a turn, and turns with and without the reader that make a round, as in [`batches`](super::batches).
-const BATCHES: usize = 512;
-const TURNS: usize = 12;
-/// What the reader reads at once.
-const PIECE: usize = 1 << 20;
+/// The number of entries per batch.
+const BATCH_SIZE: usize = 64;
+/// The number of batches per turn.
+const BATCHES_PER_TURN: usize = 512;
+/// The number of turns per round, both with and without the reader.
+const TURNS_PER_ROUND: usize = 12;
+/// The maximum size of one read.
+const MAX_READ_BYTES: usize = 1 << 20;
 
 pub(crate) fn measure(folder: &Folder, quick: bool, figures: &mut Figures) -> Result<()> {
     let (rounds, before) = if quick { (3, 200_000) } else { (9, 1_000_000) };
     let mut store = Store::open(&folder.join("store"))?;
     store.fill(before, 1_024)?;
-    let (mut alone, mut watched, mut read) = (Vec::new(), Vec::new(), Vec::new());
+    let (mut alone, mut contended, mut read) = (Vec::new(), Vec::new(), Vec::new());
     for _ in 0..rounds {
-        let (mut alone_times, mut watched_times) = (Vec::new(), Vec::new());
-        for _ in 0..TURNS {
-            alone_times.extend(store.turn(BATCH, BATCHES)?);
-            let (times, bytes_per_s) = with(&mut store)?;
-            watched_times.extend(times);
+        let (mut alone_times, mut contended_times) = (Vec::new(), Vec::new());
+        for _ in 0..TURNS_PER_ROUND {
+            alone_times.extend(store.write_batches(BATCH_SIZE, BATCHES_PER_TURN)?);
+            let (times, bytes_per_s) = write_while_reading(&mut store)?;
+            contended_times.extend(times);
             read.push(bytes_per_s);
         }
-        alone.push(Round::new(BATCH, alone_times));
-        watched.push(Round::new(BATCH, watched_times));
+        alone.push(WriteStats::new(BATCH_SIZE, alone_times));
+        contended.push(WriteStats::new(BATCH_SIZE, contended_times));
     }
     store.close()?;
-    println!("\n  writer, batches of {BATCH}    entries/s   median µs      p99 µs");
-    for (who, rounds) in [("alone", &alone), ("with a reader", &watched)] {
-        let round = Round::median(rounds);
-        println!(
-            "  {who:<24}{:>12.0} {:>11.1} {:>11.1}",
-            round.entries_per_s, round.median_us, round.p99_us
-        );
-    }
+    print_comparison(BATCH_SIZE, &alone, "with a reader", &contended);
     let mb = median(read) / 1e6;
     println!("  the reader reads {mb:.0} MB/s, from entry 1 to the end, again and again");
-    let pairs = alone.iter().zip(&watched);
+    let pairs = alone.iter().zip(&contended);
     let costs = pairs.map(|(a, w)| (1.0 - w.entries_per_s / a.entries_per_s) * 100.0);
-    figures.at_most("reader_cost", median(costs.collect()), "percent", 20.0);
+    figures.at_most("reader_cost", median(costs), "percent", 20.0);
     figures.seen("reader_mb_per_s", mb, "MB/s");
     Ok(())
 }
 
-/// The writer's turn while somebody reads, and how fast that one was.
-fn with(store: &mut Store) -> Result<(Vec<Duration>, f64)> {
+/// Writes one turn while another thread reads. Returns the duration of each write, and the bytes read per second.
+fn write_while_reading(store: &mut Store) -> Result<(Vec<Duration>, f64)> {
     let reader = store.reader();
     let stop = Arc::new(AtomicBool::new(false));
     let end = store.last().index;
     let reading = thread::spawn({
         let stop = Arc::clone(&stop);
-        move || read(&*reader, end, &stop)
+        move || read_repeatedly(&*reader, end, &stop)
     });
-    let times = store.turn(BATCH, BATCHES);
+    let times = store.write_batches(BATCH_SIZE, BATCHES_PER_TURN);
     stop.store(true, Ordering::Relaxed);
     let read = reading
         .join()
@@ -73,12 +67,12 @@ fn with(store: &mut Store) -> Result<(Vec<Duration>, f64)> {
     Ok((times?, read))
 }
 
-/// Bytes a second.
-fn read(reader: &dyn LogReader, end: LogIndex, stop: &AtomicBool) -> Result<f64> {
+/// Reads the log up to `end` repeatedly until `stop` is set, and returns the bytes read per second.
+fn read_repeatedly(reader: &dyn LogReader, end: LogIndex, stop: &AtomicBool) -> Result<f64> {
     let started = Instant::now();
     let (mut from, mut bytes) = (LogIndex(1), 0);
     while !stop.load(Ordering::Relaxed) {
-        let entries = reader.read(from, end, PIECE)?;
+        let entries = reader.read(from, end, MAX_READ_BYTES)?;
         ensure!(
             entries[0].id.index == from,
             "the store returned a different entry than requested"

@@ -9,10 +9,10 @@ use raft_core::LogId;
 
 use super::Folder;
 use super::median;
-use super::writer::{Round, Store, Writer, write_snapshot};
+use super::writer::{Store, WriteStats, Writer, print_comparison, write_snapshot};
 
-/// What the writer writes at once.
-const BATCH: usize = 64;
+/// The number of entries per batch.
+const BATCH_SIZE: usize = 64;
 
 pub(crate) fn measure(folder: &Folder, quick: bool, figures: &mut Figures) -> Result<()> {
     let (rounds, bytes) = if quick { (3, 64 << 20) } else { (7, 256 << 20) };
@@ -20,36 +20,33 @@ pub(crate) fn measure(folder: &Folder, quick: bool, figures: &mut Figures) -> Re
     store.fill(1_000_000, 1_024)?;
     let (mut alone, mut meanwhile, mut speed) = (Vec::new(), Vec::new(), Vec::new());
     for _ in 0..rounds {
-        let (times, seconds) = with(&mut store, bytes)?;
+        let (times, seconds) = write_during_snapshot(&mut store, bytes)?;
         speed.push(bytes as f64 / 1e6 / seconds);
-        alone.push(Round::new(BATCH, store.turn(BATCH, times.len())?));
-        meanwhile.push(Round::new(BATCH, times));
+        alone.push(WriteStats::new(
+            BATCH_SIZE,
+            store.write_batches(BATCH_SIZE, times.len())?,
+        ));
+        meanwhile.push(WriteStats::new(BATCH_SIZE, times));
     }
     store.close()?;
-    println!("\n  writer, batches of {BATCH}    entries/s   median µs      p99 µs");
-    for (who, rounds) in [("alone", &alone), ("with a snapshot", &meanwhile)] {
-        let round = Round::median(rounds);
-        println!(
-            "  {who:<24}{:>12.0} {:>11.1} {:>11.1}",
-            round.entries_per_s, round.median_us, round.p99_us
-        );
-    }
+    print_comparison(BATCH_SIZE, &alone, "with a snapshot", &meanwhile);
     let mib = bytes >> 20;
     println!(
         "  a snapshot of {mib} MiB is written at {:.0} MB/s meanwhile",
         median(speed)
     );
-    let ratio = |of: fn(&Round) -> f64| {
+    let ratio = |of: fn(&WriteStats) -> f64| {
         let pairs = meanwhile.iter().zip(&alone);
-        median(pairs.map(|(m, a)| of(m) / of(a)).collect())
+        median(pairs.map(|(m, a)| of(m) / of(a)))
     };
     figures.seen("snapshot_median", ratio(|round| round.median_us), "ratio");
     figures.seen("snapshot_p99", ratio(|round| round.p99_us), "ratio");
     Ok(())
 }
 
-/// Writes while a snapshot is written, and lets the store name it. How long each write took, and the snapshot.
-fn with(store: &mut Store, bytes: usize) -> Result<(Vec<Duration>, f64)> {
+/// Writes batches while another thread writes a snapshot, and then records the snapshot in the store. Returns the
+/// duration of each batch, and that of the snapshot in seconds.
+fn write_during_snapshot(store: &mut Store, bytes: usize) -> Result<(Vec<Duration>, f64)> {
     let last = store.last();
     let snapshots = store.snapshots();
     let before = Instant::now();
@@ -59,7 +56,7 @@ fn with(store: &mut Store, bytes: usize) -> Result<(Vec<Duration>, f64)> {
     });
     let mut times = Vec::new();
     while !writing.is_finished() {
-        times.push(store.write(BATCH)?);
+        times.push(store.write(BATCH_SIZE)?);
     }
     let seconds = writing
         .join()

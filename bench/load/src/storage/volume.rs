@@ -5,17 +5,17 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use anyhow::{Result, ensure};
-use processes::Figures;
-use processes::run;
+use bench_common::proc_field;
+use processes::{Figures, run};
 use raft_core::LogId;
 use serde::{Deserialize, Serialize};
 
 use super::writer::{Store, write_snapshot};
-use super::{Folder, PAYLOAD, field};
+use super::{Folder, PAYLOAD};
 
 /// Options of the child process that writes the entries.
 #[derive(Debug, clap::Args)]
-pub(crate) struct Volume {
+pub(crate) struct VolumeOptions {
     #[command(flatten)]
     folder: Folder,
     /// The number of entries to write.
@@ -23,27 +23,28 @@ pub(crate) struct Volume {
     entries: u64,
 }
 
-/// What the child answers, in JSON.
+/// The results that the child prints as JSON. Sizes are in bytes.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
-struct Seen {
+struct VolumeResult {
     seconds: f64,
-    /// What the process caused to be written to the device.
+    /// The bytes written to the block device.
     written: u64,
     peak_rss: u64,
     rss: u64,
-    /// The most that lay in the folder behind a compaction, and what was left at the end.
+    /// The largest size of the folder after a compaction.
     disk_peak: u64,
+    /// The size of the folder at the end.
     disk: u64,
     slowest_compaction: f64,
 }
 
-const BATCH: u64 = 64;
-/// For all of them, on any disk.
+const BATCH_SIZE: u64 = 64;
+/// The time limit for the child, long enough for a slow disk.
 const TIMEOUT: Duration = Duration::from_secs(3600);
-/// After so many entries the log is compacted, and keeps the last so many.
+/// The number of entries between compactions, which is also the number that a compaction keeps.
 const COMPACT_EVERY: u64 = 100_000;
-/// How large the snapshots are: the log's own bytes are what is looked at.
-const SNAPSHOT: usize = 64 << 10;
+/// Snapshots are small, so that the results reflect the log itself.
+const SNAPSHOT_BYTES: usize = 64 << 10;
 
 pub(crate) fn measure(folder: &Folder, quick: bool, figures: &mut Figures) -> Result<()> {
     let entries: u64 = if quick { 1_000_000 } else { 10_000_000 };
@@ -55,31 +56,32 @@ pub(crate) fn measure(folder: &Folder, quick: bool, figures: &mut Figures) -> Re
         "the writer failed: {}",
         ended.errors
     );
-    let seen: Seen = serde_json::from_str(&ended.output)?;
+    let result: VolumeResult = serde_json::from_str(&ended.output)?;
     let payload = (entries * PAYLOAD as u64) as f64;
-    let amplification = seen.written as f64 / payload;
-    let per_s = entries as f64 / seen.seconds;
+    let amplification = result.written as f64 / payload;
+    let per_s = entries as f64 / result.seconds;
     let mb = |bytes: u64| bytes as f64 / 1e6;
     println!(
-        "\n  {entries} entries, {BATCH} per batch, compacted every {COMPACT_EVERY}: {per_s:.0} entries/s, {amplification:.2} bytes to the device per byte, \
+        "\n  {entries} entries, {BATCH_SIZE} per batch, compacted every {COMPACT_EVERY}: {per_s:.0} entries/s, \
+         {amplification:.2} bytes to the device per byte, \
          memory {:.0} MB at its peak and {:.0} MB at the end, disk {:.0} MB at its peak and {:.0} MB at the end, \
          the slowest compaction {:.1} ms",
-        mb(seen.peak_rss),
-        mb(seen.rss),
-        mb(seen.disk_peak),
-        mb(seen.disk),
-        seen.slowest_compaction * 1e3,
+        mb(result.peak_rss),
+        mb(result.rss),
+        mb(result.disk_peak),
+        mb(result.disk),
+        result.slowest_compaction * 1e3,
     );
     figures.seen("write_amplification", amplification, "ratio");
-    figures.seen("memory_peak", mb(seen.peak_rss), "MB");
-    figures.seen("disk_peak", mb(seen.disk_peak), "MB");
+    figures.seen("memory_peak", mb(result.peak_rss), "MB");
+    figures.seen("disk_peak", mb(result.disk_peak), "MB");
     figures.seen("volume_throughput", per_s, "1/s");
     Ok(())
 }
 
-/// The child that writes.
-pub(crate) fn volume(options: &Volume) -> Result<()> {
-    let written_before = field("/proc/self/io", "write_bytes:")?;
+/// Runs in a child process: writes and compacts the log, and prints the results.
+pub(crate) fn volume(options: &VolumeOptions) -> Result<()> {
+    let written_before = proc_field("/proc/self/io", "write_bytes:")?;
     let before = Instant::now();
     let mut store = Store::open(&options.folder)?;
     let mut rest = options.entries;
@@ -87,39 +89,39 @@ pub(crate) fn volume(options: &Volume) -> Result<()> {
     let (mut disk_peak, mut slowest) = (0, Duration::ZERO);
     while rest > 0 {
         let entries = rest.min(COMPACT_EVERY);
-        store.fill(entries, BATCH)?;
+        store.fill(entries, BATCH_SIZE)?;
         rest -= entries;
         let last = store.last();
-        write_snapshot(&*store.snapshots(), last, SNAPSHOT)?;
+        write_snapshot(&*store.snapshots(), last, SNAPSHOT_BYTES)?;
         let compaction = Instant::now();
         store.compact(last, start)?;
         slowest = slowest.max(compaction.elapsed());
         start = last;
-        disk_peak = disk_peak.max(size(&options.folder.path)?);
+        disk_peak = disk_peak.max(folder_size(&options.folder.path)?);
     }
     let seconds = before.elapsed().as_secs_f64();
-    let rss = 1024 * field("/proc/self/status", "VmRSS:")?;
+    let rss = 1024 * proc_field("/proc/self/status", "VmRSS:")?;
     store.close()?;
-    let seen = Seen {
+    let result = VolumeResult {
         seconds,
-        written: field("/proc/self/io", "write_bytes:")? - written_before,
-        peak_rss: 1024 * field("/proc/self/status", "VmHWM:")?,
+        written: proc_field("/proc/self/io", "write_bytes:")? - written_before,
+        peak_rss: 1024 * proc_field("/proc/self/status", "VmHWM:")?,
         rss,
         disk_peak,
-        disk: size(&options.folder.path)?,
+        disk: folder_size(&options.folder.path)?,
         slowest_compaction: slowest.as_secs_f64(),
     };
-    println!("{}", serde_json::to_string(&seen)?);
+    println!("{}", serde_json::to_string(&result)?);
     Ok(())
 }
 
-/// The bytes of a folder's files.
-fn size(folder: &Path) -> Result<u64> {
+/// Returns the total size of the files in a folder and its subfolders.
+fn folder_size(folder: &Path) -> Result<u64> {
     let mut bytes = 0;
     for file in fs::read_dir(folder)? {
         let file = file?;
         bytes += if file.file_type()?.is_dir() {
-            size(&file.path())?
+            folder_size(&file.path())?
         } else {
             file.metadata()?.len()
         };

@@ -19,15 +19,16 @@ use raft_storage::{Batch, LogReader, LogStore, Snapshots, open_folder};
 use super::{Folder, PAYLOAD, median};
 
 pub(crate) const NODE: NodeId = NodeId(1);
-/// In each batch of so many the term changes: far more often than in earnest.
-const TERM_EVERY: u64 = 256;
+/// The term changes after this many batches, which is far more often than in production.
+const BATCHES_PER_TERM: u64 = 256;
 
-/// What writes batches of so many entries, each synced, and says how long one took.
+/// A destination for synced batches.
 pub(crate) trait Writer {
+    /// Writes and syncs one batch of `entries` entries, and returns how long that took.
     fn write(&mut self, entries: usize) -> Result<Duration>;
 
-    /// Writes `batches` batches of `entries` entries, and says how long each took.
-    fn turn(&mut self, entries: usize, batches: usize) -> Result<Vec<Duration>> {
+    /// Writes `batches` batches of `entries` entries, and returns how long each took.
+    fn write_batches(&mut self, entries: usize, batches: usize) -> Result<Vec<Duration>> {
         (0..batches).map(|_| self.write(entries)).collect()
     }
 }
@@ -51,7 +52,7 @@ fn snapshot_meta(last: LogId) -> SnapshotMeta {
     }
 }
 
-/// The store.
+/// Writes batches to a log store.
 pub(crate) struct Store {
     store: Box<dyn LogStore>,
     term: Term,
@@ -61,7 +62,7 @@ pub(crate) struct Store {
 }
 
 impl Store {
-    /// Opens the store in `folder`, made if it is missing.
+    /// Opens the store in `folder`, and creates it if it is missing.
     pub(crate) fn open(folder: &Folder) -> Result<Self> {
         let opened = open_folder(&folder.path, Some(NODE), folder.store)?;
         Ok(Self {
@@ -84,12 +85,12 @@ impl Store {
         Ok(())
     }
 
-    /// Its last entry.
+    /// Returns the id of the last entry.
     pub(crate) fn last(&self) -> LogId {
         LogId::new(self.term, self.last)
     }
 
-    /// Lets the log begin behind `start`. The snapshot was made before, and covers it.
+    /// Removes the entries up to `start`. The snapshot must already be written, and must cover them.
     pub(crate) fn compact(&mut self, snapshot: LogId, start: LogId) -> Result<()> {
         let mut batch = Batch::new();
         batch.push_snapshot(SnapshotWrite {
@@ -116,7 +117,7 @@ impl Store {
 impl Writer for Store {
     fn write(&mut self, entries: usize) -> Result<Duration> {
         let mut hard_state = None;
-        if self.batches.is_multiple_of(TERM_EVERY) {
+        if self.batches.is_multiple_of(BATCHES_PER_TERM) {
             self.term = Term(self.term.0 + 1);
             hard_state = Some(HardState {
                 term: self.term,
@@ -125,12 +126,12 @@ impl Writer for Store {
         }
         self.batches += 1;
         let indexes = (self.last.0 + 1..).take(entries).map(LogIndex);
-        let made: Arc<[Entry]> = indexes
+        let new_entries: Arc<[Entry]> = indexes
             .map(|index| Entry::new(self.term, index, EntryKind::Command, self.commands.next()))
             .collect();
         self.last = LogIndex(self.last.0 + entries as u64);
         let mut batch = Batch::new();
-        batch.push(hard_state, None, made);
+        batch.push(hard_state, None, new_entries);
         let before = Instant::now();
         self.store.write(&batch)?;
         Ok(before.elapsed())
@@ -139,13 +140,13 @@ impl Writer for Store {
 
 /// A file that grows by one write for each batch.
 #[derive(Debug)]
-pub(crate) struct Plain {
+pub(crate) struct PlainFile {
     file: File,
     commands: Commands,
     buffer: Vec<u8>,
 }
 
-impl Plain {
+impl PlainFile {
     pub(crate) fn create(path: &Path) -> Result<Self> {
         let file = File::create_new(path);
         Ok(Self {
@@ -156,7 +157,7 @@ impl Plain {
     }
 }
 
-impl Writer for Plain {
+impl Writer for PlainFile {
     fn write(&mut self, entries: usize) -> Result<Duration> {
         self.buffer.clear();
         for _ in 0..entries {
@@ -169,16 +170,33 @@ impl Writer for Plain {
     }
 }
 
-/// How one round of turns went.
+/// Prints the medians of a writer that ran alone, and of the same writer during the activity that `label` names.
+pub(crate) fn print_comparison(
+    batch: usize,
+    alone: &[WriteStats],
+    label: &str,
+    contended: &[WriteStats],
+) {
+    println!("\n  writer, batches of {batch}    entries/s   median µs      p99 µs");
+    for (label, rounds) in [("alone", alone), (label, contended)] {
+        let stats = WriteStats::median(rounds);
+        println!(
+            "  {label:<24}{:>12.0} {:>11.1} {:>11.1}",
+            stats.entries_per_s, stats.median_us, stats.p99_us
+        );
+    }
+}
+
+/// The throughput and latency of one writer in one round.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Round {
+pub(crate) struct WriteStats {
     pub(crate) entries_per_s: f64,
     pub(crate) median_us: f64,
     pub(crate) p99_us: f64,
 }
 
-impl Round {
-    /// Of batches of `entries` entries that took so long each.
+impl WriteStats {
+    /// Computes the statistics from the durations of batches of `entries` entries each.
     pub(crate) fn new(entries: usize, mut times: Vec<Duration>) -> Self {
         let all: Duration = times.iter().sum();
         let entries_per_s = (entries * times.len()) as f64 / all.as_secs_f64();
@@ -191,9 +209,9 @@ impl Round {
         }
     }
 
-    /// Of each number the median over several rounds.
+    /// Returns the median of each value over several rounds.
     pub(crate) fn median(rounds: &[Self]) -> Self {
-        let of = |number: fn(&Self) -> f64| median(rounds.iter().map(number).collect());
+        let of = |number: fn(&Self) -> f64| median(rounds.iter().map(number));
         Self {
             entries_per_s: of(|round| round.entries_per_s),
             median_us: of(|round| round.median_us),

@@ -12,9 +12,8 @@ use bytes::Bytes;
 use d_engine::{EmbeddedClient, EmbeddedEngine, FileStateMachine, FileStorageEngine};
 use processes::Commands;
 
-use super::{Ground, Outcome, PATIENCE, Peer, Stage, locked_version};
-use crate::load::{Client, closed_loop};
-use crate::process::Process;
+use super::{LoadFuture, Peer, START_TIMEOUT, locked_version};
+use crate::load::{Client, Job, closed_loop};
 
 const NODES: usize = 3;
 
@@ -25,42 +24,36 @@ impl Peer for DEngine {
         "d_engine"
     }
 
-    fn what(&self) -> String {
+    fn description(&self) -> String {
         let version = locked_version("d-engine");
         format!(
-            "d-engine {version}, embedded in three processes, file store, timeouts of ten seconds; clients in the leader's process"
+            "d-engine {version}, embedded in three processes, file store, timeouts of ten seconds; clients in the \
+             leader's process"
         )
     }
 
-    fn differs(&self) -> &'static str {
-        "it answers before its log is synced: followers acknowledge from memory; its clients are in the leader's process, like ours"
-    }
-
-    fn program(&self) -> Option<&'static str> {
-        None
+    fn differences(&self) -> &'static str {
+        "it answers before its log is synced: followers acknowledge from memory; its clients are in the leader's \
+         process, like ours"
     }
 
     fn ports(&self) -> usize {
         NODES
     }
 
-    fn start(&self, _: &Ground) -> Result<Vec<Process>> {
-        Ok(Vec::new())
-    }
-
     fn members(&self) -> usize {
         NODES
     }
 
-    fn load<'a>(&'a self, stage: &'a Stage) -> Outcome<'a> {
+    fn load<'a>(&'a self, job: &'a Job) -> LoadFuture<'a> {
         Box::pin(async move {
-            let folder = stage
+            let folder = job
                 .folder
-                .join(format!("d-engine{}-{}", stage.member, stage.load.clients));
+                .join(format!("d-engine{}-{}", job.member, job.load.clients));
             fs::create_dir_all(&folder)?;
             let file = folder.join("config.toml");
             let data = folder.to_string_lossy();
-            fs::write(&file, configuration(stage.member, &stage.ports, &data))?;
+            fs::write(&file, configuration(job.member, &job.ports, &data))?;
             let storage = FileStorageEngine::new(folder.join("storage"))?;
             let machine = FileStateMachine::new(folder.join("machine")).await?;
             let file = file
@@ -69,27 +62,27 @@ impl Peer for DEngine {
             let engine =
                 EmbeddedEngine::start_custom(Arc::new(storage), Arc::new(machine), Some(file))
                     .await?;
-            engine.wait_ready(PATIENCE).await?;
+            engine.wait_ready(START_TIMEOUT).await?;
             if !engine.is_leader() {
-                // It has only to be there, until the runner ends it.
+                // A follower only takes part in the cluster, until the runner kills it.
                 std::future::pending::<()>().await;
             }
-            let commands = stage.load.commands();
-            let clients = (0..stage.load.clients)
-                .map(|number| Putter {
+            let commands = job.load.commands();
+            let clients = (0..job.load.clients)
+                .map(|number| PutClient {
                     engine: engine.client(),
                     key: Bytes::from(format!("k{number:06}")),
                     commands: commands.clone(),
                 })
                 .collect();
-            closed_loop(clients, stage.load, &stage.counted).await
+            closed_loop(clients, job).await
         })
     }
 }
 
-/// What a member reads at its start.
+/// Returns the configuration file of a member.
 fn configuration(member: usize, ports: &[u16], data: &str) -> String {
-    // A voter that is there from the beginning: role 1 and status 3, as its protocol numbers them.
+    // In d-engine's protocol, role 1 and status 3 denote an initial voter.
     let mut members = String::new();
     for (member, port) in ports.iter().enumerate() {
         let id = member + 1;
@@ -103,20 +96,20 @@ fn configuration(member: usize, ports: &[u16], data: &str) -> String {
         "[cluster]\nnode_id = {}\nlisten_address = \"127.0.0.1:{}\"\ninitial_cluster = [{members}]\n\
          db_root_dir = {data:?}\nlog_dir = {data:?}\n\n\
          [raft]\n\
-         # As it comes this is 50 ms, in which a put fails under load.\n\
+         # With the default of 50 ms, puts time out under load.\n\
          general_raft_timeout_duration_in_ms = 10000\n",
         member + 1,
         ports[member],
     )
 }
 
-struct Putter {
+struct PutClient {
     engine: Arc<EmbeddedClient>,
     key: Bytes,
     commands: Commands,
 }
 
-impl Client for Putter {
+impl Client for PutClient {
     async fn commit(&mut self) -> Result<u64> {
         self.engine.put(&self.key, &self.commands.next()).await?;
         Ok(1)
@@ -128,11 +121,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_member_knows_itself_and_all() {
-        let told = configuration(2, &[11, 12, 13], "/data");
-        assert!(told.contains("node_id = 3\nlisten_address = \"127.0.0.1:13\""));
+    fn the_configuration_lists_the_own_address_and_all_members() {
+        let config = configuration(2, &[11, 12, 13], "/data");
+        assert!(config.contains("node_id = 3\nlisten_address = \"127.0.0.1:13\""));
         for (id, port) in [(1, 11), (2, 12), (3, 13)] {
-            assert!(told.contains(&format!("id = {id}, address = \"127.0.0.1:{port}\"")));
+            assert!(config.contains(&format!("id = {id}, address = \"127.0.0.1:{port}\"")));
         }
     }
 }

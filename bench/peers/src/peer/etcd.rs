@@ -1,17 +1,18 @@
 //! etcd: three processes with default settings, which fsync before responding. Clients call `Put` over gRPC.
 
+use std::path::Path;
+use std::process::Command;
+
 use anyhow::{Result, bail};
 use etcd_client::KvClient;
 use processes::{Commands, command};
 
-use super::{Ground, Outcome, PATIENCE, Peer, Stage, until, version};
-use crate::load::{Client, closed_loop};
-use crate::process::Process;
+use super::{LoadFuture, Peer, retry, version};
+use crate::load::{Client, Job, closed_loop};
 
 const NODES: usize = 3;
 
-/// How many clients share a connection.
-const CLIENTS_FOR_EACH_CONNECTION: usize = 16;
+const CLIENTS_PER_CONNECTION: usize = 16;
 
 pub(super) struct Etcd;
 
@@ -20,13 +21,14 @@ impl Peer for Etcd {
         "etcd"
     }
 
-    fn what(&self) -> String {
-        let version = version("etcd").unwrap_or_else(|error| format!("({error:#})"));
+    fn description(&self) -> String {
+        let version = version("etcd").unwrap_or_default();
         format!("etcd {version}, three processes, fsync, gRPC to the leader")
     }
 
-    fn differs(&self) -> &'static str {
-        "its clients connect over a socket, and it keeps every revision of a key-value store; ours are in the leader's process"
+    fn differences(&self) -> &'static str {
+        "its clients connect over a socket, and it keeps every revision of a key-value store; ours are in the \
+         leader's process"
     }
 
     fn program(&self) -> Option<&'static str> {
@@ -37,67 +39,46 @@ impl Peer for Etcd {
         2 * NODES
     }
 
-    fn start(&self, ground: &Ground) -> Result<Vec<Process>> {
-        let (clients, peers) = ground.ports.split_at(NODES);
-        let cluster = peers
-            .iter()
-            .enumerate()
-            .map(|(node, port)| format!("n{node}=http://127.0.0.1:{port}"))
-            .collect::<Vec<_>>()
-            .join(",");
-        let mut processes = Vec::new();
-        for node in 0..NODES {
-            let (client, peer) = (clients[node], peers[node]);
+    fn server_commands(&self, folder: &Path, ports: &[u16]) -> Result<Vec<Command>> {
+        let url = |index: usize| format!("http://127.0.0.1:{}", ports[index]);
+        let members = (0..NODES).map(|node| format!("n{node}={}", url(NODES + node)));
+        let cluster = Vec::from_iter(members).join(",");
+        let server = |node| {
+            let (client, peer) = (url(node), url(NODES + node));
             let mut command = command("etcd");
             command
                 .arg("--data-dir")
-                .arg(ground.folder.join(format!("etcd{node}")))
+                .arg(folder.join(format!("etcd{node}")))
                 .args(["--name", &format!("n{node}")])
-                .args([
-                    "--listen-client-urls",
-                    &format!("http://127.0.0.1:{client}"),
-                ])
-                .args([
-                    "--advertise-client-urls",
-                    &format!("http://127.0.0.1:{client}"),
-                ])
-                .args(["--listen-peer-urls", &format!("http://127.0.0.1:{peer}")])
-                .args([
-                    "--initial-advertise-peer-urls",
-                    &format!("http://127.0.0.1:{peer}"),
-                ])
+                .args(["--listen-client-urls", &client])
+                .args(["--advertise-client-urls", &client])
+                .args(["--listen-peer-urls", &peer])
+                .args(["--initial-advertise-peer-urls", &peer])
                 .args(["--initial-cluster", &cluster])
-                // Nothing of it is for speed: so that it says only what went wrong, and never stops for its size.
+                // This is not tuning: etcd should log only problems, and should not stop at its size quota.
                 .args(["--log-level", "warn", "--quota-backend-bytes", "8589934592"]);
-            processes.push(Process::start(
-                &format!("etcd{node}"),
-                command,
-                &ground.folder,
-            )?);
-        }
-        for (process, port) in processes.iter().zip(clients) {
-            process.listens(*port, PATIENCE, &ground.interrupted)?;
-        }
-        Ok(processes)
+            command
+        };
+        Ok((0..NODES).map(server).collect())
     }
 
-    fn load<'a>(&'a self, stage: &'a Stage) -> Outcome<'a> {
+    fn load<'a>(&'a self, job: &'a Job) -> LoadFuture<'a> {
         Box::pin(async move {
-            let leader = until("etcd's leader", || leader(&stage.ports[..NODES])).await?;
-            let commands = stage.load.commands();
-            let connections = stage.load.clients.div_ceil(CLIENTS_FOR_EACH_CONNECTION);
+            let leader = retry("etcd's leader", || find_leader_port(&job.ports[..NODES])).await?;
+            let commands = job.load.commands();
+            let connections = job.load.clients.div_ceil(CLIENTS_PER_CONNECTION);
             let mut kvs = Vec::new();
             for _ in 0..connections {
                 kvs.push(connect(leader).await?.kv_client());
             }
-            let clients = (0..stage.load.clients)
-                .map(|number| Putter {
+            let clients = (0..job.load.clients)
+                .map(|number| PutClient {
                     kv: kvs[number % connections].clone(),
                     key: format!("k{number:06}").into_bytes(),
                     commands: commands.clone(),
                 })
                 .collect();
-            closed_loop(clients, stage.load, &stage.counted).await
+            closed_loop(clients, job).await
         })
     }
 }
@@ -106,8 +87,7 @@ async fn connect(port: u16) -> Result<etcd_client::Client> {
     Ok(etcd_client::Client::connect([format!("http://127.0.0.1:{port}")], None).await?)
 }
 
-/// The port of the node that leads.
-async fn leader(ports: &[u16]) -> Result<u16> {
+async fn find_leader_port(ports: &[u16]) -> Result<u16> {
     for port in ports {
         let status = connect(*port).await?.status().await?;
         let id = status.header().map(|header| header.member_id());
@@ -118,13 +98,13 @@ async fn leader(ports: &[u16]) -> Result<u16> {
     bail!("there is no leader")
 }
 
-struct Putter {
+struct PutClient {
     kv: KvClient,
     key: Vec<u8>,
     commands: Commands,
 }
 
-impl Client for Putter {
+impl Client for PutClient {
     async fn commit(&mut self) -> Result<u64> {
         self.kv
             .put(self.key.clone(), self.commands.next(), None)

@@ -2,6 +2,8 @@
 //! `sync_interval: always` and with the default, an fsync every two minutes.
 
 use std::fs;
+use std::path::Path;
+use std::process::Command;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail};
@@ -9,19 +11,17 @@ use async_nats::jetstream;
 use async_nats::jetstream::stream::{Config, StorageType};
 use processes::{Commands, command};
 
-use super::{Ground, Outcome, PATIENCE, Peer, Stage, until, version};
-use crate::load::{Client, closed_loop};
-use crate::process::Process;
+use super::{LoadFuture, Peer, retry, version};
+use crate::load::{Client, Job, closed_loop};
 
 const NODES: usize = 3;
 const STREAM: &str = "log";
 const SUBJECT: &str = "log.entry";
 
-/// How many clients share a connection.
-const CLIENTS_FOR_EACH_CONNECTION: usize = 64;
+const CLIENTS_PER_CONNECTION: usize = 64;
 
 pub(super) struct Nats {
-    /// `sync_interval: always`.
+    /// Whether the servers run with `sync_interval: always`.
     pub(super) sync: bool,
 }
 
@@ -30,19 +30,20 @@ impl Peer for Nats {
         if self.sync { "nats" } else { "nats_no_fsync" }
     }
 
-    fn what(&self) -> String {
-        let version = version("nats-server").unwrap_or_else(|error| format!("({error:#})"));
+    fn description(&self) -> String {
+        let version = version("nats-server").unwrap_or_default();
         let sync = if self.sync {
             "sync_interval: always"
         } else {
             "default settings, no fsync before the response"
         };
         format!(
-            "NATS JetStream {version}, three servers, a stream of three replicas on files, {sync}; clients at the stream's leader"
+            "NATS JetStream {version}, three servers, a stream of three replicas on files, {sync}; clients at the \
+             stream's leader"
         )
     }
 
-    fn differs(&self) -> &'static str {
+    fn differences(&self) -> &'static str {
         if self.sync {
             "its clients connect over a socket; ours are in the leader's process"
         } else {
@@ -58,50 +59,43 @@ impl Peer for Nats {
         2 * NODES
     }
 
-    fn start(&self, ground: &Ground) -> Result<Vec<Process>> {
-        let (clients, routes) = ground.ports.split_at(NODES);
-        let mut processes = Vec::new();
+    fn server_commands(&self, folder: &Path, ports: &[u16]) -> Result<Vec<Command>> {
+        let (clients, routes) = ports.split_at(NODES);
+        let mut commands = Vec::new();
         for node in 0..NODES {
-            let file = ground.folder.join(format!("nats{node}.conf"));
-            let store = ground.folder.join(format!("nats{node}"));
+            let file = folder.join(format!("nats{node}.conf"));
+            let store = folder.join(format!("nats{node}"));
             let text = configuration(node, &store.to_string_lossy(), clients, routes, self.sync);
             fs::write(&file, text).with_context(|| format!("cannot write {}", file.display()))?;
             let mut command = command("nats-server");
             command.arg("--config").arg(file);
-            processes.push(Process::start(
-                &format!("nats{node}"),
-                command,
-                &ground.folder,
-            )?);
+            commands.push(command);
         }
-        for (process, port) in processes.iter().zip(clients) {
-            process.listens(*port, PATIENCE, &ground.interrupted)?;
-        }
-        Ok(processes)
+        Ok(commands)
     }
 
-    fn load<'a>(&'a self, stage: &'a Stage) -> Outcome<'a> {
+    fn load<'a>(&'a self, job: &'a Job) -> LoadFuture<'a> {
         Box::pin(async move {
-            let clients = &stage.ports[..NODES];
-            let leader = until("the stream's leader", || leader(clients)).await?;
-            let commands = stage.load.commands();
-            let connections = stage.load.clients.div_ceil(CLIENTS_FOR_EACH_CONNECTION);
+            let clients = &job.ports[..NODES];
+            let leader = retry("the stream's leader", || find_leader_port(clients)).await?;
+            let commands = job.load.commands();
+            let connections = job.load.clients.div_ceil(CLIENTS_PER_CONNECTION);
             let mut contexts = Vec::new();
             for _ in 0..connections {
                 contexts.push(connect(leader).await?);
             }
-            let clients = (0..stage.load.clients)
+            let clients = (0..job.load.clients)
                 .map(|number| Publisher {
                     context: contexts[number % connections].clone(),
                     commands: commands.clone(),
                 })
                 .collect();
-            closed_loop(clients, stage.load, &stage.counted).await
+            closed_loop(clients, job).await
         })
     }
 }
 
-/// What server `node` reads at its start.
+/// Returns the configuration file of server `node`.
 fn configuration(node: usize, store: &str, clients: &[u16], routes: &[u16], sync: bool) -> String {
     let others = routes
         .iter()
@@ -116,14 +110,14 @@ fn configuration(node: usize, store: &str, clients: &[u16], routes: &[u16], sync
     format!(
         "server_name: {}\nlisten: 127.0.0.1:{}\njetstream {{\n  store_dir: {store:?}{sync}\n}}\n\
          cluster {{\n  name: peers\n  listen: 127.0.0.1:{}\n  routes: [{others}]\n}}\n",
-        server(node),
+        server_name(node),
         clients[node],
         routes[node],
     )
 }
 
-/// The name of a server, by which it is found as a leader.
-fn server(node: usize) -> String {
+/// Returns the name of a server, which the stream reports when that server is its leader.
+fn server_name(node: usize) -> String {
     format!("n{node}")
 }
 
@@ -134,8 +128,8 @@ async fn connect(port: u16) -> Result<jetstream::Context> {
         .build(client))
 }
 
-/// Makes the stream where it is not there, and gives the port of the server that leads it.
-async fn leader(ports: &[u16]) -> Result<u16> {
+/// Creates the stream if it does not exist, and returns the client port of its leader.
+async fn find_leader_port(ports: &[u16]) -> Result<u16> {
     let config = Config {
         name: STREAM.to_owned(),
         subjects: vec![SUBJECT.to_owned()],
@@ -155,7 +149,7 @@ async fn leader(ports: &[u16]) -> Result<u16> {
         bail!("not all replicas are ready: {:?}", cluster.replicas);
     }
     let leader = cluster.leader.context("the stream has no leader")?;
-    let place = (0..ports.len()).find(|node| server(*node) == leader);
+    let place = (0..ports.len()).find(|node| server_name(*node) == leader);
     place
         .map(|place| ports[place])
         .with_context(|| format!("the leader {leader} is not one of the started servers"))
@@ -181,11 +175,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_the_one_that_syncs_is_told_to() {
-        let told = |sync| configuration(1, "/data", &[1, 2, 3], &[4, 5, 6], sync);
-        assert!(told(true).contains("sync_interval: always"));
-        assert!(!told(false).contains("sync_interval"));
-        assert!(told(true).contains("server_name: n1\nlisten: 127.0.0.1:2\n"));
-        assert!(told(true).contains("listen: 127.0.0.1:5\n  routes: [nats://127.0.0.1:4, "));
+    fn only_the_syncing_variant_sets_sync_interval() {
+        let config = |sync| configuration(1, "/data", &[1, 2, 3], &[4, 5, 6], sync);
+        assert!(config(true).contains("sync_interval: always"));
+        assert!(!config(false).contains("sync_interval"));
+        assert!(config(true).contains("server_name: n1\nlisten: 127.0.0.1:2\n"));
+        assert!(config(true).contains("listen: 127.0.0.1:5\n  routes: [nats://127.0.0.1:4, "));
     }
 }

@@ -9,7 +9,7 @@ use std::fmt::{self, Debug, Display};
 use std::future::Future;
 use std::io;
 use std::ops::{Bound, RangeBounds};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 
 use anyhow::{Context as _, Result};
 use bytes::Bytes;
@@ -26,11 +26,10 @@ use openraft::type_config::alias::{
     EntryOf, LogIdOf, SnapshotMetaOf, SnapshotOf, StoredMembershipOf, VoteOf,
 };
 use openraft::{Config, EntryPayload, Raft, RaftLogReader};
-use processes::Commands;
+use processes::{Commands, lock};
 
-use super::{Ground, Outcome, PATIENCE, Peer, Stage, locked_version};
-use crate::load::{Client, closed_loop};
-use crate::process::Process;
+use super::{LoadFuture, Peer, START_TIMEOUT, locked_version};
+use crate::load::{Client, Job, closed_loop};
 
 const NODES: u64 = 3;
 
@@ -41,46 +40,38 @@ impl Peer for Openraft {
         "openraft_memory"
     }
 
-    fn what(&self) -> String {
+    fn description(&self) -> String {
         let version = locked_version("openraft");
         format!(
             "openraft {version}, three nodes and the clients in one process, log in memory, no network"
         )
     }
 
-    fn differs(&self) -> &'static str {
+    fn differences(&self) -> &'static str {
         "compared with our single-process memory mode; it passes entries without encoding them, and keeps no sessions"
-    }
-
-    fn program(&self) -> Option<&'static str> {
-        None
     }
 
     fn ports(&self) -> usize {
         0
     }
 
-    fn start(&self, _: &Ground) -> Result<Vec<Process>> {
-        Ok(Vec::new())
-    }
-
-    fn load<'a>(&'a self, stage: &'a Stage) -> Outcome<'a> {
+    fn load<'a>(&'a self, job: &'a Job) -> LoadFuture<'a> {
         Box::pin(async move {
-            let leader = cluster().await?;
-            let commands = stage.load.commands();
-            let clients = (0..stage.load.clients)
-                .map(|_| Writer {
+            let leader = start_cluster().await?;
+            let commands = job.load.commands();
+            let clients = (0..job.load.clients)
+                .map(|_| WriteClient {
                     raft: leader.clone(),
                     commands: commands.clone(),
                 })
                 .collect();
-            closed_loop(clients, stage.load, &stage.counted).await
+            closed_loop(clients, job).await
         })
     }
 }
 
-/// Starts the three, and gives the one that leads.
-async fn cluster() -> Result<Node> {
+/// Starts three nodes, and returns the leader.
+async fn start_cluster() -> Result<Node> {
     let config = Config {
         election_timeout_min: 1_000,
         election_timeout_max: 2_000,
@@ -101,7 +92,7 @@ async fn cluster() -> Result<Node> {
             Arc::clone(&config),
             nodes.clone(),
             Log::default(),
-            Counter::default(),
+            EmptyStateMachine::default(),
         );
         let node = node.await.context("a node failed")?;
         lock(&nodes.0).insert(id, node);
@@ -112,19 +103,19 @@ async fn cluster() -> Result<Node> {
         .await
         .context("cannot initialize the membership")?;
     first
-        .wait(Some(PATIENCE))
+        .wait(Some(START_TIMEOUT))
         .current_leader(0, "the first node leads")
         .await
         .context("no leader")?;
     Ok(first)
 }
 
-struct Writer {
+struct WriteClient {
     raft: Node,
     commands: Commands,
 }
 
-impl Client for Writer {
+impl Client for WriteClient {
     async fn commit(&mut self) -> Result<u64> {
         self.raft
             .client_write(Command(self.commands.next()))
@@ -133,7 +124,7 @@ impl Client for Writer {
     }
 }
 
-/// What is replicated.
+/// The command that openraft replicates.
 #[derive(Clone, Debug)]
 pub(crate) struct Command(Bytes);
 
@@ -143,7 +134,7 @@ impl Display for Command {
     }
 }
 
-/// What is answered.
+/// The empty response of the state machine.
 #[derive(Clone, Debug)]
 pub(crate) struct Done;
 
@@ -160,13 +151,9 @@ openraft::declare_raft_types!(
         Node = (),
 );
 
-type Node = Raft<Types, Counter>;
+type Node = Raft<Types, EmptyStateMachine>;
 
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
-/// The network: who is called.
+/// The network: a table of all nodes, which call each other directly.
 #[derive(Clone, Default)]
 struct Nodes(Arc<Mutex<BTreeMap<u64, Node>>>);
 
@@ -177,10 +164,10 @@ impl Nodes {
 }
 
 impl RaftNetworkFactory<Types> for Nodes {
-    type Network = Call;
+    type Network = Connection;
 
-    async fn new_client(&mut self, target: u64, _: &()) -> Call {
-        Call {
+    async fn new_client(&mut self, target: u64, _: &()) -> Connection {
+        Connection {
             nodes: self.clone(),
             target,
             node: None,
@@ -188,15 +175,15 @@ impl RaftNetworkFactory<Types> for Nodes {
     }
 }
 
-/// A connection: a node that is called.
-struct Call {
+/// A connection to one node, on which each RPC is a function call.
+struct Connection {
     nodes: Nodes,
     target: u64,
-    /// Looked up with the first call, when all nodes are there.
+    /// Looked up on the first call, because the node may not exist yet when the connection is created.
     node: Option<Node>,
 }
 
-impl Call {
+impl Connection {
     fn node(&mut self) -> Result<&Node, RPCError<Types>> {
         if self.node.is_none() {
             self.node = self.nodes.get(self.target);
@@ -208,7 +195,7 @@ impl Call {
     }
 }
 
-impl RaftNetworkV2<Types> for Call {
+impl RaftNetworkV2<Types> for Connection {
     type SnapshotData = ();
 
     async fn append_entries(
@@ -241,7 +228,7 @@ impl RaftNetworkV2<Types> for Call {
     }
 }
 
-/// The log of a node.
+/// The in-memory log of a node. Clones share the entries.
 #[derive(Clone, Default)]
 struct Log(Arc<Mutex<Entries>>);
 
@@ -249,47 +236,47 @@ struct Log(Arc<Mutex<Entries>>);
 struct Entries {
     vote: Option<VoteOf<Types>>,
     purged: Option<LogIdOf<Types>>,
-    /// The index of the first of `kept`.
+    /// The index of the first entry in `retained`.
     first: u64,
-    kept: VecDeque<EntryOf<Types>>,
+    retained: VecDeque<EntryOf<Types>>,
 }
 
 impl Entries {
-    /// How many entries lie before `index`.
-    fn before(&self, index: u64) -> usize {
+    /// Returns the number of retained entries before `index`.
+    fn count_before(&self, index: u64) -> usize {
         usize::try_from(index.saturating_sub(self.first))
-            .map_or(self.kept.len(), |count| count.min(self.kept.len()))
+            .map_or(self.retained.len(), |count| count.min(self.retained.len()))
     }
 
     fn range(&self, range: impl RangeBounds<u64>) -> Vec<EntryOf<Types>> {
         let from = match range.start_bound() {
-            Bound::Included(index) => self.before(*index),
-            Bound::Excluded(index) => self.before(index + 1),
+            Bound::Included(index) => self.count_before(*index),
+            Bound::Excluded(index) => self.count_before(index + 1),
             Bound::Unbounded => 0,
         };
         let to = match range.end_bound() {
-            Bound::Included(index) => self.before(index + 1),
-            Bound::Excluded(index) => self.before(*index),
-            Bound::Unbounded => self.kept.len(),
+            Bound::Included(index) => self.count_before(index + 1),
+            Bound::Excluded(index) => self.count_before(*index),
+            Bound::Unbounded => self.retained.len(),
         };
-        self.kept.range(from..to.max(from)).cloned().collect()
+        self.retained.range(from..to.max(from)).cloned().collect()
     }
 
     fn append(&mut self, entry: EntryOf<Types>) {
-        if self.kept.is_empty() {
+        if self.retained.is_empty() {
             self.first = entry.log_id.index();
         }
-        self.kept.push_back(entry);
+        self.retained.push_back(entry);
     }
 
     fn truncate_after(&mut self, index: Option<u64>) {
-        let keep = index.map_or(0, |index| self.before(index + 1));
-        self.kept.truncate(keep);
+        let keep = index.map_or(0, |index| self.count_before(index + 1));
+        self.retained.truncate(keep);
     }
 
     fn purge(&mut self, through: LogIdOf<Types>) {
-        let gone = self.before(through.index() + 1);
-        self.kept.drain(..gone);
+        let gone = self.count_before(through.index() + 1);
+        self.retained.drain(..gone);
         self.first = self.first.max(through.index() + 1);
         self.purged = Some(through);
     }
@@ -313,7 +300,7 @@ impl RaftLogStorage<Types> for Log {
 
     async fn get_log_state(&mut self) -> Result<LogState<Types>, io::Error> {
         let entries = lock(&self.0);
-        let last = entries.kept.back().map(|entry| entry.log_id);
+        let last = entries.retained.back().map(|entry| entry.log_id);
         Ok(LogState {
             last_purged_log_id: entries.purged,
             last_log_id: last.or(entries.purged),
@@ -353,14 +340,14 @@ impl RaftLogStorage<Types> for Log {
     }
 }
 
-/// The state machine, which only knows how far it is. Nobody else looks at it, so that a snapshot is what it knows.
+/// A state machine that only tracks the last applied entry and the membership. A snapshot contains only these.
 #[derive(Clone, Default)]
-struct Counter {
+struct EmptyStateMachine {
     applied: Option<LogIdOf<Types>>,
     membership: StoredMembershipOf<Types>,
 }
 
-impl Counter {
+impl EmptyStateMachine {
     fn meta(&self) -> SnapshotMetaOf<Types> {
         SnapshotMetaOf::<Types> {
             last_log_id: self.applied,
@@ -369,7 +356,7 @@ impl Counter {
     }
 }
 
-impl RaftSnapshotBuilder<Types> for Counter {
+impl RaftSnapshotBuilder<Types> for EmptyStateMachine {
     type SnapshotData = ();
 
     async fn build_snapshot(&mut self) -> Result<SnapshotOf<Types, ()>, io::Error> {
@@ -380,7 +367,7 @@ impl RaftSnapshotBuilder<Types> for Counter {
     }
 }
 
-impl RaftStateMachine<Types> for Counter {
+impl RaftStateMachine<Types> for EmptyStateMachine {
     type SnapshotData = ();
     type SnapshotBuilder = Self;
 
@@ -497,8 +484,8 @@ mod tests {
     }
 
     async fn commit_ten() {
-        let mut writer = Writer {
-            raft: cluster().await.unwrap(),
+        let mut writer = WriteClient {
+            raft: start_cluster().await.unwrap(),
             commands: Commands::new(1, false),
         };
         for _ in 0..10 {

@@ -9,54 +9,49 @@ use std::time::{Instant, SystemTime, UNIX_EPOCH};
 use anyhow::{Context as _, Result};
 use serde::{Deserialize, Serialize};
 
-/// What figures depend on that is not in this repository.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Machine {
-    /// The processor, as it calls itself.
-    pub(crate) cpu: String,
-    /// How many of its threads this process may use.
-    pub(crate) cores: usize,
-    /// The day, in UTC.
-    pub(crate) date: String,
-    /// The median of 200 times 256 bytes appended and synced, on the disk of the data, in microseconds.
-    pub(crate) fsync_us: u64,
-    /// The commit of this repository, with a `+` if something was changed since; none where git does not say.
-    pub(crate) commit: Option<String>,
+/// The hardware and build that a result applies to.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Machine {
+    /// The model name of the processor.
+    pub cpu: String,
+    /// The number of hardware threads that this process may use.
+    pub cores: usize,
+    /// The date of the measurement, in UTC.
+    pub date: String,
+    /// The median time to append and sync 256 bytes on the data disk, over 200 writes, in microseconds.
+    pub fsync_us: u64,
+    /// The git commit, with a `+` if there are uncommitted changes; `None` if git fails.
+    pub commit: Option<String>,
     /// Whether this program was built with optimizations.
-    pub(crate) release: bool,
-    /// What was loaded before the C library and may stand in for parts of it, as an allocator does; none, if nothing.
+    pub release: bool,
+    /// The libraries in `LD_PRELOAD`, such as another allocator.
     #[serde(default)]
-    pub(crate) preloaded: Option<String>,
+    pub preloaded: Option<String>,
 }
 
 impl Machine {
-    /// Looks around, and measures fsync in `folder`.
-    pub(crate) fn look(folder: &Path) -> Result<Self> {
+    /// Describes this machine, and measures fsync in `folder`.
+    pub fn detect(folder: &Path) -> Result<Self> {
         Ok(Self {
-            cpu: cpu(),
+            cpu: cpu_model(),
             cores: std::thread::available_parallelism().map_or(0, usize::from),
             date: date(SystemTime::now()),
             fsync_us: fsync_us(folder).context("cannot measure fsync")?,
-            commit: commit(),
+            commit: git_commit(),
             release: !cfg!(debug_assertions),
-            preloaded: std::env::var("LD_PRELOAD").ok().as_deref().and_then(names),
+            preloaded: std::env::var("LD_PRELOAD")
+                .ok()
+                .as_deref()
+                .and_then(library_names),
         })
     }
 }
 
 impl std::fmt::Display for Machine {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        let Self {
-            cpu,
-            cores,
-            date,
-            fsync_us,
-            commit,
-            release,
-            preloaded,
-        } = self;
-        let commit = commit.as_deref().unwrap_or("unknown");
-        let profile = if *release {
+        let (cpu, cores, date, fsync_us) = (&self.cpu, self.cores, &self.date, self.fsync_us);
+        let commit = self.commit.as_deref().unwrap_or("unknown");
+        let profile = if self.release {
             ""
         } else {
             ", NOT OPTIMIZED: build it with --release"
@@ -65,14 +60,14 @@ impl std::fmt::Display for Machine {
             f,
             "{cpu}, {cores} cores, {date}, fdatasync {fsync_us} µs, commit {commit}{profile}"
         )?;
-        preloaded
+        self.preloaded
             .iter()
             .try_for_each(|names| write!(f, ", with {names}"))
     }
 }
 
-/// The names of the libraries in the form of `LD_PRELOAD`, without their folders.
-fn names(preloaded: &str) -> Option<String> {
+/// Returns the file names in a value of `LD_PRELOAD`.
+fn library_names(preloaded: &str) -> Option<String> {
     let paths = preloaded
         .split([':', ' '])
         .filter_map(|path| Path::new(path).file_name()?.to_str());
@@ -80,7 +75,7 @@ fn names(preloaded: &str) -> Option<String> {
     (!names.is_empty()).then_some(names)
 }
 
-fn cpu() -> String {
+fn cpu_model() -> String {
     let info = fs::read_to_string("/proc/cpuinfo").unwrap_or_default();
     let model = info.lines().find(|line| line.starts_with("model name"));
     let name = model
@@ -104,7 +99,7 @@ fn fsync_us(folder: &Path) -> Result<u64> {
     Ok(times[times.len() / 2])
 }
 
-fn commit() -> Option<String> {
+fn git_commit() -> Option<String> {
     let git = |args: &[&str]| {
         let output = Command::new("git")
             .args(args)
@@ -120,7 +115,7 @@ fn commit() -> Option<String> {
     Some(if changed { commit + "+" } else { commit })
 }
 
-/// `YYYY-MM-DD` in UTC (Howard Hinnant's civil_from_days).
+/// Formats a time as `YYYY-MM-DD` in UTC (Howard Hinnant's civil_from_days).
 fn date(time: SystemTime) -> String {
     let days = time
         .duration_since(UNIX_EPOCH)
@@ -147,16 +142,16 @@ mod tests {
     use std::time::Duration;
 
     #[test]
-    fn of_what_is_preloaded_the_names_are_told() {
-        assert_eq!(names(""), None);
+    fn preloaded_libraries_are_listed_without_folders() {
+        assert_eq!(library_names(""), None);
         assert_eq!(
-            names("/usr/lib/liba.so.4:/lib/libb.so"),
+            library_names("/usr/lib/liba.so.4:/lib/libb.so"),
             Some("liba.so.4 libb.so".to_owned())
         );
     }
 
     #[test]
-    fn dates_are_right() {
+    fn dates_include_leap_days_and_year_ends() {
         let day = |days: u64| date(UNIX_EPOCH + Duration::from_secs(days * 86_400 + 86_399));
         assert_eq!(day(0), "1970-01-01");
         assert_eq!(day(11_016), "2000-02-29");

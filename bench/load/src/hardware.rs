@@ -10,33 +10,31 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, anyhow};
+use bench_common::median;
 use rustix::event::{PollFd, PollFlags, poll};
-use serde::{Deserialize, Serialize};
 
-/// So many logs are written at once, one on each node of a cluster.
+/// The number of logs that are written concurrently, one per node.
 const WRITERS: usize = 3;
-/// What a round trip carries.
-const MESSAGE: usize = 256;
-/// How long an answer is waited for before the measurement is given up.
-const PATIENCE: Duration = Duration::from_secs(10);
+/// The size of a log record and of a network message.
+const MESSAGE_BYTES: usize = 256;
+/// The measurement fails if a response takes longer than this.
+const TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Medians, in microseconds.
-#[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
-pub(crate) struct Physics {
+/// Median latencies of the disk and the network, in microseconds.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct HardwareLatency {
     /// `fdatasync` of one message that overwrites zeros, with three writers at once.
     pub(crate) fdatasync_us: f64,
     /// A message to another thread over loopback TCP, and back.
     pub(crate) round_trip_us: f64,
-    /// The two together: a leader sends a message to two followers, all three sync it, and one of them has answered.
+    /// From when a leader sends a message to two followers until it and one follower have synced the message.
     pub(crate) quorum_us: f64,
 }
 
-impl Physics {
-    /// Measures all three, each for as long as `time`, the files in a folder of their own below `data`.
+impl HardwareLatency {
+    /// Measures each of the three latencies for `time`, with files in a temporary folder below `data`.
     pub(crate) fn measure(data: &Path, time: Duration) -> Result<Self> {
-        let folder = tempfile::Builder::new()
-            .prefix("bench-physics-")
-            .tempdir_in(data)?;
+        let folder = tempfile::TempDir::with_prefix_in("bench-hardware-", data)?;
         Ok(Self {
             fdatasync_us: fdatasync_us(folder.path(), time).context("cannot measure fdatasync")?,
             round_trip_us: round_trip_us(time).context("cannot measure a round trip")?,
@@ -44,13 +42,13 @@ impl Physics {
         })
     }
 
-    /// Less than both one after the other, no proposal that waits for a disk and a peer can take.
+    /// Returns the lower bound for a proposal, which must wait for a sync and a round trip.
     pub(crate) fn bound_us(&self) -> f64 {
         self.fdatasync_us + self.round_trip_us
     }
 }
 
-/// The fastest durable log: it overwrites zeros, so a sync has no length and no new block to record.
+/// The fastest durable log: it overwrites zeros, so a sync need not record a new file size or block.
 struct Log {
     file: File,
     position: u64,
@@ -69,9 +67,9 @@ impl Log {
         Ok(Self { file, position: 0 })
     }
 
-    fn append(&mut self, message: &[u8; MESSAGE]) -> std::io::Result<()> {
+    fn append(&mut self, message: &[u8; MESSAGE_BYTES]) -> std::io::Result<()> {
         self.file.write_all_at(message, self.position)?;
-        self.position = (self.position + MESSAGE as u64) % Self::BYTES;
+        self.position = (self.position + MESSAGE_BYTES as u64) % Self::BYTES;
         self.file.sync_data()
     }
 }
@@ -87,7 +85,7 @@ fn fdatasync_us(folder: &Path, time: Duration) -> Result<f64> {
                 let mut times = Vec::new();
                 while Instant::now() < end {
                     let before = Instant::now();
-                    log.append(&[0x5a; MESSAGE])?;
+                    log.append(&[0x5a; MESSAGE_BYTES])?;
                     times.push(before.elapsed().as_nanos() as u64);
                 }
                 Ok(times)
@@ -105,22 +103,22 @@ fn fdatasync_us(folder: &Path, time: Duration) -> Result<f64> {
     Ok(median_us(times))
 }
 
-/// Both ends of a connection.
-fn connection() -> Result<(TcpStream, TcpStream)> {
+/// Returns both ends of a new loopback connection.
+fn connected_pair() -> Result<(TcpStream, TcpStream)> {
     let listener = TcpListener::bind("127.0.0.1:0")?;
     let near = TcpStream::connect(listener.local_addr()?)?;
     let (far, _) = listener.accept()?;
     for stream in [&near, &far] {
         stream.set_nodelay(true)?;
-        stream.set_read_timeout(Some(PATIENCE))?;
+        stream.set_read_timeout(Some(TIMEOUT))?;
     }
     Ok((near, far))
 }
 
 fn round_trip_us(time: Duration) -> Result<f64> {
-    let (mut near, mut far) = connection()?;
+    let (mut near, mut far) = connected_pair()?;
     let echo = thread::spawn(move || -> std::io::Result<()> {
-        let mut message = [0; MESSAGE];
+        let mut message = [0; MESSAGE_BYTES];
         // Ends when the other side is dropped.
         while far.read_exact(&mut message).is_ok() {
             far.write_all(&message)?;
@@ -128,7 +126,7 @@ fn round_trip_us(time: Duration) -> Result<f64> {
         Ok(())
     });
     let end = Instant::now() + time;
-    let (mut message, mut times) = ([0x5a; MESSAGE], Vec::new());
+    let (mut message, mut times) = ([0x5a; MESSAGE_BYTES], Vec::new());
     while Instant::now() < end {
         let before = Instant::now();
         near.write_all(&message)?;
@@ -141,16 +139,16 @@ fn round_trip_us(time: Duration) -> Result<f64> {
     Ok(median_us(times))
 }
 
-/// A follower that is behind answers later messages when nobody waits for them, as in a cluster.
+/// Measures a minimal leader with two followers. As in a real cluster, the leader does not wait for the slower one.
 fn quorum_us(folder: &Path, time: Duration) -> Result<f64> {
     let mut own = Log::create(&folder.join("leader"))?;
     let (mut followers, mut ends) = (Vec::new(), Vec::new());
     for number in 1..WRITERS {
-        let (near, mut far) = connection()?;
+        let (near, mut far) = connected_pair()?;
         let mut log = Log::create(&folder.join(format!("follower-{number}")))?;
         followers.push((near, 0));
         ends.push(thread::spawn(move || -> std::io::Result<()> {
-            let mut message = [0; MESSAGE];
+            let mut message = [0; MESSAGE_BYTES];
             // Ends when the other side is dropped.
             while far.read_exact(&mut message).is_ok() {
                 log.append(&message)?;
@@ -162,7 +160,7 @@ fn quorum_us(folder: &Path, time: Duration) -> Result<f64> {
         }));
     }
     let end = Instant::now() + time;
-    let (message, mut times) = ([0x5a; MESSAGE], Vec::new());
+    let (message, mut times) = ([0x5a; MESSAGE_BYTES], Vec::new());
     while Instant::now() < end {
         let before = Instant::now();
         for (follower, _) in &mut followers {
@@ -173,7 +171,7 @@ fn quorum_us(folder: &Path, time: Duration) -> Result<f64> {
             .iter()
             .all(|(_, answered)| *answered <= times.len())
         {
-            answers(&mut followers)?;
+            receive_acks(&mut followers)?;
         }
         times.push(before.elapsed().as_nanos() as u64);
     }
@@ -184,15 +182,15 @@ fn quorum_us(folder: &Path, time: Duration) -> Result<f64> {
     Ok(median_us(times))
 }
 
-/// Waits until somebody has answered, and counts what each has.
-fn answers(followers: &mut [(TcpStream, usize)]) -> Result<()> {
+/// Waits until at least one follower has responded, and updates each follower's count of acknowledgements.
+fn receive_acks(followers: &mut [(TcpStream, usize)]) -> Result<()> {
     let ready: Vec<_> = {
         let watched = followers
             .iter()
             .map(|(follower, _)| PollFd::new(follower, PollFlags::IN));
         let mut watched: Vec<_> = watched.collect();
-        let patience = PATIENCE.try_into()?;
-        if poll(&mut watched, Some(&patience))? == 0 {
+        let timeout = TIMEOUT.try_into()?;
+        if poll(&mut watched, Some(&timeout))? == 0 {
             return Err(anyhow!("no follower answers"));
         }
         watched.iter().map(|fd| !fd.revents().is_empty()).collect()
@@ -207,9 +205,8 @@ fn answers(followers: &mut [(TcpStream, usize)]) -> Result<()> {
     Ok(())
 }
 
-fn median_us(mut nanos: Vec<u64>) -> f64 {
-    nanos.sort_unstable();
-    nanos.get(nanos.len() / 2).copied().unwrap_or(0) as f64 / 1_000.0
+fn median_us(nanos: Vec<u64>) -> f64 {
+    median(nanos.into_iter().map(|nanos| nanos as f64 / 1_000.0)).unwrap_or(0.0)
 }
 
 #[cfg(test)]
@@ -217,20 +214,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn all_are_measured_and_leave_nothing_behind() {
+    fn all_latencies_are_measured_and_no_files_remain() {
         let folder = tempfile::tempdir().unwrap();
-        let physics = Physics::measure(folder.path(), Duration::from_millis(50)).unwrap();
+        let latency = HardwareLatency::measure(folder.path(), Duration::from_millis(50)).unwrap();
         assert!(
-            physics.fdatasync_us > 0.0 && physics.round_trip_us > 0.0,
-            "{physics:?}"
+            latency.fdatasync_us > 0.0 && latency.round_trip_us > 0.0,
+            "{latency:?}"
         );
-        assert!(physics.quorum_us > 0.0, "{physics:?}");
-        assert!(physics.bound_us() > physics.round_trip_us);
+        assert!(latency.quorum_us > 0.0, "{latency:?}");
+        assert!(latency.bound_us() > latency.round_trip_us);
         assert_eq!(std::fs::read_dir(folder.path()).unwrap().count(), 0);
-    }
-
-    #[test]
-    fn the_median_is_the_one_in_the_middle() {
-        assert_eq!(median_us(vec![9_000, 1_000, 2_500]), 2.5);
     }
 }

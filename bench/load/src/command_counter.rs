@@ -8,12 +8,12 @@ use raft_actor::{
 };
 
 #[derive(Debug, Default)]
-pub(crate) struct Tally {
+pub(crate) struct CommandCounter {
     commands: u64,
     bytes: u64,
 }
 
-impl BytesStateMachine for Tally {
+impl BytesStateMachine for CommandCounter {
     fn apply(&mut self, _: EntryContext, command: &Bytes) -> Result<Bytes, ApplyError> {
         self.commands += 1;
         self.bytes += command.len() as u64;

@@ -1,0 +1,78 @@
+//! Code shared by `bench/load`, which measures raft-actor, and `bench/peers`, which compares it with other systems.
+//!
+//! - [`Load`], [`Row`]: the parameters and the result of one measurement
+//! - [`Responses`]: latencies and errors, as the clients record them
+//! - [`UsageSample`]: CPU time and other resource usage, from /proc
+//! - [`Rounds`]: the runner, which measures groups in several rounds and resumes an interrupted run
+//! - [`Repeater`]: repeats a measurement that other processes disturbed
+//! - [`Series`], [`tables`], [`plot()`]: the report, with medians by number of clients
+//! - [`Machine`]: the hardware and build that a result applies to
+
+mod machine;
+mod plot;
+mod repeat;
+mod report;
+mod responses;
+mod rounds;
+mod row;
+mod usage;
+
+use std::path::{Path, PathBuf};
+use std::process::ExitCode;
+use std::{env, fs};
+
+use anyhow::{Context as _, Result};
+
+pub use machine::Machine;
+pub use plot::plot;
+pub use repeat::Repeater;
+pub use report::{Medians, Series, tables};
+pub use responses::{Responses, Window};
+pub use rounds::{Rounds, Trial};
+pub use row::{Load, Measurement, Operation, Place, ProcessCost, Row};
+pub use usage::{UsageSample, proc_field};
+
+/// Returns the median, which for an even number of values is the mean of the middle two.
+pub fn median(values: impl IntoIterator<Item = f64>) -> Option<f64> {
+    let mut values = Vec::from_iter(values);
+    values.sort_unstable_by(f64::total_cmp);
+    let upper = *values.get(values.len() / 2)?;
+    Some(f64::midpoint(values[(values.len() - 1) / 2], upper))
+}
+
+/// Returns the path of the running executable.
+pub fn this_program() -> Result<PathBuf> {
+    env::current_exe().context("cannot find the path of this program")
+}
+
+/// Returns the cargo target folder that contains the running executable.
+pub fn target_folder() -> Result<PathBuf> {
+    let program = this_program()?;
+    let folder = program.ancestors().nth(2).map(Path::to_path_buf);
+    folder.context("this program is not in a cargo target folder")
+}
+
+/// Creates and returns the folder for the measured systems' data: `chosen`, or by default the target folder.
+pub fn data_folder(chosen: Option<&Path>) -> Result<PathBuf> {
+    let folder = chosen.map_or_else(target_folder, |path| Ok(path.to_path_buf()))?;
+    fs::create_dir_all(&folder).with_context(|| format!("cannot create {}", folder.display()))?;
+    Ok(folder)
+}
+
+/// Converts the result of a benchmark, `Ok(true)` if it passed, to an exit code. Prints an error to standard error.
+pub fn exit_code(program: &str, passed: Result<bool>) -> ExitCode {
+    let passed = passed.inspect_err(|error| eprintln!("{program}: {error:#}"));
+    ExitCode::from(u8::from(!passed.unwrap_or(false)))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn median_of_empty_odd_and_even_inputs() {
+        assert_eq!(median([]), None);
+        assert_eq!(median([3.0, 1.0, 2.0]), Some(2.0));
+        assert_eq!(median([4.0, 1.0, 2.0, 3.0]), Some(2.5));
+    }
+}

@@ -1,0 +1,101 @@
+//! Repeats a measurement if other processes, or other virtual machines on the same host, used much of the CPU. Such a
+//! measurement does not reflect the system under test.
+
+use std::time::Duration;
+use std::{mem, thread};
+
+use anyhow::Result;
+
+use crate::{Row, Trial};
+
+/// The pause before a repetition, in which the other load may end.
+const PAUSE: Duration = Duration::from_secs(20);
+
+/// The limits for repeating disturbed measurements.
+#[derive(Debug)]
+pub struct Repeater {
+    /// A measurement is repeated if [`Row::foreign_share`] exceeds this.
+    pub max_foreign_share: f64,
+    /// The maximum number of attempts per measurement.
+    pub max_attempts: usize,
+    /// The remaining time for pauses in the whole run. When it is used up, repetitions start immediately.
+    pub pause_budget: Duration,
+}
+
+impl Repeater {
+    /// Returns the least disturbed attempt, with the errors of all attempts. A failed attempt is returned at once.
+    pub fn trial(&mut self, mut measure: impl FnMut() -> Result<Trial>) -> Result<Trial> {
+        let share = |trial: &Trial| {
+            trial
+                .rows
+                .iter()
+                .map(Row::foreign_share)
+                .fold(0.0, f64::max)
+        };
+        let mut best = measure()?;
+        for _ in 1..self.max_attempts {
+            if best.failure.is_some() || share(&best) <= self.max_foreign_share {
+                break;
+            }
+            let percent = share(&best) * 100.0;
+            println!("           other processes used {percent:.0} % of the CPU: measuring again");
+            let pause = PAUSE.min(self.pause_budget);
+            self.pause_budget -= pause;
+            thread::sleep(pause);
+            let mut other = measure()?;
+            if other.failure.is_some() || share(&other) < share(&best) {
+                mem::swap(&mut best, &mut other);
+            }
+            for dropped in other.rows {
+                let kept = best
+                    .rows
+                    .iter_mut()
+                    .find(|row| row.clients == dropped.clients);
+                if let Some(kept) = kept.map(|row| &mut row.measured) {
+                    kept.errors += dropped.measured.errors;
+                    kept.first_error = kept.first_error.take().or(dropped.measured.first_error);
+                }
+            }
+        }
+        Ok(best)
+    }
+
+    /// Like [`trial`](Self::trial), for a single load.
+    pub fn row(&mut self, mut measure: impl FnMut() -> Result<Row>) -> Result<Row> {
+        let mut trial = self.trial(|| Ok(Trial::new(vec![measure()?])))?;
+        Ok(trial.rows.remove(0))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Simulates attempts with these foreign shares and one error each. Returns the number of attempts, and the foreign
+    /// share and the errors of the result.
+    fn repeat(shares: &[f64]) -> (usize, f64, u64) {
+        let cores = thread::available_parallelism().map_or(1, usize::from) as f64;
+        let mut repeater = Repeater {
+            max_foreign_share: 0.1,
+            max_attempts: 4,
+            pause_budget: Duration::from_millis(5),
+        };
+        let mut attempts = 0;
+        let row = repeater.row(|| {
+            let mut row = Row::default();
+            (row.stolen_cores, row.measured.errors) = (shares[attempts] * cores, 1);
+            attempts += 1;
+            Ok(row)
+        });
+        assert_eq!(repeater.pause_budget.is_zero(), attempts > 1);
+        let row = row.unwrap();
+        (attempts, row.foreign_share(), row.measured.errors)
+    }
+
+    #[test]
+    fn the_least_disturbed_attempt_is_kept() {
+        assert_eq!(repeat(&[0.0625]), (1, 0.0625, 1));
+        assert_eq!(repeat(&[0.5, 0.0625]), (2, 0.0625, 2));
+        assert_eq!(repeat(&[0.5, 0.25, 0.75, 0.5]), (4, 0.25, 4));
+    }
+}

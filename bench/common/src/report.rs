@@ -1,0 +1,126 @@
+//! Reduces the rows of all rounds to medians, and formats them as Markdown tables.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use serde::Serialize;
+
+use crate::{Row, median};
+
+/// The results of one system with one number of clients. Each value except `errors` is the median of all rounds.
+#[derive(Clone, Debug, Serialize)]
+pub struct Medians {
+    pub(crate) commits_per_s: f64,
+    pub(crate) median_us: f64,
+    p99_us: f64,
+    cpu_us: f64,
+    servers_cpu_us: Option<f64>,
+    /// The sum over all rounds.
+    errors: u64,
+}
+
+impl Medians {
+    fn new(rows: &[&Row]) -> Self {
+        let of = |value: fn(&Row) -> f64| median(rows.iter().copied().map(value)).unwrap_or(0.0);
+        Self {
+            commits_per_s: of(|row| row.commits_per_s as f64),
+            median_us: of(|row| row.measured.median_us as f64),
+            p99_us: of(|row| row.measured.p99_us as f64),
+            cpu_us: of(|row| row.cpu_us_per_commit),
+            servers_cpu_us: median(rows.iter().filter_map(|row| row.servers_cpu_us())),
+            errors: rows.iter().map(|row| row.measured.errors).sum(),
+        }
+    }
+}
+
+/// One line of a table or plot.
+#[derive(Clone, Debug, Serialize)]
+pub struct Series {
+    /// The label of the line.
+    pub name: String,
+    /// The medians by number of clients.
+    pub cells: BTreeMap<usize, Medians>,
+}
+
+impl Series {
+    /// Groups `rows` by their number of clients, and computes the medians of each group.
+    pub fn new<'a>(name: &str, rows: impl Iterator<Item = &'a Row>) -> Self {
+        let mut groups: BTreeMap<_, Vec<_>> = BTreeMap::new();
+        rows.for_each(|row| groups.entry(row.clients).or_default().push(row));
+        let cells = groups
+            .iter()
+            .map(|(clients, rows)| (*clients, Medians::new(rows)));
+        Self {
+            name: name.to_owned(),
+            cells: cells.collect(),
+        }
+    }
+}
+
+/// Returns Markdown tables of throughput, latency and CPU time, with one column per number of clients.
+pub fn tables(series: &[Series]) -> String {
+    let throughput = table("commits/s (median ms)", series, |cell| {
+        format!("{} ({})", thousands(cell.commits_per_s), ms(cell.median_us))
+    });
+    let p99 = table("p99 ms", series, |cell| ms(cell.p99_us));
+    let title = "CPU µs per commit, with the clients (without them); errors";
+    let cpu = table(title, series, |cell| {
+        let mut text = format!("{:.1}", cell.cpu_us);
+        text.extend(cell.servers_cpu_us.map(|us| format!(" ({us:.1})")));
+        text.extend((cell.errors > 0).then(|| format!("; {} errors", cell.errors)));
+        text
+    });
+    format!("\n{throughput}\n\n{p99}\n\n{cpu}\n")
+}
+
+fn table(title: &str, series: &[Series], format_cell: fn(&Medians) -> String) -> String {
+    let columns: BTreeSet<_> = series.iter().flat_map(|line| line.cells.keys()).collect();
+    let mut text = format!("| {title}, clients: |");
+    text.extend(columns.iter().map(|clients| format!(" {clients} |")));
+    text += &format!("\n|---|{}", "---|".repeat(columns.len()));
+    for line in series {
+        text += &format!("\n| {} |", line.name);
+        for clients in &columns {
+            let cell = line.cells.get(clients).map(format_cell);
+            text += &format!(" {} |", cell.unwrap_or_default());
+        }
+    }
+    text + "\n"
+}
+
+/// Formats microseconds as milliseconds, with two decimals below 10 ms.
+fn ms(us: f64) -> String {
+    let decimals = if us < 10_000.0 { 2 } else { 0 };
+    format!("{:.decimals$}", us / 1_000.0)
+}
+
+/// Rounds a number and separates its thousands with commas.
+pub(crate) fn thousands(number: f64) -> String {
+    let mut text = format!("{:.0}", number.max(0.0));
+    for position in (1..text.len().saturating_sub(2)).rev().step_by(3) {
+        text.insert(position, ',');
+    }
+    text
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn tables_show_medians_and_summed_errors() {
+        let rows = [(64, 90_000), (64, 110_000), (4_096, 1_234_567)].map(|values| {
+            let mut row = Row::default();
+            (row.clients, row.commits_per_s) = values;
+            (row.measured.median_us, row.measured.errors) = (1_500, 1);
+            row
+        });
+        let text = tables(&[
+            Series::new("all", rows.iter()),
+            Series::new("first", rows[..1].iter()),
+        ]);
+        assert!(text.contains("| all | 100,000 (1.50) | 1,234,567 (1.50) |"));
+        assert!(text.contains("| first | 90,000 (1.50) |  |"), "{text}");
+        assert!(text.contains("; 2 errors"), "{text}");
+        assert_eq!([0.0, 999.4, 1e3].map(thousands), ["0", "999", "1,000"]);
+    }
+}

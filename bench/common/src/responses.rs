@@ -1,0 +1,178 @@
+//! The results of the clients: a latency histogram, counts and the first error.
+
+use std::time::{Duration, Instant};
+
+use anyhow::{Context as _, Result};
+use hdrhistogram::Histogram;
+
+use crate::{Load, Measurement};
+
+/// An open loop counts as sustained if it reaches this fraction of its rate.
+const MIN_RATE_FRACTION: f64 = 0.99;
+
+/// The period in which responses count. It is fixed before the clients start.
+#[derive(Clone, Copy, Debug)]
+pub struct Window {
+    /// The end of the warm-up.
+    pub opens: Instant,
+    /// The first instant that is no longer in the window.
+    pub closes: Instant,
+}
+
+impl Window {
+    /// Returns the window of a load whose warm-up starts now.
+    pub fn after_warm_up(load: Load) -> Self {
+        let opens = Instant::now() + Duration::from_millis(load.warm_up_ms);
+        let closes = opens + Duration::from_millis(load.window_ms);
+        Self { opens, closes }
+    }
+
+    /// Returns whether the window is open at `moment`.
+    #[inline]
+    pub fn contains(&self, moment: Instant) -> bool {
+        self.opens <= moment && moment < self.closes
+    }
+}
+
+/// The responses that some clients received. Memory use does not grow with their number.
+#[derive(Debug)]
+pub struct Responses {
+    /// From 1 µs to two minutes, with three significant digits.
+    latencies: Histogram<u64>,
+    successes_in_window: u64,
+    successes: u64,
+    errors: u64,
+    first_error: Option<String>,
+}
+
+impl Responses {
+    /// Allocates an empty histogram.
+    pub fn new() -> Result<Self> {
+        Ok(Self {
+            latencies: Histogram::new_with_bounds(1, 120_000_000, 3)
+                .context("cannot create a histogram")?,
+            successes_in_window: 0,
+            successes: 0,
+            errors: 0,
+            first_error: None,
+        })
+    }
+
+    /// Counts successful responses.
+    #[inline]
+    pub fn record_successes(&mut self, count: u64, in_window: bool) {
+        self.successes += count;
+        self.successes_in_window += if in_window { count } else { 0 };
+    }
+
+    /// Records the latency of `count` requests. It is capped at two minutes, which exceeds a proposal's timeout.
+    #[inline]
+    pub fn record_latency(&mut self, count: u64, latency: Duration) {
+        let us = latency.as_micros().max(1) as u64;
+        self.latencies.saturating_record_n(us, count);
+    }
+
+    /// Records the outcome of a closed-loop request: the number of commands that it committed, or its error.
+    #[inline]
+    pub fn record(&mut self, outcome: Result<u64, String>, latency: Duration, in_window: bool) {
+        match outcome {
+            Ok(count) if in_window => {
+                self.record_successes(count, true);
+                self.record_latency(count, latency);
+            }
+            Ok(count) => self.record_successes(count, false),
+            Err(error) => self.record_error(error),
+        }
+    }
+
+    /// Counts a failed request, and keeps its message if it is the first.
+    pub fn record_error(&mut self, error: String) {
+        self.errors += 1;
+        self.first_error.get_or_insert(error);
+    }
+
+    /// Adds the responses that other clients received.
+    pub fn merge(&mut self, other: &Self) -> Result<()> {
+        self.latencies
+            .add(&other.latencies)
+            .context("cannot merge histograms with different bounds")?;
+        self.successes_in_window += other.successes_in_window;
+        self.successes += other.successes;
+        self.errors += other.errors;
+        self.first_error = self.first_error.take().or(other.first_error.clone());
+        Ok(())
+    }
+
+    /// Summarizes a window of the given length. `rate` is the requested rate of an open loop.
+    pub fn summarize(&self, window: Duration, rate: Option<u64>) -> Measurement {
+        let at = |quantile| self.latencies.value_at_quantile(quantile);
+        let seconds = window.as_secs_f64();
+        let held = rate.is_none_or(|rate| {
+            self.successes_in_window as f64 >= MIN_RATE_FRACTION * rate as f64 * seconds
+        });
+        Measurement {
+            commits: self.successes_in_window,
+            commits_in_all: self.successes,
+            seconds,
+            mean_us: self.latencies.mean(),
+            median_us: at(0.5),
+            p90_us: at(0.9),
+            p99_us: at(0.99),
+            p999_us: at(0.999),
+            max_us: self.latencies.max(),
+            held,
+            errors: self.errors,
+            first_error: self.first_error.clone(),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn responses(latencies: impl IntoIterator<Item = u64>) -> Responses {
+        let mut responses = Responses::new().unwrap();
+        for us in latencies {
+            responses.record(Ok(1), Duration::from_micros(us), true);
+        }
+        responses
+    }
+
+    #[test]
+    fn percentiles_cover_all_merged_responses() {
+        // One fast thread and one slow one, so that averaging their percentiles would give a wrong result.
+        let mut both = responses(1..=900);
+        both.merge(&responses((1..=100).map(|n| 10_000 + n)))
+            .unwrap();
+        let measured = both.summarize(Duration::from_secs(2), None);
+        let near = |value: u64, wanted: u64| value.abs_diff(wanted) * 1_000 <= wanted;
+        assert_eq!(measured.commits, 1_000);
+        assert_eq!(measured.median_us, 500);
+        assert!(near(measured.p90_us, 900), "{measured:?}");
+        assert!(near(measured.p99_us, 10_090), "{measured:?}");
+        assert!(near(measured.max_us, 10_100), "{measured:?}");
+    }
+
+    #[test]
+    fn the_first_error_is_kept_and_all_are_counted() {
+        let mut first = responses([]);
+        first.record_error("one".into());
+        let mut second = responses([]);
+        second.record_error("two".into());
+        second.record_error("three".into());
+        first.merge(&second).unwrap();
+        let measured = first.summarize(Duration::from_secs(1), None);
+        assert_eq!(measured.errors, 3);
+        assert_eq!(measured.first_error.as_deref(), Some("one"));
+    }
+
+    #[test]
+    fn a_rate_is_sustained_from_99_percent() {
+        let responses = responses(std::iter::repeat_n(5, 990));
+        let held = |rate| responses.summarize(Duration::from_secs(1), rate).held;
+        assert!(held(None));
+        assert!(held(Some(1_000)));
+        assert!(!held(Some(1_001)));
+    }
+}

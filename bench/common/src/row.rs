@@ -1,0 +1,250 @@
+//! The parameters and the result of one measurement. The field names appear in the JSON reports.
+
+use std::fmt;
+use std::time::Duration;
+
+use processes::Commands;
+use serde::{Deserialize, Serialize};
+
+/// The kind of request that the clients send.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Operation {
+    /// Appends a command to the log.
+    #[default]
+    Propose,
+    /// A linearizable read.
+    Read,
+}
+
+/// The process in which the clients run.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, clap::ValueEnum, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Place {
+    /// In the leader's process.
+    #[default]
+    Leader,
+    /// In a follower's process.
+    Follower,
+    /// In a separate process, with a node that joins as a learner and forwards their requests.
+    Outside,
+}
+
+impl Place {
+    /// Returns the name that flags and figures use.
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Leader => "leader",
+            Self::Follower => "follower",
+            Self::Outside => "outside",
+        }
+    }
+}
+
+/// The requests that clients send during one measurement.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Load {
+    /// Whether the clients propose or read.
+    pub operation: Operation,
+    /// The number of concurrent clients; 0 in an open loop.
+    pub clients: usize,
+    /// Requests in flight per client; in an open loop, the limit on the total.
+    pub in_flight: usize,
+    /// Requests per second in an open loop; `None` for a closed loop.
+    pub rate: Option<u64>,
+    /// The size of each command in bytes.
+    pub payload: usize,
+    /// Whether commands repeat one letter, instead of being random.
+    pub compressible: bool,
+    /// How long the clients run before the measurement window opens.
+    pub warm_up_ms: u64,
+    /// The length of the measurement window.
+    pub window_ms: u64,
+}
+
+impl Load {
+    /// Returns a closed loop of random proposals. The warm-up is a third of the window, but at least 500 ms.
+    pub fn proposals(clients: usize, payload: usize, window_ms: u64) -> Self {
+        Self {
+            clients,
+            in_flight: 1,
+            payload,
+            warm_up_ms: (window_ms / 3).max(500),
+            window_ms,
+            ..Self::default()
+        }
+    }
+
+    /// Returns the total number of requests in flight in a closed loop.
+    pub fn concurrency(&self) -> usize {
+        self.clients * self.in_flight.max(1)
+    }
+
+    /// Returns the length of the warm-up plus the window.
+    pub fn duration(&self) -> Duration {
+        Duration::from_millis(self.warm_up_ms + self.window_ms)
+    }
+
+    /// Returns a generator of the commands to propose.
+    pub fn commands(&self) -> Commands {
+        Commands::new(self.payload, self.compressible)
+    }
+}
+
+/// The counts and latencies that the clients recorded under one load. Latencies are in microseconds.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub struct Measurement {
+    /// Commits or reads that completed inside the window.
+    pub commits: u64,
+    /// Commits or reads that completed at any time, including the warm-up.
+    pub commits_in_all: u64,
+    /// The length of the window.
+    pub seconds: f64,
+    /// The mean latency.
+    pub mean_us: f64,
+    /// The median latency.
+    pub median_us: u64,
+    /// The 90th percentile of the latency.
+    pub p90_us: u64,
+    /// The 99th percentile of the latency.
+    pub p99_us: u64,
+    /// The 99.9th percentile of the latency.
+    pub p999_us: u64,
+    /// The highest latency.
+    pub max_us: u64,
+    /// Whether an open loop reached at least 99% of its rate. Always true for a closed loop.
+    pub held: bool,
+    /// Requests that failed, including those of the warm-up.
+    pub errors: u64,
+    /// The error message of the first request that failed.
+    pub first_error: Option<String>,
+}
+
+/// The result of one load on one system. It is displayed as a line of the table that [`Row::COLUMNS`] heads.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub struct Row {
+    /// Whether the clients proposed or read.
+    pub operation: Operation,
+    /// The process in which the clients ran.
+    pub at: Place,
+    /// The number of concurrent clients; 0 in an open loop.
+    pub clients: usize,
+    /// Requests in flight per client; in an open loop, the limit on the total.
+    pub in_flight: usize,
+    /// The requested rate per second of an open loop.
+    pub rate: Option<u64>,
+    /// The size of each command in bytes.
+    pub payload: usize,
+    /// Commits or reads per second.
+    pub commits_per_s: u64,
+    /// The CPU time per commit of all nodes and clients.
+    pub cpu_us_per_commit: f64,
+    /// The average number of cores that unrelated processes used.
+    pub foreign_cores: f64,
+    /// The average number of cores that the hypervisor gave to other virtual machines.
+    pub stolen_cores: f64,
+    /// The resource usage of each measured process.
+    pub processes: Vec<ProcessCost>,
+    /// The counts and latencies that the clients recorded.
+    pub measured: Measurement,
+}
+
+/// The resource usage of one process, divided by the number of commits.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub struct ProcessCost {
+    /// The name of the process, such as `node-1`.
+    pub process: String,
+    /// Whether the leader runs in this process.
+    pub leads: bool,
+    /// Whether the clients run in this process.
+    pub clients: bool,
+    /// User and system CPU time.
+    pub cpu_us_per_commit: f64,
+    /// Context switches because a thread blocked.
+    pub voluntary_switches_per_commit: f64,
+    /// Context switches because a thread was preempted.
+    pub involuntary_switches_per_commit: f64,
+    /// Batches that were written to the log and synced.
+    pub syncs_per_commit: f64,
+    /// Log writes before they were merged into batches.
+    pub writes_per_commit: f64,
+    /// Bytes written to disk.
+    pub disk_bytes_per_commit: f64,
+}
+
+impl Row {
+    /// The heading of a table of rows.
+    pub const COLUMNS: &str = "   clients  payload     per s   median ms      p90      p99    p99.9      max   CPU µs   \
+                               foreign   stolen   errors";
+
+    /// Returns the CPU time per commit without the clients, or `None` if they share the leader's process.
+    pub fn servers_cpu_us(&self) -> Option<f64> {
+        let embedded = self.processes.iter().any(|cost| cost.clients && cost.leads);
+        let servers = self.processes.iter().filter(|cost| !cost.clients);
+        (!embedded).then(|| servers.map(|cost| cost.cpu_us_per_commit).sum())
+    }
+
+    /// Returns the fraction of this machine's CPU that other processes and virtual machines used.
+    pub fn foreign_share(&self) -> f64 {
+        let cores = std::thread::available_parallelism().map_or(1, usize::from);
+        (self.foreign_cores + self.stolen_cores) / cores as f64
+    }
+}
+
+impl fmt::Display for Row {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let m = &self.measured;
+        let [median, p90, p99, p999, max] =
+            [m.median_us, m.p90_us, m.p99_us, m.p999_us, m.max_us].map(|us| us as f64 / 1e3);
+        let clients = match self.rate {
+            None => self.clients.to_string(),
+            Some(rate) => format!("{rate}/s"),
+        };
+        let (payload, answered) = (self.payload, self.commits_per_s);
+        write!(
+            f,
+            "{clients:>10} {payload:>8} {answered:>9} {median:>11.3} {p90:>8.2} {p99:>8.2} {p999:>8.2} {max:>8.2} \
+             {:>8.1} {:>9.2} {:>8.2} {:>8}",
+            self.cpu_us_per_commit, self.foreign_cores, self.stolen_cores, m.errors
+        )?;
+        if let (false, Some(rate)) = (m.held, self.rate) {
+            write!(
+                f,
+                "\n           the rate was not sustained: {answered} of {rate} per second were answered"
+            )?;
+        }
+        if let Some(error) = &m.first_error {
+            write!(f, "\n           the first error: {error}")?;
+        }
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn server_cpu_time_is_known_only_if_the_clients_run_separately() {
+        let cost = |leads, clients, cpu_us_per_commit| ProcessCost {
+            leads,
+            clients,
+            cpu_us_per_commit,
+            ..ProcessCost::default()
+        };
+        let mut row = Row {
+            processes: vec![cost(true, false, 6.0), cost(false, true, 3.5)],
+            ..Row::default()
+        };
+        assert_eq!(row.servers_cpu_us(), Some(6.0));
+        row.processes[1].leads = true;
+        assert_eq!(row.servers_cpu_us(), None);
+    }
+
+    #[test]
+    fn display_includes_the_first_error() {
+        let mut row = Row::default();
+        row.measured.first_error = Some("busy".to_owned());
+        assert!(row.to_string().ends_with("the first error: busy"));
+    }
+}

@@ -1,0 +1,212 @@
+//! Reads the resource usage of the measured processes and of the whole machine from /proc.
+//!
+//! The scheduler measures the CPU time of a process. The machine's total is sampled at each clock tick, so the foreign
+//! CPU time is accurate to a few hundredths of a core. It includes what kernel threads do for the benchmark's writes.
+
+use std::fs;
+use std::time::Instant;
+
+use anyhow::{Context as _, Result};
+
+use crate::{Load, Measurement, Place, ProcessCost, Row};
+
+/// The cumulative resource usage of the measured processes and of the machine, at one moment.
+#[derive(Debug)]
+pub struct UsageSample {
+    at: Instant,
+    /// Busy time of all processes on the machine.
+    busy_us: u64,
+    /// Time that the hypervisor gave to other virtual machines.
+    stolen_us: u64,
+    /// CPU time of the calling process; 0 if it is one of the measured processes.
+    observer_us: u64,
+    processes: Vec<ProcessUsage>,
+}
+
+impl UsageSample {
+    /// Reads the usage of the processes `pids`. The calling process never counts as foreign.
+    pub fn take(pids: &[u32]) -> Result<Self> {
+        let at = Instant::now();
+        let machine = parse_machine_cpu(&read("/proc/stat")?);
+        let (busy_us, stolen_us) = machine.context("/proc/stat has an unexpected format")?;
+        let own = std::process::id();
+        let processes = pids.iter().map(|pid| ProcessUsage::read(*pid));
+        Ok(Self {
+            at,
+            busy_us,
+            stolen_us,
+            observer_us: if pids.contains(&own) { 0 } else { cpu_us(own)? },
+            processes: processes.collect::<Result<_>>()?,
+        })
+    }
+
+    /// Builds the row of a measurement that ran from this sample to `end`. The processes are in the order of their ids
+    /// in [`take`](Self::take). The caller fills in their names, roles and log writes.
+    pub fn row(&self, end: &Self, at: Place, load: Load, measured: Measurement) -> Row {
+        let commits = measured.commits.max(1) as f64;
+        // The switches of a thread disappear when it exits, so a count can decrease.
+        let growth = |before: u64, after: u64| after.saturating_sub(before) as f64;
+        let cost = |(before, after): (&ProcessUsage, &ProcessUsage)| ProcessCost {
+            cpu_us_per_commit: growth(before.cpu_us, after.cpu_us) / commits,
+            voluntary_switches_per_commit: growth(before.voluntary, after.voluntary) / commits,
+            involuntary_switches_per_commit: growth(before.involuntary, after.involuntary)
+                / commits,
+            disk_bytes_per_commit: growth(before.disk_bytes, after.disk_bytes) / commits,
+            ..ProcessCost::default()
+        };
+        let processes: Vec<_> = self
+            .processes
+            .iter()
+            .zip(&end.processes)
+            .map(cost)
+            .collect();
+        let cpu_us_per_commit: f64 = processes.iter().map(|cost| cost.cpu_us_per_commit).sum();
+        let own_us = cpu_us_per_commit * commits + growth(self.observer_us, end.observer_us);
+        let elapsed_us = (end.at - self.at).as_secs_f64() * 1e6;
+        Row {
+            operation: load.operation,
+            at,
+            clients: load.clients,
+            in_flight: load.in_flight,
+            rate: load.rate,
+            payload: load.payload,
+            commits_per_s: (measured.commits as f64 / measured.seconds) as u64,
+            cpu_us_per_commit,
+            foreign_cores: (growth(self.busy_us, end.busy_us) - own_us).max(0.0) / elapsed_us,
+            stolen_cores: growth(self.stolen_us, end.stolen_us) / elapsed_us,
+            processes,
+            measured,
+        }
+    }
+}
+
+/// The resources that a process has used since it started.
+#[derive(Debug, Default)]
+struct ProcessUsage {
+    /// User and system time of all threads.
+    cpu_us: u64,
+    /// Context switches because a thread blocked.
+    voluntary: u64,
+    /// Context switches because a thread was preempted.
+    involuntary: u64,
+    /// Bytes written to disk, in whole pages.
+    disk_bytes: u64,
+}
+
+impl ProcessUsage {
+    fn read(pid: u32) -> Result<Self> {
+        let mut usage = Self {
+            cpu_us: cpu_us(pid)?,
+            disk_bytes: proc_field(&format!("/proc/{pid}/io"), "write_bytes:")?,
+            ..Self::default()
+        };
+        // The status file of the process counts only the switches of its first thread.
+        let tasks = format!("/proc/{pid}/task");
+        for task in fs::read_dir(&tasks).context(tasks)?.flatten() {
+            // The thread may have exited since the folder was listed.
+            let status = fs::read_to_string(task.path().join("status")).unwrap_or_default();
+            usage.voluntary += parse_field(&status, "voluntary_ctxt_switches:").unwrap_or(0);
+            usage.involuntary += parse_field(&status, "nonvoluntary_ctxt_switches:").unwrap_or(0);
+        }
+        Ok(usage)
+    }
+}
+
+/// Returns the busy and the stolen time in /proc/stat, in microseconds.
+fn parse_machine_cpu(stat: &str) -> Option<(u64, u64)> {
+    let fields = stat
+        .lines()
+        .next()?
+        .strip_prefix("cpu ")?
+        .split_whitespace();
+    let ticks: Vec<u64> = fields.map_while(|field| field.parse().ok()).collect();
+    let [user, nice, system, _idle, _iowait, irq, softirq, stolen, ..] = ticks[..] else {
+        return None;
+    };
+    Some((
+        ticks_to_us(user + nice + system + irq + softirq),
+        ticks_to_us(stolen),
+    ))
+}
+
+/// Returns the user and system time that a process has used so far.
+fn cpu_us(pid: u32) -> Result<u64> {
+    let path = format!("/proc/{pid}/stat");
+    let ticks = parse_process_ticks(&read(&path)?);
+    ticks
+        .map(ticks_to_us)
+        .with_context(|| format!("{path} has an unexpected format"))
+}
+
+fn parse_process_ticks(stat: &str) -> Option<u64> {
+    // The process name, in parentheses, can contain any character. utime and stime are fields 14 and 15.
+    let (_, rest) = stat.rsplit_once(") ")?;
+    let mut fields = rest.split(' ').skip(11);
+    let user: u64 = fields.next()?.parse().ok()?;
+    let system: u64 = fields.next()?.parse().ok()?;
+    Some(user + system)
+}
+
+fn ticks_to_us(ticks: u64) -> u64 {
+    ticks * 1_000_000 / rustix::param::clock_ticks_per_second()
+}
+
+/// Returns the number on the line that starts with `name` in a file such as /proc/self/status.
+pub fn proc_field(path: &str, name: &str) -> Result<u64> {
+    parse_field(&read(path)?, name).with_context(|| format!("{path} does not contain {name}"))
+}
+
+fn parse_field(text: &str, name: &str) -> Option<u64> {
+    let value = text.lines().find_map(|line| line.strip_prefix(name))?;
+    value.split_whitespace().next()?.parse().ok()
+}
+
+fn read(path: &str) -> Result<String> {
+    fs::read_to_string(path).with_context(|| format!("cannot read {path}"))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use super::*;
+
+    #[test]
+    fn proc_files_are_parsed() {
+        let stat = "7 (a) b) c) S 1 7 7 0 -1 4194560 5 0 0 0 30 12 900 800 20 0 9 0 5 1 2";
+        assert_eq!(parse_process_ticks(stat), Some(42));
+        assert_eq!(parse_process_ticks("7 (short) S 1"), None);
+        let status = "Name:\tx\nvoluntary_ctxt_switches:\t31\nnonvoluntary_ctxt_switches:\t4\n";
+        assert_eq!(parse_field(status, "voluntary_ctxt_switches:"), Some(31));
+        assert_eq!(parse_field(status, "nonvoluntary_ctxt_switches:"), Some(4));
+        let machine = "cpu  100 20 30 999 999 4 6 40 7 7\ncpu0 1 1 1 1 1 1 1 1 1 1\n";
+        let expected = (ticks_to_us(160), ticks_to_us(40));
+        assert_eq!(parse_machine_cpu(machine), Some(expected));
+        assert_eq!(parse_machine_cpu("cpu  1 2\n"), None);
+    }
+
+    #[test]
+    fn cpu_time_is_measured_and_divided_by_the_commits() {
+        let pids = [std::process::id()];
+        let start = UsageSample::take(&pids).unwrap();
+        // Other processes may get most of the CPU, so the loop ends by CPU time.
+        let used_us = || cpu_us(pids[0]).unwrap() - start.processes[0].cpu_us;
+        while used_us() < 100_000 && start.at.elapsed() < Duration::from_secs(20) {}
+        std::thread::sleep(Duration::from_millis(5));
+        let mut end = UsageSample::take(&pids).unwrap();
+        assert!(end.busy_us > start.busy_us && end.processes[0].voluntary >= 1);
+        assert!(end.processes[0].cpu_us >= start.processes[0].cpu_us + 100_000);
+
+        end.at = start.at + Duration::from_millis(500);
+        end.busy_us = start.busy_us + 750_000;
+        end.processes[0].cpu_us = start.processes[0].cpu_us + 500_000;
+        let measured = Measurement {
+            commits: 1_000,
+            seconds: 0.5,
+            ..Measurement::default()
+        };
+        let row = start.row(&end, Place::Leader, Load::default(), measured);
+        assert_eq!((row.commits_per_s, row.cpu_us_per_commit), (2_000, 500.0));
+        assert_eq!(row.foreign_cores, 0.5);
+    }
+}
