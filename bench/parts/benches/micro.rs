@@ -20,11 +20,11 @@ use parts::protocol::Protocol;
 use parts::storage::Storage;
 use raft_storage::StoreKind;
 
-/// Commands to a batch: one alone, what a store puts into one value, what many clients make.
+/// The batch sizes: one command, the number that a store packs into one value, and the batch of many clients.
 const SIZES: [usize; 3] = [1, 64, 1024];
 
-/// Times `run(n)` on what `make` makes, which is neither timed nor kept: a part grows with what it has done.
-fn part<P>(
+/// Times `run` on a part that `make` creates. Each sample uses a new part, because a part grows as it runs.
+fn bench_part<P>(
     criterion: &mut Criterion,
     (group, name, size): (&str, &str, usize),
     make: impl Fn() -> P,
@@ -44,24 +44,24 @@ fn part<P>(
     group.finish();
 }
 
-/// Three cores, from the proposal to all three having handed it out.
+/// Times three cores, from the proposal until all three have committed it.
 fn protocol(criterion: &mut Criterion) {
     for size in SIZES {
         let at = ("protocol", "commit", size);
-        part(criterion, at, Protocol::new, |cores, n| cores.run(n, size));
+        bench_part(criterion, at, Protocol::new, |cores, n| cores.run(n, size));
     }
 }
 
 fn codec(criterion: &mut Criterion) {
     for size in SIZES {
         let of = |name| ("codec", name, size);
-        part(criterion, of("append_encode"), Codec::new, |codec, n| {
+        bench_part(criterion, of("append_encode"), Codec::new, |codec, n| {
             codec.encode(n, size).unwrap();
         });
-        part(criterion, of("append_both_ways"), Codec::new, |codec, n| {
+        bench_part(criterion, of("append_both_ways"), Codec::new, |codec, n| {
             codec.append_entries(n, size).unwrap();
         });
-        part(
+        bench_part(
             criterion,
             of("forward_both_ways"),
             Codec::new,
@@ -74,7 +74,7 @@ fn codec(criterion: &mut Criterion) {
 
 fn storage(criterion: &mut Criterion) {
     let memory = || Storage::memory().unwrap();
-    // Where the target folder is, there is a disk and not memory.
+    // The target folder is on a disk, whereas /tmp may be in memory.
     let target = std::path::Path::new(env!("CARGO_TARGET_TMPDIR"));
     let folder = tempfile::tempdir_in(target).unwrap();
     let next = std::cell::Cell::new(0);
@@ -84,10 +84,10 @@ fn storage(criterion: &mut Criterion) {
     };
     for size in SIZES {
         let run = |store: &mut Storage, n| store.run(n, size).unwrap();
-        part(criterion, ("storage", "memory", size), memory, run);
+        bench_part(criterion, ("storage", "memory", size), memory, run);
         for store in [StoreKind::RocksDb, StoreKind::Segments] {
             let name = format!("{store}_synced");
-            part(criterion, ("storage", &name, size), || on_disk(store), run);
+            bench_part(criterion, ("storage", &name, size), || on_disk(store), run);
         }
     }
 }
@@ -95,60 +95,41 @@ fn storage(criterion: &mut Criterion) {
 fn mailbox(criterion: &mut Criterion) {
     let system = System::new();
     let mut group = criterion.benchmark_group("mailbox");
-    for across in [false, true] {
-        let place = if across { "across" } else { "here" };
-        let mailbox = || {
-            if across {
-                Mailbox::across()
-            } else {
-                Mailbox::here()
-            }
-        };
-        for (name, things) in [("do_send", 1), ("do_send_of_64", 64)] {
-            group.throughput(Throughput::Elements(things as u64));
+    let same_thread: fn() -> Mailbox = Mailbox::on_this_thread;
+    for (place, start) in [("here", same_thread), ("across", Mailbox::on_new_thread)] {
+        for (name, items) in [
+            ("do_send", 1),
+            ("do_send_of_64", 64),
+            ("send_one_by_one", 1),
+            ("oneshot_64_at_once", 1),
+        ] {
+            let time = async |count| {
+                let mailbox = start();
+                let began = Instant::now();
+                let result = match name {
+                    "send_one_by_one" => mailbox.round_trips(count).await,
+                    "oneshot_64_at_once" => mailbox.oneshots(count).await,
+                    _ => mailbox.do_send(count, items).await,
+                };
+                result.unwrap();
+                began.elapsed()
+            };
+            group.throughput(Throughput::Elements(items as u64));
             group.bench_function(BenchmarkId::new(name, place), |bencher| {
-                bencher.iter_custom(|messages| {
-                    system.block_on(async {
-                        let mailbox = mailbox();
-                        let began = Instant::now();
-                        mailbox.tell(messages as usize, things).await.unwrap();
-                        began.elapsed()
-                    })
-                });
+                bencher.iter_custom(|count| system.block_on(time(count as usize)));
             });
         }
-        group.throughput(Throughput::Elements(1));
-        group.bench_function(BenchmarkId::new("send_one_by_one", place), |bencher| {
-            bencher.iter_custom(|questions| {
-                system.block_on(async {
-                    let mailbox = mailbox();
-                    let began = Instant::now();
-                    mailbox.round_trips(questions as usize).await.unwrap();
-                    began.elapsed()
-                })
-            });
-        });
-        group.bench_function(BenchmarkId::new("oneshot_64_at_once", place), |bencher| {
-            bencher.iter_custom(|questions| {
-                system.block_on(async {
-                    let mailbox = mailbox();
-                    let began = Instant::now();
-                    mailbox.oneshots(questions as usize).await.unwrap();
-                    began.elapsed()
-                })
-            });
-        });
     }
     group.finish();
 }
 
-/// A node alone, from the proposal to the answers and, on each subscriber, the delivery. What one subscriber costs is the
-/// difference of two.
+/// Times a single node, from the proposal to the responses and deliveries. The differences between the results show
+/// the cost of a subscriber.
 fn delivery(criterion: &mut Criterion) {
     for subscribers in [0, 1, 10] {
         let name = format!("{subscribers}_subscribers");
         let nodes = || Nodes::start(1, subscribers).unwrap();
-        part(criterion, ("delivery", &name, 64), nodes, |node, n| {
+        bench_part(criterion, ("delivery", &name, 64), nodes, |node, n| {
             node.run(n, 64).unwrap();
         });
     }

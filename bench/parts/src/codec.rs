@@ -10,7 +10,7 @@ use raft_net::{
 
 use crate::Entries;
 
-/// See the [module](self).
+/// A leader's encoder and the decoders of two followers.
 pub struct Codec {
     encoder: FrameEncoder,
     decoders: [FrameDecoder; 2],
@@ -19,7 +19,7 @@ pub struct Codec {
 }
 
 impl Codec {
-    /// A leader's encoder, and two followers' decoders.
+    /// Creates the encoder and decoders with the default limits.
     #[must_use]
     pub fn new() -> Self {
         let limits = Limits::default();
@@ -31,13 +31,13 @@ impl Codec {
         }
     }
 
-    /// So many AppendEntries of `size` entries, each encoded for two followers and decoded by both.
+    /// Encodes `batches` AppendEntries messages of `size` entries for two followers, and decodes them for both.
     ///
     /// # Errors
-    /// A frame was not taken.
+    /// A frame could not be encoded or decoded.
     pub fn append_entries(&mut self, batches: usize, size: usize) -> Result<()> {
         for _ in 0..batches {
-            let frame = self.batch(size);
+            let frame = self.next_append_entries(size);
             for to in 0..self.decoders.len() {
                 let encoded = self.encoder.encode(&frame)?;
                 self.decode(to, &encoded)?;
@@ -46,13 +46,13 @@ impl Codec {
         Ok(())
     }
 
-    /// The same without the decoding.
+    /// Like [`append_entries`](Self::append_entries), but without decoding.
     ///
     /// # Errors
-    /// A frame was not taken.
+    /// A frame could not be encoded or decoded.
     pub fn encode(&mut self, batches: usize, size: usize) -> Result<()> {
         for _ in 0..batches {
-            let frame = self.batch(size);
+            let frame = self.next_append_entries(size);
             for _ in &self.decoders {
                 self.encoder.encode(&frame)?;
             }
@@ -60,11 +60,10 @@ impl Codec {
         Ok(())
     }
 
-    /// So many batches of `size` proposals that a follower forwards, and of their outcomes: both frames encoded and
-    /// decoded.
+    /// Encodes and decodes `batches` frames of `size` forwarded proposals, and the frames with their outcomes.
     ///
     /// # Errors
-    /// A frame was not taken.
+    /// A frame could not be encoded or decoded.
     pub fn forwarded(&mut self, batches: usize, size: usize) -> Result<()> {
         for _ in 0..batches {
             let proposals = self.entries.make(self.next, size).into_iter();
@@ -92,8 +91,7 @@ impl Codec {
         Ok(())
     }
 
-    /// The next AppendEntries.
-    fn batch(&mut self, size: usize) -> Frame {
+    fn next_append_entries(&mut self, size: usize) -> Frame {
         let entries = self.entries.make(self.next, size);
         let prev = LogId::new(Term(1), self.next.prev());
         self.next.0 += size as u64;
@@ -106,8 +104,8 @@ impl Codec {
         Frame::Raft(OpenMessage::AppendEntries(message).into())
     }
 
-    fn decode(&mut self, by: usize, frame: &EncodedFrame) -> Result<Frame> {
-        let decoder = &mut self.decoders[by];
+    fn decode(&mut self, follower: usize, frame: &EncodedFrame) -> Result<Frame> {
+        let decoder = &mut self.decoders[follower];
         decoder.feed(frame.as_bytes());
         decoder.next_frame()?.context("a whole frame was fed")
     }

@@ -19,12 +19,12 @@ pub mod storage;
 use processes::Commands;
 use raft_core::{Entry, EntryKind, LogIndex, Term};
 
-/// Bytes of one command.
+/// The size of one command in bytes.
 pub const PAYLOAD: usize = 256;
-/// Commands that are proposed at once, unless a part is told otherwise.
+/// The default number of commands per batch.
 pub const BATCH: usize = 64;
 
-/// Makes entries as a leader does: consecutive, with commands that are slices of one buffer.
+/// Generates consecutive entries as a leader does, with commands that are slices of one buffer.
 struct Entries(Commands);
 
 impl Entries {
@@ -32,7 +32,7 @@ impl Entries {
         Self(Commands::new(PAYLOAD, false))
     }
 
-    /// Returns `count` entries from `first` on.
+    /// Returns `count` entries starting at index `first`.
     fn make(&self, first: LogIndex, count: usize) -> Vec<Entry> {
         let entry = |index| Entry::new(Term(1), LogIndex(index), EntryKind::Command, self.0.next());
         (first.0..first.0 + count as u64).map(entry).collect()

@@ -6,7 +6,7 @@ use actix::prelude::*;
 use anyhow::{Context as _, Result};
 use tokio::sync::oneshot;
 
-/// Counts what it is told.
+/// An actor that counts the items it receives.
 #[derive(Default)]
 struct Counter(u64);
 
@@ -14,26 +14,26 @@ impl Actor for Counter {
     type Context = Context<Self>;
 }
 
-/// One thing, or many at once.
+/// A message with one or more items and no response.
 #[derive(Message)]
 #[rtype(result = "()")]
-struct Told(Vec<u64>);
+struct Items(Vec<u64>);
 
-/// Asks how many things it was told.
+/// Requests the number of items received so far.
 #[derive(Message)]
 #[rtype(result = "u64")]
 struct Count;
 
-/// A question whose answer goes another way.
+/// A request whose response is sent through a oneshot channel.
 #[derive(Message)]
 #[rtype(result = "()")]
-struct Ask(oneshot::Sender<u64>);
+struct OneshotRequest(oneshot::Sender<u64>);
 
-impl Handler<Told> for Counter {
+impl Handler<Items> for Counter {
     type Result = ();
 
-    fn handle(&mut self, Told(things): Told, _: &mut Self::Context) {
-        self.0 += things.len() as u64;
+    fn handle(&mut self, Items(items): Items, _: &mut Self::Context) {
+        self.0 += items.len() as u64;
     }
 }
 
@@ -45,35 +45,35 @@ impl Handler<Count> for Counter {
     }
 }
 
-impl Handler<Ask> for Counter {
+impl Handler<OneshotRequest> for Counter {
     type Result = ();
 
-    fn handle(&mut self, Ask(answer): Ask, _: &mut Self::Context) {
+    fn handle(&mut self, OneshotRequest(answer): OneshotRequest, _: &mut Self::Context) {
         self.0 += 1;
-        // Who does not wait any more needs no answer.
+        // The receiver may have been dropped.
         let _ = answer.send(self.0);
     }
 }
 
-/// An actor to talk to, on this thread or on one of its own.
+/// The mailbox of an actor that runs on this thread or on a separate one.
 pub struct Mailbox {
     addr: Addr<Counter>,
     arbiter: Option<Arbiter>,
 }
 
 impl Mailbox {
-    /// One on this thread. Needs a running actor system, as all else here.
+    /// Starts the actor on this thread. Like all methods of this type, it needs a running actor system.
     #[must_use]
-    pub fn here() -> Self {
+    pub fn on_this_thread() -> Self {
         Self {
             addr: Counter::default().start(),
             arbiter: None,
         }
     }
 
-    /// One on a thread of its own, which ends with it.
+    /// Starts the actor on a new thread, which stops when the mailbox is dropped.
     #[must_use]
-    pub fn across() -> Self {
+    pub fn on_new_thread() -> Self {
         let arbiter = Arbiter::new();
         Self {
             addr: Counter::start_in_arbiter(&arbiter.handle(), |_| Counter::default()),
@@ -81,32 +81,32 @@ impl Mailbox {
         }
     }
 
-    /// So many messages of `size` things each, with `do_send`; 1,024 of them at most are on their way.
+    /// Sends `messages` messages of `size` items with `do_send`. At most 1,024 are in flight.
     ///
     /// # Errors
-    /// The actor is gone.
-    pub async fn tell(&self, messages: usize, size: usize) -> Result<()> {
+    /// The actor has stopped.
+    pub async fn do_send(&self, messages: usize, size: usize) -> Result<()> {
         let mut left = messages;
         while left > 0 {
-            let now = left.min(1024);
-            for _ in 0..now {
-                self.addr.do_send(Told(vec![7; size]));
+            let count = left.min(1024);
+            for _ in 0..count {
+                self.addr.do_send(Items(vec![7; size]));
             }
             self.addr
                 .send(Count)
                 .await
                 .context("the actor did not respond")?;
-            left -= now;
+            left -= count;
         }
         Ok(())
     }
 
-    /// So many questions with `send`, one after the other.
+    /// Sends `requests` requests with `send`, and waits for each response before the next request.
     ///
     /// # Errors
-    /// The actor is gone.
-    pub async fn round_trips(&self, questions: usize) -> Result<()> {
-        for _ in 0..questions {
+    /// The actor has stopped.
+    pub async fn round_trips(&self, requests: usize) -> Result<()> {
+        for _ in 0..requests {
             self.addr
                 .send(Count)
                 .await
@@ -115,24 +115,24 @@ impl Mailbox {
         Ok(())
     }
 
-    /// So many questions, 64 at a time, that are told with `do_send` and answered by oneshots.
+    /// Sends `requests` requests with `do_send`, 64 at a time. The responses arrive through oneshot channels.
     ///
     /// # Errors
-    /// The actor is gone.
-    pub async fn oneshots(&self, questions: usize) -> Result<()> {
-        let mut left = questions;
+    /// The actor has stopped.
+    pub async fn oneshots(&self, requests: usize) -> Result<()> {
+        let mut left = requests;
         while left > 0 {
-            let now = left.min(64);
+            let count = left.min(64);
             let ask = |_| {
                 let (answer, answered) = oneshot::channel();
-                self.addr.do_send(Ask(answer));
+                self.addr.do_send(OneshotRequest(answer));
                 answered
             };
-            let answers: Vec<_> = (0..now).map(ask).collect();
+            let answers: Vec<_> = (0..count).map(ask).collect();
             for answer in answers {
                 answer.await.context("the actor did not respond")?;
             }
-            left -= now;
+            left -= count;
         }
         Ok(())
     }
@@ -142,7 +142,7 @@ impl Drop for Mailbox {
     fn drop(&mut self) {
         if let Some(arbiter) = self.arbiter.take() {
             arbiter.stop();
-            // What it panicked with, it has said itself.
+            // If the thread panicked, it has already printed the message.
             let _ = arbiter.join();
         }
     }

@@ -1,12 +1,11 @@
 //! Whole nodes in this process, with in-memory storage: one alone, or several over loopback. This covers the proposal
 //! queue, protocol, storage actor, ledger, delivery and responses, and with several nodes also frames and sockets.
 
-use std::net::TcpListener;
 use std::time::{Duration, Instant};
 
 use actix::prelude::*;
 use anyhow::{Context as _, Result, ensure};
-use processes::Commands;
+use processes::{Commands, free_ports};
 use raft_actor::{
     Config, DeliveredBatch, GetStatus, MemoryDisk, NodeId, Propose, ProposeBatch, RaftActor, Role,
     Shutdown, Subscribe,
@@ -17,21 +16,21 @@ use tokio::time::timeout;
 
 use crate::PAYLOAD;
 
-/// How long anything here may take.
-const PATIENCE: Duration = Duration::from_secs(120);
+/// The time limit for an election or for the deliveries of a run.
+const TIMEOUT: Duration = Duration::from_secs(120);
 
-/// See the [module](self).
+/// A cluster in this process, with its own actor system.
 pub struct Nodes {
     system: SystemRunner,
     nodes: Vec<Addr<RaftActor>>,
     leader: Addr<RaftActor>,
-    /// What each subscriber was handed.
+    /// The number of commands that each subscriber has received.
     delivered: Vec<watch::Receiver<u64>>,
     commands: Commands,
     proposed: u64,
 }
 
-/// Counts what it is handed.
+/// A subscriber that counts the commands it receives.
 struct Counter(watch::Sender<u64>);
 
 impl Actor for Counter {
@@ -47,14 +46,15 @@ impl Handler<DeliveredBatch> for Counter {
 }
 
 impl Nodes {
-    /// A cluster of `count` nodes with a leader, each with so many subscribers. Makes an actor system on this thread,
-    /// which must have none.
+    /// Starts `count` nodes with `subscribers` subscribers each, and waits for a leader. This creates an actor system,
+    /// so the calling thread must not have one.
     ///
     /// # Errors
-    /// A node could not be started, or none of them leads in time.
+    /// A node could not be started, or no leader was elected in time.
     pub fn start(count: usize, subscribers: usize) -> Result<Self> {
         let system = System::new();
-        let addresses = free_addresses(count)?;
+        let ports = free_ports(count)?.into_iter();
+        let addresses = ports.map(|port| format!("127.0.0.1:{port}"));
         let (nodes, leader, delivered) = system.block_on(async {
             let peers: Vec<_> = (1..).map(NodeId).zip(addresses).collect();
             let node = |(id, _): &(NodeId, String)| {
@@ -62,7 +62,7 @@ impl Nodes {
                 RaftActor::spawn(config.memory(MemoryDisk::new()))
             };
             let nodes = peers.iter().map(node).collect::<Result<Vec<_>, _>>()?;
-            let leader = leader(&nodes).await?;
+            let leader = wait_for_leader(&nodes).await?;
             let mut delivered = Vec::new();
             for node in &nodes {
                 for _ in 0..subscribers {
@@ -81,8 +81,8 @@ impl Nodes {
         })
     }
 
-    /// Commits so many batches of `size` commands at the leader, each proposed when the one before is answered, and waits
-    /// until every subscriber was handed all of them.
+    /// Proposes `batches` batches of `size` commands at the leader, one batch at a time. Then waits until every
+    /// subscriber has received them.
     ///
     /// # Errors
     /// A command was not committed, or not delivered in time.
@@ -103,7 +103,7 @@ impl Nodes {
                 }
             }
             for delivered in delivered {
-                let all = timeout(PATIENCE, delivered.wait_for(|count| *count >= goal));
+                let all = timeout(TIMEOUT, delivered.wait_for(|count| *count >= goal));
                 all.await.context("not all commands were delivered")??;
             }
             Ok(())
@@ -112,11 +112,11 @@ impl Nodes {
 }
 
 impl Drop for Nodes {
-    /// Ends the nodes, and the threads that they have.
+    /// Shuts down the nodes and their threads.
     fn drop(&mut self) {
         self.system.block_on(async {
             for node in &self.nodes {
-                // One that has failed has said so to whoever proposed.
+                // If a node has failed, `run` has already returned the error.
                 let _ = node.send(Shutdown).await;
             }
         });
@@ -124,8 +124,7 @@ impl Drop for Nodes {
     }
 }
 
-/// The one that leads, once it does.
-async fn leader(nodes: &[Addr<RaftActor>]) -> Result<Addr<RaftActor>> {
+async fn wait_for_leader(nodes: &[Addr<RaftActor>]) -> Result<Addr<RaftActor>> {
     let began = Instant::now();
     loop {
         for node in nodes {
@@ -133,7 +132,7 @@ async fn leader(nodes: &[Addr<RaftActor>]) -> Result<Addr<RaftActor>> {
                 return Ok(node.clone());
             }
         }
-        ensure!(began.elapsed() < PATIENCE, "there is no leader");
+        ensure!(began.elapsed() < TIMEOUT, "there is no leader");
         tokio::time::sleep(Duration::from_millis(10)).await;
     }
 }
@@ -147,14 +146,4 @@ async fn subscribe(node: &Addr<RaftActor>) -> Result<watch::Receiver<u64>> {
         .context("a node failed")?
         .context("subscribe")?;
     Ok(delivered)
-}
-
-/// Ports below those that the kernel gives to connections, so that no dial takes one.
-fn free_addresses(count: usize) -> Result<Vec<String>> {
-    let first = 10_000 + (std::process::id() % 20_000) as u16;
-    let free = |port: &u16| TcpListener::bind(("127.0.0.1", *port)).is_ok();
-    let ports = (first..32_000).filter(free).take(count);
-    let addresses: Vec<_> = ports.map(|port| format!("127.0.0.1:{port}")).collect();
-    ensure!(addresses.len() == count, "cannot find {count} free ports");
-    Ok(addresses)
 }

@@ -9,22 +9,22 @@ use raft_core::{Config, Effect, Envelope, Input, Message, NodeId, Raft, Recovere
 
 use crate::PAYLOAD;
 
-/// The tail that each core keeps in memory, full after some thousand entries.
+/// The size limit of each core's in-memory log tail. A few thousand entries fill it.
 pub const TAIL_BYTES: usize = 1 << 20;
 
-/// See the [module](self).
+/// Three protocol cores and the queue of their pending inputs.
 pub struct Protocol {
     nodes: Vec<Raft>,
-    waiting: VecDeque<(NodeId, Input)>,
-    handed_out: [u64; 3],
+    inputs: VecDeque<(NodeId, Input)>,
+    committed: [u64; 3],
     commands: Commands,
 }
 
 impl Protocol {
-    /// Three cores, elected and with full tails.
+    /// Creates three cores, elects the first, and fills their in-memory log tails.
     ///
     /// # Panics
-    /// The protocol does not elect, or does not commit.
+    /// The election or a commit fails.
     #[must_use]
     pub fn new() -> Self {
         let ids = [1, 2, 3].map(NodeId);
@@ -38,8 +38,8 @@ impl Protocol {
         };
         let mut cores = Self {
             nodes: ids.map(node).into(),
-            waiting: VecDeque::new(),
-            handed_out: [0; 3],
+            inputs: VecDeque::new(),
+            committed: [0; 3],
             commands: Commands::new(PAYLOAD, false),
         };
         cores.step(NodeId(1), Input::Campaign);
@@ -48,25 +48,25 @@ impl Protocol {
         cores
     }
 
-    /// Commits so many batches of `size` commands, one after the other.
+    /// Commits `batches` batches of `size` commands, one after the other.
     ///
     /// # Panics
-    /// Something was not committed everywhere.
+    /// A command was not committed on all cores.
     pub fn run(&mut self, batches: usize, size: usize) {
-        let before = self.handed_out[0];
+        let before = self.committed[0];
         for _ in 0..batches {
             let commands = (0..size).map(|_| self.commands.next()).collect();
             self.step(NodeId(1), Input::Propose(commands));
         }
-        let done = self.handed_out[0] - before;
+        let done = self.committed[0] - before;
         assert!(done >= (batches * size) as u64);
-        assert_eq!(self.handed_out, [self.handed_out[0]; 3]);
+        assert_eq!(self.committed, [self.committed[0]; 3]);
     }
 
-    /// Steps until nothing moves.
+    /// Passes `input` to a core, and processes the resulting effects until no input is pending.
     fn step(&mut self, id: NodeId, input: Input) {
-        self.waiting.push_back((id, input));
-        while let Some((id, input)) = self.waiting.pop_front() {
+        self.inputs.push_back((id, input));
+        while let Some((id, input)) = self.inputs.pop_front() {
             let at = id.0 as usize - 1;
             for effect in self.nodes[at].step(input) {
                 match effect {
@@ -75,10 +75,10 @@ impl Protocol {
                         for (to, message) in persist.then.release() {
                             self.send(id, to, message.into());
                         }
-                        self.waiting.push_back((id, Input::Persisted { through }));
+                        self.inputs.push_back((id, Input::Persisted { through }));
                     }
                     Effect::Send { to, message } => self.send(id, to, message.into()),
-                    Effect::Commit(commit) => self.handed_out[at] += commit.entries.len() as u64,
+                    Effect::Commit(commit) => self.committed[at] += commit.entries.len() as u64,
                     Effect::Halt(violation) => panic!("{violation}"),
                     _ => {}
                 }
@@ -88,7 +88,7 @@ impl Protocol {
 
     fn send(&mut self, from: NodeId, to: NodeId, message: Message) {
         let envelope = Envelope { from, to, message };
-        self.waiting.push_back((to, Input::Received(envelope)));
+        self.inputs.push_back((to, Input::Received(envelope)));
     }
 }
 

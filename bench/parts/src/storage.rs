@@ -9,7 +9,7 @@ use raft_storage::{Batch, LogStore, MemoryDisk, StoreKind, open_folder};
 
 use crate::Entries;
 
-/// See the [module](self).
+/// A store and a generator of entries for it.
 pub struct Storage {
     store: Box<dyn LogStore>,
     entries: Entries,
@@ -17,23 +17,25 @@ pub struct Storage {
 }
 
 impl Storage {
-    /// One in memory, which grows with what is written.
+    /// Opens an in-memory store, which grows with every write.
     ///
     /// # Errors
-    /// It could not be opened.
+    /// The store could not be opened.
     pub fn memory() -> Result<Self> {
-        Ok(Self::of(MemoryDisk::new().open(Some(NodeId(1)))?.store))
+        Ok(Self::new(MemoryDisk::new().open(Some(NodeId(1)))?.store))
     }
 
-    /// A store in an empty folder.
+    /// Opens a store in an empty folder.
     ///
     /// # Errors
-    /// It could not be opened.
+    /// The store could not be opened.
     pub fn in_folder(folder: &Path, store: StoreKind) -> Result<Self> {
-        Ok(Self::of(open_folder(folder, Some(NodeId(1)), store)?.store))
+        Ok(Self::new(
+            open_folder(folder, Some(NodeId(1)), store)?.store,
+        ))
     }
 
-    fn of(store: Box<dyn LogStore>) -> Self {
+    fn new(store: Box<dyn LogStore>) -> Self {
         Self {
             store,
             entries: Entries::new(),
@@ -41,7 +43,7 @@ impl Storage {
         }
     }
 
-    /// Writes so many batches of `size` entries, one after the other.
+    /// Writes `batches` batches of `size` entries, one after the other.
     ///
     /// # Errors
     /// A write failed.

@@ -8,10 +8,10 @@ use anyhow::{Context as _, Result, ensure};
 
 use crate::measured::COMMITS;
 
-/// The name that dumps begin with.
-pub(crate) const DUMP: &str = "callgrind";
+/// The prefix of the file names of the dumps.
+pub(crate) const DUMP_PREFIX: &str = "callgrind";
 
-/// How valgrind is called. Names are written out and lines are left away, so that a dump is read line by line.
+/// Valgrind's options. Compression is off, so that each line of a dump can be parsed independently.
 pub(crate) const OPTIONS: [&str; 6] = [
     "--tool=callgrind",
     "--quiet",
@@ -21,8 +21,8 @@ pub(crate) const OPTIONS: [&str; 6] = [
     "--compress-pos=no",
 ];
 
-/// The allocator's functions that hand out memory.
-const ALLOCATING: [&str; 5] = [
+/// Calls of these functions count as allocations.
+const ALLOCATION_FUNCTIONS: [&str; 5] = [
     "malloc",
     "calloc",
     "realloc",
@@ -30,30 +30,29 @@ const ALLOCATING: [&str; 5] = [
     "aligned_alloc",
 ];
 
-/// Here one stretch ends and the next begins.
+/// Callgrind writes a dump and resets its counters whenever this function is called.
 #[inline(never)]
 pub(crate) fn boundary() {
     black_box(());
 }
 
-/// What one part cost.
+/// The instructions and allocations per commit of one part.
 #[derive(Clone, Debug)]
-pub(crate) struct Counted {
+pub(crate) struct PartCost {
     pub(crate) part: &'static str,
-    /// For each commit.
     pub(crate) instructions: f64,
     pub(crate) allocations: f64,
 }
 
-/// Reads the dumps of a run of `parts`, each between two boundaries, of which the first stretch is what came before.
-pub(crate) fn read(folder: &Path, parts: &[&'static str]) -> Result<Vec<Counted>> {
+/// Reads the dump of each part. The odd-numbered dumps cover setup and warm-up, and are skipped.
+pub(crate) fn read_dumps(folder: &Path, parts: &[&'static str]) -> Result<Vec<PartCost>> {
     let part = |(at, part): (usize, &&'static str)| {
-        let path = folder.join(format!("{DUMP}.{}", 2 * (at + 1)));
+        let path = folder.join(format!("{DUMP_PREFIX}.{}", 2 * (at + 1)));
         let text = fs::read_to_string(&path)
             .with_context(|| format!("cannot read the dump of {part}, {}", path.display()))?;
         let (instructions, allocations) =
-            sums(&text).with_context(|| format!("the dump of {part}"))?;
-        Ok(Counted {
+            parse_dump(&text).with_context(|| format!("the dump of {part}"))?;
+        Ok(PartCost {
             part,
             instructions: instructions as f64 / COMMITS as f64,
             allocations: allocations as f64 / COMMITS as f64,
@@ -62,12 +61,12 @@ pub(crate) fn read(folder: &Path, parts: &[&'static str]) -> Result<Vec<Counted>
     parts.iter().enumerate().map(part).collect()
 }
 
-/// Copies all dumps to another folder, which is made.
-pub(crate) fn copy(from: &Path, to: &Path) -> Result<()> {
+/// Copies all dumps to another folder, which is created if necessary.
+pub(crate) fn copy_dumps(from: &Path, to: &Path) -> Result<()> {
     fs::create_dir_all(to).with_context(|| format!("cannot create {}", to.display()))?;
     for file in fs::read_dir(from).context("cannot list the dumps")? {
         let file = file.context("cannot list the dumps")?;
-        if file.file_name().to_string_lossy().starts_with(DUMP) {
+        if file.file_name().to_string_lossy().starts_with(DUMP_PREFIX) {
             let copy = to.join(file.file_name());
             fs::copy(file.path(), &copy)
                 .with_context(|| format!("cannot write {}", copy.display()))?;
@@ -76,8 +75,8 @@ pub(crate) fn copy(from: &Path, to: &Path) -> Result<()> {
     Ok(())
 }
 
-/// The instructions of a dump, and the calls of an allocator.
-fn sums(dump: &str) -> Result<(u64, u64)> {
+/// Returns the number of instructions and the number of allocations in a dump.
+fn parse_dump(dump: &str) -> Result<(u64, u64)> {
     let field = |name: &str| dump.lines().find_map(|line| line.strip_prefix(name));
     let trigger = field("desc: Trigger: ").context("the dump names no trigger")?;
     ensure!(
@@ -95,7 +94,7 @@ fn sums(dump: &str) -> Result<(u64, u64)> {
         if let Some(name) = line.strip_prefix("cfn=") {
             called = name;
         } else if let Some(calls) = line.strip_prefix("calls=")
-            && ALLOCATING.contains(&called)
+            && ALLOCATION_FUNCTIONS.contains(&called)
         {
             let calls = calls.split(' ').next().unwrap_or_default();
             allocations += calls.parse::<u64>().context("cannot parse a call count")?;
@@ -117,16 +116,16 @@ mod tests {
 
     #[test]
     fn a_dump_is_summed() {
-        assert_eq!(sums(DUMP).unwrap(), (50_050, 9));
+        assert_eq!(parse_dump(DUMP).unwrap(), (50_050, 9));
     }
 
     #[test]
-    fn a_dump_of_something_else_is_refused() {
+    fn a_dump_with_another_trigger_is_rejected() {
         let end = DUMP.replace(
             "--dump-before=instructions::callgrind::boundary",
             "Program termination",
         );
-        assert!(sums(&end).is_err());
-        assert!(sums("").is_err());
+        assert!(parse_dump(&end).is_err());
+        assert!(parse_dump("").is_err());
     }
 }

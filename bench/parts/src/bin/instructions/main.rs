@@ -4,13 +4,13 @@
 //!
 //! - [`measured`] the measured code: this program's `run` command, under valgrind
 //! - [`callgrind`] parses valgrind's output
-//! - [`kept`] the baseline and the comparison
+//! - [`baseline`] the baseline and the comparison
 //!
 //! Only user-space instructions count, not work inside system calls, waits or cache misses. A long copy counts as one
 //! instruction per byte, because of how the C library copies on processors with fast string instructions.
 
+mod baseline;
 mod callgrind;
-mod kept;
 mod measured;
 
 use std::path::{Path, PathBuf};
@@ -35,11 +35,11 @@ struct Arguments {
     #[arg(long)]
     quick: bool,
     #[command(subcommand)]
-    command: Option<Inner>,
+    command: Option<ChildCommand>,
 }
 
 #[derive(Debug, clap::Subcommand)]
-enum Inner {
+enum ChildCommand {
     /// Runs all parts. Meant to be called under valgrind.
     #[command(hide = true)]
     Run,
@@ -48,7 +48,7 @@ enum Inner {
 fn main() -> ExitCode {
     let arguments = Arguments::parse();
     let result = match arguments.command {
-        Some(Inner::Run) => measured::run().map(|()| true),
+        Some(ChildCommand::Run) => measured::run().map(|()| true),
         None => count(&arguments),
     };
     match result {
@@ -61,12 +61,12 @@ fn main() -> ExitCode {
     }
 }
 
-/// True when nothing costs more than was kept.
+/// Runs all parts under valgrind. Returns whether all counts are within the tolerance of the baseline.
 fn count(arguments: &Arguments) -> Result<bool> {
     let program = std::env::current_exe().context("cannot find the path of this program")?;
     let target = program.parent().and_then(Path::parent);
     let target = target.context("this program is not in a cargo target folder")?;
-    let Some(toolchain) = kept::toolchain()? else {
+    let Some(toolchain) = baseline::toolchain()? else {
         println!("instructions: skipped: valgrind is not installed (scripts/setup bench)");
         return Ok(arguments.quick);
     };
@@ -78,22 +78,22 @@ fn count(arguments: &Arguments) -> Result<bool> {
         .args(callgrind::OPTIONS)
         .arg(format!(
             "--callgrind-out-file={}",
-            folder.path().join(callgrind::DUMP).display()
+            folder.path().join(callgrind::DUMP_PREFIX).display()
         ))
         .arg(&program)
         .arg("run")
-        // Where the stores' data goes.
+        // The stores create their data folders here.
         .env("TMPDIR", folder.path())
         .stdin(Stdio::null())
         .status()
         .context("cannot run valgrind")?;
     ensure!(status.success(), "the run under valgrind failed: {status}");
-    let counted = callgrind::read(folder.path(), &measured::PARTS)?;
+    let costs = callgrind::read_dumps(folder.path(), &measured::PARTS)?;
     if let Some(dumps) = &arguments.dumps {
-        callgrind::copy(folder.path(), dumps)?;
+        callgrind::copy_dumps(folder.path(), dumps)?;
     }
     if arguments.keep {
-        kept::keep(&arguments.kept, &toolchain, &counted)?;
+        baseline::save(&arguments.kept, &toolchain, &costs)?;
     }
-    kept::judge(&arguments.kept, &toolchain, &counted, target)
+    baseline::compare(&arguments.kept, &toolchain, &costs, target)
 }

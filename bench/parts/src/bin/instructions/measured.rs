@@ -14,54 +14,54 @@ use raft_storage::StoreKind;
 
 use crate::callgrind::boundary;
 
-/// Batches that are counted; before them, an eighth as many that are not.
+/// The number of measured batches. The warm-up is an eighth of this.
 const BATCHES: usize = 200;
-/// Commits that are counted for each part.
+/// The number of measured commits per part.
 pub(crate) const COMMITS: u64 = (BATCHES * BATCH) as u64;
 
 /// The parts, in the order in which they are run.
 pub(crate) const PARTS: [&str; 7] = [
-    // Three cores: a commit is handed out on all three.
+    // Three cores: each command is committed on all three.
     "protocol",
     // The frame that carries a batch to two followers, encoded and decoded.
     "append_entries",
     // The frames that carry a batch from a follower to the leader, and its outcomes back.
     "forwarded",
-    // A batch's write to memory, and the synced one to each store.
+    // Writing a batch to memory, and writing and syncing it with each store.
     "storage_memory",
     "storage_rocksdb",
     "storage_segments",
-    // A node alone with one subscriber: all but the network.
+    // A single node with one subscriber, which covers everything except the network.
     "node",
 ];
 
 /// Runs all parts.
 pub(crate) fn run() -> Result<()> {
     let mut cores = Protocol::new();
-    counted(|batches| {
+    measure(|batches| {
         cores.run(batches, BATCH);
         Ok(())
     })?;
 
     let mut codec = Codec::new();
-    counted(|batches| codec.append_entries(batches, BATCH))?;
-    counted(|batches| codec.forwarded(batches, BATCH))?;
+    measure(|batches| codec.append_entries(batches, BATCH))?;
+    measure(|batches| codec.forwarded(batches, BATCH))?;
 
     let mut memory = Storage::memory()?;
-    counted(|batches| memory.run(batches, BATCH))?;
+    measure(|batches| memory.run(batches, BATCH))?;
     let folder = tempfile::tempdir()?;
     for store in [StoreKind::RocksDb, StoreKind::Segments] {
         let mut storage = Storage::in_folder(&folder.path().join(store.to_string()), store)?;
-        counted(|batches| storage.run(batches, BATCH))?;
+        measure(|batches| storage.run(batches, BATCH))?;
     }
 
     let mut node = Nodes::start(1, 1)?;
-    // In few large batches: the ticks that fall into the run count with it, and the shorter it is the fewer they are.
-    counted(|batches| node.run(batches / 8, 8 * BATCH))
+    // Large batches shorten the run, so that fewer timer ticks add to the count.
+    measure(|batches| node.run(batches / 8, 8 * BATCH))
 }
 
-/// Warms a part, and then runs it between two boundaries.
-fn counted(mut part: impl FnMut(usize) -> Result<()>) -> Result<()> {
+/// Warms up a part, and then runs it between two calls of [`boundary`].
+fn measure(mut part: impl FnMut(usize) -> Result<()>) -> Result<()> {
     part(BATCHES / 8)?;
     boundary();
     part(BATCHES)?;

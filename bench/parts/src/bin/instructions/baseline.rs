@@ -6,26 +6,26 @@
 use std::fmt::Write as _;
 use std::fs;
 use std::io::ErrorKind;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::process::Command;
 
 use anyhow::{Context as _, Result};
 
-use crate::callgrind::Counted;
+use crate::callgrind::PartCost;
 
-/// So much more may be counted than was kept, as a share of it.
+/// The fraction by which a count may exceed the baseline.
 const TOLERANCE: f64 = 0.03;
-/// As [`TOLERANCE`], for a whole node: it has threads, and ticks. Seen: 2 % between runs on a loaded machine.
+/// The tolerance for a whole node, which has threads and timers. Its count varied by 2% on a loaded machine.
 const TOLERANCE_NODE: f64 = 0.05;
-/// And so much more of anything, for each commit: a part of an allocation is none.
+/// An absolute tolerance per commit, for counts close to zero.
 const SLACK: f64 = 0.02;
-/// As these, with another toolchain than it was kept with.
-const TOLERANCE_ELSEWHERE: f64 = 0.25;
+/// The tolerance if the baseline was recorded with a different toolchain.
+const TOLERANCE_OTHER_TOOLCHAIN: f64 = 0.25;
 
-/// The file, as far as it is read.
-struct Kept(toml::Table);
+/// The parsed baseline file.
+struct Baseline(toml::Table);
 
-impl Kept {
+impl Baseline {
     fn read(file: &Path) -> Result<Self> {
         let text = fs::read_to_string(file).with_context(|| {
             let file = file.display();
@@ -41,13 +41,13 @@ impl Kept {
         self.0.get("toolchain")?.as_str()
     }
 
-    /// What `part` costs of `what` for each commit.
+    /// Returns the recorded count per commit. `what` is `instructions` or `allocations`.
     fn cost(&self, part: &str, what: &str) -> Option<f64> {
         self.0.get("parts")?.get(part)?.get(what)?.as_float()
     }
 }
 
-/// What programs are built and counted with; none without valgrind.
+/// Describes the compiler, C library, valgrind and processor. Returns `None` if valgrind is not installed.
 pub(crate) fn toolchain() -> Result<Option<String>> {
     let version = |program: &str, argument| -> Result<Option<String>> {
         match Command::new(program).arg(argument).output() {
@@ -67,12 +67,12 @@ pub(crate) fn toolchain() -> Result<Option<String>> {
     let cpu = std::env::consts::ARCH;
     Ok(Some(format!(
         "{rustc}, {libc}, {valgrind}, {cpu}{}",
-        vectors()
+        vector_extension()
     )))
 }
 
-/// For which vectors the C library and the hashes have code of their own.
-fn vectors() -> &'static str {
+/// Names the vector extension, because the C library and the hash functions select their code by it.
+fn vector_extension() -> &'static str {
     #[cfg(target_arch = "x86_64")]
     if std::arch::is_x86_feature_detected!("avx2") {
         return " with AVX2";
@@ -80,20 +80,16 @@ fn vectors() -> &'static str {
     ""
 }
 
-/// Writes the file.
-pub(crate) fn keep(file: &Path, toolchain: &str, counted: &[Counted]) -> Result<()> {
+/// Saves `costs` as the new baseline.
+pub(crate) fn save(file: &Path, toolchain: &str, costs: &[PartCost]) -> Result<()> {
     let mut text = String::from(
-        "# What a commit costs, part by part: instructions and allocations. Written by `make instructions KEEP=1`, and\n\
-         # judged by `make instructions`, which `make test` runs. A figure that grows is a decision: say why in the commit.\n\n",
+        "# Instructions and allocations per commit, for each part. `make instructions KEEP=1` writes this file, and\n\
+         # `make instructions` compares with it. If a count increases, give the reason in the commit message.\n\n",
     );
     // Writing to a string cannot fail.
     let _ = writeln!(text, "toolchain = {toolchain:?}\n");
-    for Counted {
-        part,
-        instructions,
-        allocations,
-    } in counted
-    {
+    for cost in costs {
+        let (part, instructions, allocations) = (cost.part, cost.instructions, cost.allocations);
         let _ = writeln!(
             text,
             "[parts.{part}]\ninstructions = {instructions:.1}\nallocations = {allocations:.3}\n"
@@ -103,44 +99,40 @@ pub(crate) fn keep(file: &Path, toolchain: &str, counted: &[Counted]) -> Result<
     fs::write(file, text).with_context(|| format!("cannot write {}", file.display()))
 }
 
-/// Prints a figure for each part, writes them, and tells whether none costs more than it may.
-pub(crate) fn judge(
+/// Prints and writes the figures of each part. Returns whether all counts are within the tolerance.
+pub(crate) fn compare(
     file: &Path,
     toolchain: &str,
-    counted: &[Counted],
+    costs: &[PartCost],
     target: &Path,
 ) -> Result<bool> {
-    let kept = Kept::read(file)?;
-    let elsewhere = kept.toolchain() != Some(toolchain);
-    if elsewhere {
-        let other = kept.toolchain().unwrap_or("an unknown toolchain");
+    let baseline = Baseline::read(file)?;
+    let other_toolchain = baseline.toolchain() != Some(toolchain);
+    if other_toolchain {
+        let other = baseline.toolchain().unwrap_or("an unknown toolchain");
         println!("instructions: baseline recorded with {other}");
         println!("              counted with {toolchain}: using a wider tolerance");
     }
     let mut lines = String::new();
-    let (mut missed, mut saved) = (false, false);
-    for Counted {
-        part,
-        instructions,
-        allocations,
-    } in counted
-    {
-        let tolerance = tolerance(part, elsewhere);
+    let (mut missed, mut improved) = (false, false);
+    for cost in costs {
+        let part = cost.part;
+        let tolerance = tolerance(part, other_toolchain);
         for (what, value) in [
-            ("instructions", *instructions),
-            ("allocations", *allocations),
+            ("instructions", cost.instructions),
+            ("allocations", cost.allocations),
         ] {
-            // What nothing is kept of is missed: somebody is to keep it.
-            let kept = kept.cost(part, what).unwrap_or_default();
-            let most = kept * (1.0 + tolerance) + SLACK;
-            let verdict = if value <= most { "ok" } else { "missed" };
+            // A part without a baseline fails, so that one gets recorded.
+            let recorded = baseline.cost(part, what).unwrap_or_default();
+            let limit = recorded * (1.0 + tolerance) + SLACK;
+            let verdict = if value <= limit { "ok" } else { "missed" };
             // Writing to a string cannot fail.
             let _ = writeln!(
                 lines,
-                "FIGURE speed.{what}_per_commit_{part} {value:.2} {what} {most:.2} {verdict}"
+                "FIGURE speed.{what}_per_commit_{part} {value:.2} {what} {limit:.2} {verdict}"
             );
-            missed |= value > most;
-            saved |= value < kept * (1.0 - tolerance) - SLACK && !elsewhere;
+            missed |= value > limit;
+            improved |= value < recorded * (1.0 - tolerance) - SLACK && !other_toolchain;
         }
     }
     print!("{lines}");
@@ -149,28 +141,19 @@ pub(crate) fn judge(
             "instructions: a count exceeds the baseline. If that is intended, run `make instructions KEEP=1` and give \
              the reason in the commit message"
         );
-    } else if saved {
+    } else if improved {
         println!(
             "instructions: a count is below the baseline. To update it, run: make instructions KEEP=1"
         );
     }
-    write(target, &lines)?;
+    processes::write_figures("instructions.txt", &lines, target)?;
     Ok(!missed)
 }
 
-fn tolerance(part: &str, elsewhere: bool) -> f64 {
+fn tolerance(part: &str, other_toolchain: bool) -> f64 {
     match part {
-        _ if elsewhere => TOLERANCE_ELSEWHERE,
+        _ if other_toolchain => TOLERANCE_OTHER_TOOLCHAIN,
         "node" => TOLERANCE_NODE,
         _ => TOLERANCE,
     }
-}
-
-/// Into the folder that `FIGURES_DIR` names, or `figures` in the target folder.
-fn write(target: &Path, lines: &str) -> Result<()> {
-    let folder =
-        std::env::var_os("FIGURES_DIR").map_or_else(|| target.join("figures"), PathBuf::from);
-    fs::create_dir_all(&folder).with_context(|| format!("cannot create {}", folder.display()))?;
-    let file = folder.join("instructions.txt");
-    fs::write(&file, lines).with_context(|| format!("cannot write {}", file.display()))
 }
