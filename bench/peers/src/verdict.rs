@@ -147,7 +147,7 @@ pub(crate) fn figures(ratios: &[Ratio], rounds: &Rounds) -> Figures {
     let mut figures = Figures::of("peers");
     for ratio in ratios {
         let value = ratio.median.unwrap_or(f64::NAN);
-        figures.aimed(&ratio.name, value, "ratio", ratio.floor, ratio.target);
+        figures.with_target(&ratio.name, value, "ratio", ratio.floor, ratio.target);
     }
     let ours = rounds.rows(|group| group.starts_with("ours_"));
     let errors: u64 = ours.map(|row| row.measured.errors).sum();

@@ -83,7 +83,7 @@ impl Figures {
 
     /// Adds a figure that must not be worse than `floor`, if there is one, and that should reach `target`. Higher
     /// values are better if the target is at or above the floor. NaN always misses.
-    pub fn aimed(
+    pub fn with_target(
         &mut self,
         name: &str,
         value: f64,
@@ -177,11 +177,11 @@ mod tests {
     #[test]
     fn the_target_determines_the_direction_of_the_floor() {
         let mut figures = Figures::of("area");
-        figures.aimed("more", 0.7, "ratio", 0.6, 0.8);
-        figures.aimed("less", 1.2, "ratio", 1.35, 1.1);
-        figures.aimed("well", 1.0, "ratio", 1.35, 1.1);
+        figures.with_target("more", 0.7, "ratio", 0.6, 0.8);
+        figures.with_target("less", 1.2, "ratio", 1.35, 1.1);
+        figures.with_target("well", 1.0, "ratio", 1.35, 1.1);
         assert_eq!(figures.verdict(), Verdict::Ok);
-        figures.aimed("bad", 1.4, "ratio", 1.35, 1.1);
+        figures.with_target("bad", 1.4, "ratio", 1.35, 1.1);
         assert_eq!(figures.verdict(), Verdict::Missed);
         assert_eq!(
             figures.text().lines().collect::<Vec<_>>(),
@@ -197,7 +197,7 @@ mod tests {
     #[test]
     fn nan_misses() {
         let mut figures = Figures::of("area");
-        figures.aimed("none", f64::NAN, "ratio", 1.35, 1.1);
+        figures.with_target("none", f64::NAN, "ratio", 1.35, 1.1);
         assert_eq!(figures.verdict(), Verdict::Missed);
     }
 }

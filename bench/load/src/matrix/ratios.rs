@@ -222,7 +222,7 @@ impl Ratios<'_> {
     fn require(&mut self, name: &str, value: Option<f64>, unit: &str, floor: f64, target: f64) {
         if let Some(value) = value {
             self.figures
-                .aimed(&self.full_name(name), value, unit, floor, target);
+                .with_target(&self.full_name(name), value, unit, floor, target);
         }
     }
 

@@ -136,9 +136,9 @@ impl Display for Command {
 
 /// The empty response of the state machine.
 #[derive(Clone, Debug)]
-pub(crate) struct Done;
+pub(crate) struct EmptyResponse;
 
-impl Display for Done {
+impl Display for EmptyResponse {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("done")
     }
@@ -147,7 +147,7 @@ impl Display for Done {
 openraft::declare_raft_types!(
     pub(crate) Types:
         D = Command,
-        R = Done,
+        R = EmptyResponse,
         Node = (),
 );
 
@@ -387,7 +387,7 @@ impl RaftStateMachine<Types> for EmptyStateMachine {
                 self.membership = StoredMembershipOf::<Types>::new(self.applied, membership);
             }
             if let Some(waiter) = waiter {
-                waiter.send(Done);
+                waiter.send(EmptyResponse);
             }
         }
         Ok(())
@@ -444,7 +444,7 @@ mod tests {
     }
 
     #[test]
-    fn ranges_are_those_of_the_indexes_also_behind_a_purge() {
+    fn ranges_use_log_indexes_even_after_a_purge() {
         let mut log = log(0..10);
         assert_eq!(indexes(&log, 3..6), [3, 4, 5]);
         log.purge(id(4));
@@ -455,7 +455,7 @@ mod tests {
     }
 
     #[test]
-    fn a_truncation_keeps_what_is_named() {
+    fn truncate_after_keeps_the_given_entry() {
         let mut log = log(5..10);
         log.truncate_after(Some(7));
         assert_eq!(indexes(&log, ..), [5, 6, 7]);
@@ -464,7 +464,7 @@ mod tests {
     }
 
     #[test]
-    fn an_empty_log_goes_on_where_it_is_told() {
+    fn an_empty_log_continues_at_the_appended_index() {
         let mut log = log(0..3);
         log.purge(id(2));
         log.append(EntryOf::<Types> {
