@@ -117,18 +117,17 @@ pub use machine::{
 };
 pub use membership::tolerance::{FailureTolerance, UnhealthyReason};
 pub use message::change::{
-    ChangeMembership, GetMembers, Leave, MembershipChanged, TransferLeadership,
+    ChangeMembership, GetMembers, Invite, Leave, MembershipChanged, TransferLeadership,
 };
-pub use message::health::{GetHealth, Health, NotReady};
+pub use message::health::{GetHealth, GetHealthWarnings, Health, HealthWarning, NotReady};
 pub use message::status::{
     MemberRole, MemberStatus, Members, NodeStatus, Phase, ReplicationProgress,
 };
-pub use message::warnings::{GetHealthWarnings, HealthWarning};
 pub use message::watch::{NodeView, StatusChanged, Watch, WatchStatus};
 pub use message::{
     Cancel, Cancellation, CloseSession, Committed, Compacted, Consistency, Delivered,
-    DeliveredBatch, ForgetCursor, GetStatus, Invite, OpenSession, Propose, ProposeBatch, Read,
-    ReadIndex, ReadValue, Resolve, Shutdown, SnapshotReader, Subscribe, Subscriber, Subscription,
+    DeliveredBatch, ForgetCursor, GetStatus, OpenSession, Propose, ProposeBatch, Read, ReadIndex,
+    ReadValue, Resolve, Shutdown, SnapshotReader, Subscribe, Subscriber, Subscription,
     SubscriptionEnd, TakeSnapshot, WaitForEnd,
 };
 pub use raft_core::membership::{ChangeError, Configuration, Member};

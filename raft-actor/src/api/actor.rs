@@ -13,6 +13,7 @@ use std::time::{Duration, Instant};
 
 use actix::dev::{MessageResponse, OneshotSender};
 use actix::prelude::*;
+use tokio::sync::watch;
 
 use crate::api::unconfirmed::Unconfirmed;
 use crate::delivery::{Delivery, ReadJob};
@@ -26,10 +27,11 @@ use crate::node::{LeaveAndTell, Node, QueueRead};
 use crate::proposals::queue::{ProposalQueue, ProposalsQueued, QueuedReply};
 use crate::reads::Reading;
 use crate::{
-    AllowUpgrade, Cancel, CloseSession, Committed, ForgetCursor, GetStatus, GetVersions, Invite,
-    Leave, MembershipError, NodeFailure, NodeStatus, OpenSession, Phase, Propose, ProposeBatch,
-    ProposeError, Read, ReadIndex, Resolve, Shutdown, SnapshotError, Subscribe, SubscribeError,
-    TakeSnapshot, VersionStatus, WaitForEnd,
+    AllowUpgrade, Cancel, CloseSession, Committed, ForgetCursor, GetHealth, GetHealthWarnings,
+    GetMissingLeader, GetStatus, GetVersions, Invite, Leave, MembershipError, NodeFailure,
+    NodeStatus, NodeView, OpenSession, Phase, Propose, ProposeBatch, ProposeError, Read, ReadIndex,
+    Resolve, Shutdown, SnapshotError, StatusChanged, Subscribe, SubscribeError, TakeSnapshot,
+    VersionStatus, WaitForEnd, Watch, WatchStatus,
 };
 
 /// How often it checks whether the node's actor is alive.
@@ -166,6 +168,9 @@ pub(crate) use forward;
 forward! {
     TakeSnapshot => node, Err(SnapshotError::NodeEnded);
     Invite => node, Err(MembershipError::NodeEnded);
+    // If the node's actor has died, all versions in the response are 0.
+    GetVersions => node, VersionStatus::default();
+    GetHealthWarnings => delivery, Vec::new();
     Subscribe => delivery, Err(SubscribeError::NodeEnded);
     ForgetCursor => delivery, Err(SubscribeError::NodeEnded);
 }
@@ -293,21 +298,55 @@ impl Handler<Shutdown> for RaftActor {
     }
 }
 
-impl Handler<GetVersions> for RaftActor {
-    type Result = ResponseFuture<VersionStatus>;
-
-    /// If the node's actor has died, all versions in the response are 0.
-    fn handle(&mut self, message: GetVersions, _: &mut Self::Context) -> Self::Result {
-        let sent = self.node.send(message);
-        Box::pin(async move { sent.await.unwrap_or_default() })
-    }
-}
-
 impl Handler<AllowUpgrade> for RaftActor {
     type Result = ();
 
     fn handle(&mut self, message: AllowUpgrade, _: &mut Self::Context) {
         self.node.do_send(message);
+    }
+}
+
+impl Handler<Watch> for RaftActor {
+    type Result = MessageResult<Watch>;
+
+    fn handle(&mut self, _: Watch, _: &mut Self::Context) -> Self::Result {
+        MessageResult(self.observed.subscribe())
+    }
+}
+
+impl Handler<WatchStatus> for RaftActor {
+    type Result = ();
+
+    fn handle(&mut self, WatchStatus(to): WatchStatus, _: &mut Self::Context) {
+        actix_rt::spawn(send_status_changes(self.observed.subscribe(), to));
+    }
+}
+
+/// Sends each new view to one watcher, until the watcher or the node has stopped.
+async fn send_status_changes(mut views: watch::Receiver<NodeView>, to: Recipient<StatusChanged>) {
+    loop {
+        let view = views.borrow_and_update().clone();
+        if to.send(StatusChanged(view)).await.is_err() || views.changed().await.is_err() {
+            return;
+        }
+    }
+}
+
+impl Handler<GetHealth> for RaftActor {
+    type Result = MessageResult<GetHealth>;
+
+    fn handle(&mut self, _: GetHealth, _: &mut Self::Context) -> Self::Result {
+        // The next regular check can be up to 100 ms away.
+        self.watch_node();
+        MessageResult(self.observed.health())
+    }
+}
+
+impl Handler<GetMissingLeader> for RaftActor {
+    type Result = MessageResult<GetMissingLeader>;
+
+    fn handle(&mut self, _: GetMissingLeader, _: &mut Self::Context) -> Self::Result {
+        MessageResult(self.observed.missing_leader())
     }
 }
 

@@ -36,11 +36,11 @@ use crate::metrics::Registry;
 use crate::node::LeaveAndTell;
 use crate::{
     AllowUpgrade, BytesStateMachine, Cancel, Cancellation, CloseSession, CodecError, Committed,
-    Config, Consistency, ForgetCursor, GetHealth, GetStatus, GetVersions, Health, MembershipError,
-    NodeFailure, NodeStatus, NodeView, OpenSession, ProposalId, Propose, ProposeBatch,
-    ProposeError, RaftActor, Read, ReadError, ReadIndex, ReadValue, Resolve, SessionId,
-    SnapshotError, StartError, StateMachine, SubscribeError, TakeSnapshot, UnknownCause,
-    VersionStatus, Watch,
+    Config, Consistency, ForgetCursor, GetHealth, GetHealthWarnings, GetMissingLeader, GetStatus,
+    GetVersions, Health, HealthWarning, MembershipError, MissingLeader, NodeFailure, NodeStatus,
+    NodeView, OpenSession, ProposalId, Propose, ProposeBatch, ProposeError, RaftActor, Read,
+    ReadError, ReadIndex, ReadValue, Resolve, SessionId, SnapshotError, StartError, StateMachine,
+    SubscribeError, TakeSnapshot, UnknownCause, VersionStatus, Watch,
 };
 
 /// The pause before a request is repeated that was refused temporarily.
@@ -480,6 +480,28 @@ impl Raft {
         self.addr().send(GetHealth).await.map_err(|_| NodeEnded)
     }
 
+    /// Returns problems that do not stop the node but need an operator's attention; see [`GetHealthWarnings`].
+    ///
+    /// # Errors
+    /// [`NodeEnded`] after a shutdown.
+    pub async fn health_warnings(&self) -> Result<Vec<HealthWarning>, NodeEnded> {
+        let sent = self.addr().send(GetHealthWarnings).await;
+        sent.map_err(|_| NodeEnded)
+    }
+
+    /// Returns why this node does not know a leader and what to do about it, or `None` if it knows one; see
+    /// [`GetMissingLeader`]. Show the text to the user together with errors such as
+    /// [`ProposeError::NoLeader`](crate::ProposeError::NoLeader).
+    ///
+    /// # Errors
+    /// [`NodeEnded`] after a shutdown.
+    pub async fn missing_leader(&self) -> Result<Option<MissingLeader>, NodeEnded> {
+        self.addr()
+            .send(GetMissingLeader)
+            .await
+            .map_err(|_| NodeEnded)
+    }
+
     /// Returns a receiver that always holds this node's current view of the leader, the members and the connections.
     /// You can also use it to wait for changes; see [`Watch`].
     ///
@@ -516,24 +538,6 @@ impl Raft {
     /// The reason, if the node failed. A program that cannot work without its node should then exit.
     pub async fn ended(&self) -> Result<(), NodeFailure> {
         self.running.ended().await
-    }
-
-    /// Sends a request that changes the log. If the node has already ended, the request certainly has no effect. If the
-    /// node ends before it responds, the outcome is unknown.
-    async fn settled<T, F>(
-        &self,
-        id: Option<ProposalId>,
-        send: impl FnOnce(&Addr<RaftActor>) -> F,
-    ) -> Result<T, ProposeError>
-    where
-        F: Future<Output = Result<T, actix::MailboxError>>,
-    {
-        if !self.addr().connected() {
-            return Err(ProposeError::ShuttingDown);
-        }
-        let cause = UnknownCause::NodeEnded;
-        let sent = send(self.addr()).await;
-        sent.map_err(|_| ProposeError::Unknown { cause, id })
     }
 
     /// Removes this node from the cluster permanently and stops it; see [`Leave`](crate::Leave).
@@ -579,6 +583,24 @@ impl Raft {
     /// [`NodeEnded`] after a shutdown.
     pub async fn allow_upgrade(&self) -> Result<(), NodeEnded> {
         self.addr().send(AllowUpgrade).await.map_err(|_| NodeEnded)
+    }
+
+    /// Sends a request that changes the log. If the node has already ended, the request certainly has no effect. If the
+    /// node ends before it responds, the outcome is unknown.
+    async fn settled<T, F>(
+        &self,
+        id: Option<ProposalId>,
+        send: impl FnOnce(&Addr<RaftActor>) -> F,
+    ) -> Result<T, ProposeError>
+    where
+        F: Future<Output = Result<T, actix::MailboxError>>,
+    {
+        if !self.addr().connected() {
+            return Err(ProposeError::ShuttingDown);
+        }
+        let cause = UnknownCause::NodeEnded;
+        let sent = send(self.addr()).await;
+        sent.map_err(|_| ProposeError::Unknown { cause, id })
     }
 }
 

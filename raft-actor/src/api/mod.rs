@@ -4,5 +4,4 @@ pub(crate) mod actor;
 pub(crate) mod handle;
 pub(crate) mod logged;
 pub(crate) mod metrics;
-mod monitoring;
 pub(crate) mod unconfirmed;

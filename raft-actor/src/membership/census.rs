@@ -6,10 +6,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use raft_core::membership::Configuration;
 use raft_core::{NodeId, PeerState, Raft, Role, Status};
 
-use crate::config::TICK;
 use crate::membership::tolerance::{FailureTolerance, UnhealthyReason, tolerance};
-use crate::view::GroupView;
-use crate::view::Link;
+use crate::view::{GroupView, Link};
 use crate::{MemberRole, MemberStatus, Members};
 
 /// A node with more missing entries than this is not healthy. A busy cluster commits as many in a fraction of a second.
@@ -31,11 +29,7 @@ impl<L: Link> GroupView<L> {
             let overdue = self.leading().and_then(|raft| raft.overdue_ticks(id));
             overdue.is_some_and(|ticks| ticks >= patience)
         };
-        let trouble = || {
-            let trouble = peer.and_then(|peer| peer.trouble.as_deref());
-            let trouble = trouble.unwrap_or("no answer yet");
-            beginning(trouble).to_owned()
-        };
+        let trouble = || beginning(&self.trouble_with(id)).to_owned();
         let fed = status.peers.iter().find(|fed| fed.id == id);
         match fed {
             Some(fed) if fed.active => {
@@ -85,7 +79,7 @@ impl<L: Link> GroupView<L> {
     /// Whether this node has led for two of the shortest election timeouts, so that all healthy nodes have had the time
     /// to answer.
     pub(crate) fn knows_its_peers(&self) -> bool {
-        let enough = TICK * self.core_config.election_timeout_ticks_min * 2;
+        let enough = self.silence_max();
         self.leads_since
             .is_some_and(|since| self.now.instant.saturating_duration_since(since) >= enough)
     }

@@ -163,10 +163,7 @@ impl<P: Ports> Group<P> {
             return;
         }
         let now = self.view.now.instant;
-        let leader = match &self.view.life {
-            Lifecycle::Running(raft) => raft.leader(),
-            _ => None,
-        };
+        let leader = self.view.life.running().and_then(|raft| raft.leader());
         let (mut due, mut ended) = (Vec::new(), Vec::new());
         for (number, request) in &self.requests.pending {
             match leader {

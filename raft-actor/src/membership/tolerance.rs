@@ -149,9 +149,7 @@ impl Alarm {
         self.told = Some(now);
         Some(Notice::Reduced(tolerance))
     }
-}
 
-impl Alarm {
     fn sees_copies(
         &mut self,
         tolerance: &FailureTolerance,

@@ -3,13 +3,11 @@
 pub(crate) mod change;
 pub(crate) mod ending;
 pub(crate) mod health;
-mod invite;
 mod propose;
 mod read;
 pub(crate) mod reply;
 pub(crate) mod status;
 mod subscribe;
-pub(crate) mod warnings;
 pub(crate) mod watch;
 
 use actix::Message;
@@ -17,7 +15,6 @@ use raft_core::LogId;
 
 use crate::{NodeFailure, NodeStatus, SnapshotError};
 
-pub use invite::Invite;
 pub(crate) use propose::Naming;
 pub use propose::{
     Cancel, Cancellation, CloseSession, Committed, OpenSession, Propose, ProposeBatch, Resolve,

@@ -9,18 +9,18 @@ use std::time::Duration;
 
 use actix::prelude::*;
 use futures_util::future::join_all;
-use raft_core::membership::{Configuration, Member};
+use raft_core::membership::Configuration;
 use raft_core::{ClusterId, NodeId};
 use raft_net::{AddressProblem, ConnectionAttempt, Limits, Tls, inquire, is_within_process};
 use raft_storage::MetadataUpdate;
 use tokio::time::timeout;
 
-use self::request::{JoinListener, Joined, Joining, answer};
+use self::request::{JoinListener, Joining, answer};
 use crate::config::step::Step;
 use crate::error::join::ABOUT_TO_LEAD;
 use crate::group::only_voter::LISTEN;
 use crate::machine::{BytesStateMachine, Machine};
-use crate::membership::joining::message::{ADDRESSES_MAX, VisitAnswer, VisitRequest};
+use crate::membership::joining::message::{ADDRESSES_MAX, JoinRequest, VisitAnswer, VisitRequest};
 use crate::node::spawn::Prepared;
 use crate::{Config, ConfigError, JoinError, RaftActor, StartError};
 
@@ -174,16 +174,9 @@ async fn lead(
         return Err(error.into());
     }
     let id = NodeId(1);
-    let config = &prepared.config;
     let mut known = Configuration::of([id]);
-    known.about.insert(
-        id,
-        Member {
-            incarnation: Some(incarnation),
-            address: config.own_address().unwrap_or_default(),
-            tls_name: config.own_tls_name.clone().unwrap_or_default(),
-        },
-    );
+    let member = JoinRequest::of(&prepared.config, incarnation).member();
+    known.about.insert(id, member);
     prepared.record(MetadataUpdate {
         node: Some(id),
         known: Some(known),
@@ -208,34 +201,23 @@ async fn join(
     check(&addresses, prepared.config.own_address().as_deref())?;
     let steps = prepared.config.steps;
     let listening = JoinListener::open(&mut prepared)?;
-    let joined = Joining::new(&prepared, addresses).run(listening).await?;
+    let joining = Joining::new(&prepared, addresses);
+    let (welcome, address, bound) = joining.run(listening).await?;
     steps.at(Step::JoinTold);
-    let Joined {
-        welcome,
-        address,
-        bound,
-    } = joined;
     prepared.bound = Some(bound);
     let (id, cluster) = (welcome.id(), welcome.cluster());
     let malformed = |what: &str| JoinError::Malformed {
         address: address.clone(),
         what: what.to_owned(),
     };
-    let mut known = welcome
-        .configuration()
+    let known = welcome
+        .configuration_to_record()
         .ok_or_else(|| malformed("its list of members is invalid"))?;
     let incarnation = prepared.opened.identity.incarnation;
     let about = known.about.get(&id).and_then(|about| about.incarnation);
     if about != Some(incarnation) {
         return Err(malformed("its list of members does not contain this node").into());
     }
-    // Only the first members of a cluster are recorded as voters. This node learns the voters from the log that it
-    // receives.
-    known.voters.remove(&id);
-    known.voters_outgoing.remove(&id);
-    known.joining.remove(&id);
-    known.learners_next.remove(&id);
-    known.learners.insert(id);
     if known.validate().is_some() {
         return Err(malformed("its cluster has no voters").into());
     }

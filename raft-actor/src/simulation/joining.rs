@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use bytes::Bytes;
-use raft_core::membership::{Configuration, Member};
+use raft_core::membership::Configuration;
 use raft_core::{Incarnation, NodeId};
 use raft_net::{Inquiry, Refusal};
 use raft_storage::{MemoryDisk, MetadataUpdate};
@@ -42,9 +42,7 @@ pub enum Admission {
 /// The request to join of a node with this configuration and disk.
 #[must_use]
 pub fn join_request(config: &Config, disk: Incarnation) -> Bytes {
-    let (address, name) = (config.own_address().unwrap_or_default(), String::new());
-    let request = JoinRequest::new(disk, address, name, config.learner, config.replacing);
-    VisitRequest::Join(request).encode()
+    VisitRequest::Join(JoinRequest::of(config, disk)).encode()
 }
 
 /// Handles the answer to [`join_request`].
@@ -59,12 +57,10 @@ pub fn join_answered(disk: &MemoryDisk, answer: &[u8]) -> Result<Admission, Star
         }
         _ => return Ok(Admission::Wait),
     };
-    let (id, mut known) = (welcome.id(), welcome.configuration().unwrap_or_default());
-    known.voters.remove(&id);
-    known.voters_outgoing.remove(&id);
-    known.joining.remove(&id);
-    known.learners_next.remove(&id);
-    known.learners.insert(id);
+    let (id, known) = (
+        welcome.id(),
+        welcome.configuration_to_record().unwrap_or_default(),
+    );
     record(disk, id, known, Some(welcome.cluster()))?;
     Ok(Admission::Joined(id))
 }
@@ -75,12 +71,9 @@ pub fn join_answered(disk: &MemoryDisk, answer: &[u8]) -> Result<Admission, Star
 /// The disk cannot record it.
 pub fn lead(config: &Config, disk: &MemoryDisk, folder: Incarnation) -> Result<(), StartError> {
     let (id, mut known) = (NodeId(1), Configuration::of([NodeId(1)]));
-    let member = Member {
-        incarnation: Some(folder),
-        address: config.own_address().unwrap_or_default(),
-        tls_name: String::new(),
-    };
-    known.about.insert(id, member);
+    known
+        .about
+        .insert(id, JoinRequest::of(config, folder).member());
     record(disk, id, known, None)
 }
 

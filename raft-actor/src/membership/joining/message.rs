@@ -11,6 +11,8 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use serde_bytes::ByteArray;
 
+use crate::Config;
+
 const VERSION: u8 = 1;
 /// The most addresses in one message.
 pub(crate) const ADDRESSES_MAX: usize = 64;
@@ -29,7 +31,7 @@ pub(crate) struct JoinRequest {
     /// Whether it remains a learner.
     pub(crate) learner: bool,
     /// The member that it replaces, or 0.
-    replacing: u64,
+    pub(crate) replacing: u64,
 }
 
 impl JoinRequest {
@@ -47,6 +49,19 @@ impl JoinRequest {
             learner,
             replacing: replacing.unwrap_or_default().0,
         }
+    }
+
+    /// The request of a node with this configuration and data folder.
+    pub(crate) fn of(config: &Config, incarnation: Incarnation) -> Self {
+        let address = config.own_address().unwrap_or_default();
+        let tls_name = config.own_tls_name.clone().unwrap_or_default();
+        Self::new(
+            incarnation,
+            address,
+            tls_name,
+            config.learner,
+            config.replacing,
+        )
     }
 
     pub(crate) fn incarnation(&self) -> Incarnation {
@@ -158,6 +173,18 @@ impl Welcome {
     /// The members of the cluster, if the encoding is valid.
     pub(crate) fn configuration(&self) -> Option<Configuration> {
         Configuration::decode(&self.configuration).ok()
+    }
+
+    /// The members as the new node records them: with itself as a learner. Only the first members of a cluster record
+    /// themselves as voters, and this node learns the voters from the log.
+    pub(crate) fn configuration_to_record(&self) -> Option<Configuration> {
+        let (id, mut known) = (self.id(), self.configuration()?);
+        known.voters.remove(&id);
+        known.voters_outgoing.remove(&id);
+        known.joining.remove(&id);
+        known.learners_next.remove(&id);
+        known.learners.insert(id);
+        Some(known)
     }
 }
 

@@ -1,6 +1,6 @@
 //! Which nodes a leader admits.
 
-use std::time::Duration;
+use std::time::Instant;
 
 use raft_core::membership::{Configuration, MEMBERS_MAX};
 use raft_core::{NodeId, Raft};
@@ -9,8 +9,7 @@ use raft_net::{PeerCertificate, Refusal, Tls, TlsName};
 use super::admission::Admissions;
 use super::message::JoinRequest;
 use crate::MembershipError;
-use crate::view::GroupView;
-use crate::view::Link;
+use crate::view::{GroupView, Link};
 
 /// The answer to a valid request to join.
 pub(super) enum Judged {
@@ -108,19 +107,10 @@ impl Admissions {
         let Some(old) = old else {
             return Ok(None);
         };
-        // A new leader has not heard from any node yet.
-        let (now, patience) = (view.now.instant, view.silence_max());
-        let led = view
-            .leads_since
-            .map_or(Duration::ZERO, |since| now.saturating_duration_since(since));
-        let is_active = old == view.id
-            || raft
-                .status()
-                .peers
-                .iter()
-                .any(|peer| peer.id == old && peer.active);
+        let peers = raft.status().peers;
+        let is_active = old == view.id || peers.iter().any(|peer| peer.id == old && peer.active);
         let peer = view.peers.get(&old).filter(|peer| peer.connected);
-        let admitted = self.admitted.get(&old);
+        let is_recent = |at: &Instant| view.now.instant < *at + view.silence_max();
         match (is_active, request.replacing()) {
             (true, Some(_)) => Err(Unfit::Refused(Refusal::Alive { node: old })),
             (true, None) if peer.is_some_and(|peer| peer.link.address() != request.address) => {
@@ -129,18 +119,13 @@ impl Admissions {
             (true, None) => Err(Unfit::Wait(
                 "another member was connected at this address until a moment ago",
             )),
-            (false, _) if led < patience => Err(Unfit::Wait(
+            (false, _) if !view.knows_its_peers() => Err(Unfit::Wait(
                 "the leader was elected a moment ago and does not know yet which members are offline",
             )),
             // A node that was just admitted has not had the time to connect.
-            (false, _)
-                if admitted
-                    .is_some_and(|since| now.saturating_duration_since(*since) < patience) =>
-            {
-                Err(Unfit::Wait(
-                    "another node with this address or name was admitted a moment ago",
-                ))
-            }
+            (false, _) if self.admitted.get(&old).is_some_and(is_recent) => Err(Unfit::Wait(
+                "another node with this address or name was admitted a moment ago",
+            )),
             (false, _) => Ok(Some(old)),
         }
     }
@@ -157,14 +142,13 @@ impl Admissions {
         if !self.uses_tls {
             return Ok(());
         }
-        let usual = TlsName::of(configuration.next_id());
-        let (name, text) = if request.tls_name.is_empty() {
-            (Ok(usual), Tls::default_name(configuration.next_id()))
-        } else {
-            (
-                TlsName::new(request.tls_name.clone()),
-                request.tls_name.clone(),
-            )
+        let default_name = TlsName::of(configuration.next_id());
+        let (name, text) = match request.tls_name.as_str() {
+            "" => (
+                Ok(default_name.clone()),
+                Tls::default_name(configuration.next_id()),
+            ),
+            text => (TlsName::new(text.to_owned()), text.to_owned()),
         };
         let refusal = || Unfit::Refused(Refusal::TlsName { name: text.clone() });
         let name = name.map_err(|_| refusal())?;
@@ -178,7 +162,7 @@ impl Admissions {
         let numbered = text
             .strip_prefix("node-")
             .is_some_and(|id| id.parse::<u64>().is_ok());
-        let is_others = numbered && name != TlsName::of(configuration.next_id());
+        let is_others = numbered && name != default_name;
         if is_taken || is_others {
             return Err(refusal());
         }

@@ -3,9 +3,10 @@
 use std::collections::{BTreeSet, VecDeque};
 use std::time::Duration;
 
-use raft_core::{Incarnation, NodeId};
+use raft_core::Incarnation;
 use raft_net::{
-    ConnectionAttempt, Inquiry, InquiryError, JoiningListener, Limits, Refusal, Tls, inquire,
+    BoundListener, ConnectionAttempt, Inquiry, InquiryError, JoiningListener, Limits, Refusal, Tls,
+    inquire,
 };
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep, sleep_until};
@@ -53,7 +54,7 @@ pub(super) fn answer(
             let invited = Invited {
                 addresses,
                 learner,
-                replacing: (replacing != 0).then_some(NodeId(replacing)),
+                replacing,
             };
             (Ok(VisitAnswer::here(incarnation)), Some(invited))
         }
@@ -75,7 +76,8 @@ pub(super) fn answer(
 pub(super) struct Invited {
     addresses: Vec<String>,
     learner: bool,
-    replacing: Option<NodeId>,
+    /// The id of the member that this node replaces, or 0.
+    replacing: u64,
 }
 
 /// The listener of a node that has no id yet.
@@ -104,12 +106,10 @@ impl JoinListener {
 
 /// A node that asks to join.
 pub(super) struct Joining {
-    incarnation: Incarnation,
     request: JoinRequest,
     seeds: Vec<String>,
     tls: Option<Tls>,
     steps: Steps,
-    limits: Limits,
     began: Instant,
     timeout: Duration,
     /// How long a request is repeated after a temporary refusal.
@@ -120,13 +120,6 @@ pub(super) struct Joining {
     refused_since: Option<Instant>,
     /// Whether the warning that no node leads was logged.
     told_to_lead: bool,
-}
-
-/// The result of [`Joining::run`].
-pub(super) struct Joined {
-    pub(super) welcome: Welcome,
-    pub(super) address: String,
-    pub(super) bound: raft_net::BoundListener,
 }
 
 /// What follows from the answer to one request.
@@ -140,20 +133,11 @@ impl Joining {
     pub(super) fn new(prepared: &Prepared, seeds: Vec<String>) -> Self {
         let config = &prepared.config;
         let incarnation = prepared.opened.identity.incarnation;
-        let request = JoinRequest::new(
-            incarnation,
-            config.own_address().unwrap_or_default(),
-            config.own_tls_name.clone().unwrap_or_default(),
-            config.learner,
-            config.replacing,
-        );
         Self {
-            incarnation,
-            request,
+            request: JoinRequest::of(config, incarnation),
             seeds,
             tls: prepared.tls.clone(),
             steps: config.steps,
-            limits: Limits::default(),
             began: Instant::now(),
             timeout: config.join_timeout,
             may_pass: MAY_PASS_MIN.max(4 * config.election_timeout_max),
@@ -163,10 +147,14 @@ impl Joining {
         }
     }
 
-    /// Asks until this node is a member, and answers the requests of other nodes meanwhile.
-    pub(super) async fn run(mut self, mut listening: JoinListener) -> Result<Joined, JoinError> {
+    /// Asks until this node is a member, and answers the requests of other nodes meanwhile. Returns the leader's
+    /// answer, the leader's address, and the listener for the running node.
+    pub(super) async fn run(
+        mut self,
+        mut listening: JoinListener,
+    ) -> Result<(Welcome, String, BoundListener), JoinError> {
         let until = self.began + self.timeout;
-        let (incarnation, waits) = (self.incarnation, self.seeds.is_empty());
+        let (incarnation, waits) = (self.request.incarnation(), self.seeds.is_empty());
         let (invitations, mut invited) = mpsc::channel(1);
         let mut visits = listening.visits;
         // The leader admits only nodes that it can reach, so the listener must answer during the request.
@@ -190,44 +178,32 @@ impl Joining {
         });
         let result = tokio::select! {
             result = self.ask(&mut invited) => result,
-            () = sleep_until(until) => Err(None),
+            () = sleep_until(until) => Ok(None),
         };
         host.abort();
         let bound = listening.listener.stop().await;
-        match result {
-            Ok((welcome, address)) => Ok(Joined {
-                welcome,
-                address,
-                bound,
-            }),
-            Err(Some(error)) => Err(error),
-            Err(None) => Err(JoinError::TimedOut {
-                waited: self.timeout,
-                asked: std::mem::take(&mut self.said),
-            }),
-        }
+        let (welcome, address) = result?.ok_or(JoinError::TimedOut {
+            waited: self.timeout,
+            asked: self.said,
+        })?;
+        Ok((welcome, address, bound))
     }
 
-    /// Tries all addresses repeatedly, until this node is a member or is refused permanently.
+    /// Tries all addresses repeatedly, until this node is a member or is refused permanently. Returns `None` if
+    /// there are no addresses, and no invitation can arrive any more.
     async fn ask(
         &mut self,
         invited: &mut mpsc::Receiver<Invited>,
-    ) -> Result<(Welcome, String), Option<JoinError>> {
+    ) -> Result<Option<(Welcome, String)>, JoinError> {
         loop {
             if self.seeds.is_empty() {
                 let Some(invitation) = invited.recv().await else {
-                    return Err(None);
+                    return Ok(None);
                 };
                 self.seeds = invitation.addresses;
                 self.seeds.truncate(ADDRESSES_MAX);
-                let request = &self.request;
-                self.request = JoinRequest::new(
-                    self.incarnation,
-                    request.address.clone(),
-                    request.tls_name.clone(),
-                    invitation.learner,
-                    invitation.replacing,
-                );
+                self.request.learner = invitation.learner;
+                self.request.replacing = invitation.replacing;
             }
             let mut next: VecDeque<_> = resolved(&self.seeds).await.into();
             // Each address is tried at most once in a round, even that of the leader, to which all others may refer.
@@ -237,8 +213,8 @@ impl Joining {
                 if !asked.insert(address.clone()) || asked.len() > ADDRESSES_MAX {
                     continue;
                 }
-                match self.ask_at(&address).await.map_err(Some)? {
-                    Answered::Welcome(welcome) => return Ok((welcome, address)),
+                match self.ask_at(&address).await? {
+                    Answered::Welcome(welcome) => return Ok(Some((welcome, address))),
                     Answered::Next(addresses) => {
                         for address in addresses.into_iter().take(ADDRESSES_MAX).rev() {
                             next.push_front(address);
@@ -261,7 +237,7 @@ impl Joining {
     async fn ask_at(&mut self, address: &str) -> Result<Answered, JoinError> {
         self.steps.at(Step::JoinAsked);
         let question = VisitRequest::Join(self.request.clone()).encode();
-        let answer = inquire(address, question, self.tls.as_ref(), &self.limits).await;
+        let answer = inquire(address, question, self.tls.as_ref(), &Limits::default()).await;
         let answer = match answer {
             Ok(bytes) => VisitAnswer::decode(&bytes),
             Err(InquiryError::Refused { refusal, .. }) => {
