@@ -23,7 +23,7 @@ use crate::message::Stop;
 use crate::message::reply::DeferredReply;
 use crate::metrics::Registry;
 use crate::node::parts::{Parts, died};
-use crate::node::{LeaveAndTell, Node, QueueRead};
+use crate::node::{LeaveWithChannel, Node, QueueRead};
 use crate::proposals::queue::{ProposalQueue, ProposalsQueued, QueuedReply};
 use crate::reads::Reading;
 use crate::{
@@ -34,8 +34,8 @@ use crate::{
     VersionStatus, WaitForEnd, Watch, WatchStatus,
 };
 
-/// How often it checks whether the node's actor is alive.
-const WATCH: Duration = Duration::from_millis(100);
+/// How often this actor checks whether the node's actor is alive.
+const LIVENESS_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The actor of a node. Start it with [`spawn`](Self::spawn), [`lead`](Self::lead) or [`join`](Self::join), and send it
 /// the messages of this crate. Programs without actix use [`Raft`](crate::Raft) instead, which has methods for these
@@ -54,10 +54,10 @@ pub struct RaftActor {
     pub(crate) has_own_thread: bool,
 }
 
-/// The node has ended. Its actors must end, too, and their thread if they do not share it with the program.
+/// Stops the actors of a node that has ended, and their thread unless they share it with the program.
 #[derive(Message)]
 #[rtype(result = "()")]
-struct Gone;
+struct StopActors;
 
 impl Actor for RaftActor {
     type Context = Context<Self>;
@@ -66,14 +66,14 @@ impl Actor for RaftActor {
         // `ProposalQueue` has limits, so the mailbox needs none. A limit of the mailbox would refuse nothing, but make
         // each sender wait, with two allocations for every proposal.
         ctx.set_mailbox_capacity(0);
-        ctx.run_interval(WATCH, |front, _| front.watch_node());
+        ctx.run_interval(LIVENESS_CHECK_INTERVAL, |actor, _| actor.check_node_alive());
     }
 }
 
 impl RaftActor {
     /// Reports the failure of a node whose actor has died. During a shutdown, the actor ends by itself, and the handler
     /// of [`Shutdown`] does the rest.
-    pub(crate) fn watch_node(&mut self) {
+    pub(crate) fn check_node_alive(&mut self) {
         if self.node.connected() || !self.queue.is_open() {
             return;
         }
@@ -92,17 +92,17 @@ impl RaftActor {
 }
 
 /// Returns the reply, and notifies the node if necessary.
-fn entered<R>(front: &mut RaftActor, (reply, must_notify): (R, bool)) -> R {
+fn notify_of_proposal<R>(actor: &mut RaftActor, (reply, must_notify): (R, bool)) -> R {
     if must_notify {
-        front.node.do_send(ProposalsQueued);
+        actor.node.do_send(ProposalsQueued);
     }
     reply
 }
 
 /// Returns the reply, and passes the read to the node.
-fn asked<R>(front: &mut RaftActor, (reply, job): (R, Option<ReadJob>)) -> R {
+fn queue_read<R>(actor: &mut RaftActor, (reply, job): (R, Option<ReadJob>)) -> R {
     if let Some(job) = job {
-        front.node.do_send(QueueRead(job));
+        actor.node.do_send(QueueRead(job));
     }
     reply
 }
@@ -124,7 +124,7 @@ impl Handler<Propose> for RaftActor {
         #[cfg(feature = "simulation")]
         crate::simulation::tape::propose(self.last_status.id, &message);
         let reply = self.queue.propose(message, Instant::now);
-        entered(self, reply)
+        notify_of_proposal(self, reply)
     }
 }
 
@@ -136,7 +136,7 @@ macro_rules! proposals {
 
             fn handle(&mut self, message: $message, _: &mut Self::Context) -> Self::Result {
                 let reply = self.queue.$method(message, Instant::now);
-                entered(self, reply)
+                notify_of_proposal(self, reply)
             }
         }
     )*};
@@ -180,7 +180,7 @@ impl<S: 'static, R: Send + 'static> Handler<Read<S, R>> for RaftActor {
 
     fn handle(&mut self, message: Read<S, R>, _: &mut Self::Context) -> Self::Result {
         let reply = self.reading.read(message, Instant::now());
-        asked(self, reply)
+        queue_read(self, reply)
     }
 }
 
@@ -189,7 +189,7 @@ impl Handler<ReadIndex> for RaftActor {
 
     fn handle(&mut self, message: ReadIndex, _: &mut Self::Context) -> Self::Result {
         let reply = self.reading.read_index(message, Instant::now());
-        asked(self, reply)
+        queue_read(self, reply)
     }
 }
 
@@ -198,7 +198,7 @@ impl Handler<Resolve> for RaftActor {
 
     fn handle(&mut self, message: Resolve, _: &mut Self::Context) -> Self::Result {
         let reply = self.reading.resolve(message, Instant::now());
-        asked(self, reply)
+        queue_read(self, reply)
     }
 }
 
@@ -206,7 +206,7 @@ impl Handler<Leave> for RaftActor {
     type Result = ResponseFuture<<Leave as Message>::Result>;
 
     fn handle(&mut self, message: Leave, ctx: &mut Self::Context) -> Self::Result {
-        let (node, unconfirmed, front) =
+        let (node, unconfirmed, actor) =
             (self.node.clone(), self.unconfirmed.clone(), ctx.address());
         Box::pin(async move {
             let left = match unconfirmed.drain().await {
@@ -217,7 +217,7 @@ impl Handler<Leave> for RaftActor {
                 late => late,
             };
             match &left {
-                Ok(()) => front.do_send(Gone),
+                Ok(()) => actor.do_send(StopActors),
                 Err(error) => unconfirmed.reopen_after(error),
             }
             left
@@ -225,10 +225,10 @@ impl Handler<Leave> for RaftActor {
     }
 }
 
-impl Handler<LeaveAndTell> for RaftActor {
+impl Handler<LeaveWithChannel> for RaftActor {
     type Result = ();
 
-    fn handle(&mut self, message: LeaveAndTell, _: &mut Self::Context) {
+    fn handle(&mut self, message: LeaveWithChannel, _: &mut Self::Context) {
         let (node, unconfirmed) = (self.node.clone(), self.unconfirmed.clone());
         let mut views = self.observed.subscribe();
         actix_rt::spawn(async move {
@@ -283,7 +283,7 @@ impl Handler<Shutdown> for RaftActor {
         if !unconfirmed.close() {
             self.queue.shut();
         }
-        let (node, parts, front) = (self.node.clone(), self.parts.clone(), ctx.address());
+        let (node, parts, actor) = (self.node.clone(), self.parts.clone(), ctx.address());
         Box::pin(async move {
             // Commands that are still pending are reported below.
             let _ = unconfirmed.drain().await;
@@ -292,7 +292,7 @@ impl Handler<Shutdown> for RaftActor {
                 // If the actor has died, its parts must end here, unless they have ended already.
                 Err(_) => parts.release().await.and_then(|()| died()),
             };
-            front.do_send(Gone);
+            actor.do_send(StopActors);
             ending
         })
     }
@@ -337,7 +337,7 @@ impl Handler<GetHealth> for RaftActor {
 
     fn handle(&mut self, _: GetHealth, _: &mut Self::Context) -> Self::Result {
         // The next regular check can be up to 100 ms away.
-        self.watch_node();
+        self.check_node_alive();
         MessageResult(self.observed.health())
     }
 }
@@ -350,10 +350,10 @@ impl Handler<GetMissingLeader> for RaftActor {
     }
 }
 
-impl Handler<Gone> for RaftActor {
+impl Handler<StopActors> for RaftActor {
     type Result = ();
 
-    fn handle(&mut self, _: Gone, ctx: &mut Self::Context) {
+    fn handle(&mut self, _: StopActors, ctx: &mut Self::Context) {
         ctx.stop();
         if self.has_own_thread {
             Arbiter::current().stop();

@@ -25,7 +25,7 @@ use tokio::sync::{oneshot, watch};
 pub use channels::{CommandReceiver, CommandSender};
 pub use events::{Event, Events, Position};
 pub use session::Session;
-use system::Running;
+use system::NodeSystem;
 pub use typed::{TypedEvent, TypedEvents, TypedRaft};
 
 use crate::api::metrics::GetRegistry;
@@ -33,7 +33,7 @@ use crate::api::unconfirmed::{GetUnconfirmed, Unconfirmed};
 use crate::machine::{Known, codec};
 use crate::message::Naming;
 use crate::metrics::Registry;
-use crate::node::LeaveAndTell;
+use crate::node::LeaveWithChannel;
 use crate::{
     AllowUpgrade, BytesStateMachine, Cancel, Cancellation, CloseSession, CodecError, Committed,
     Config, Consistency, ForgetCursor, GetHealth, GetHealthWarnings, GetMissingLeader, GetStatus,
@@ -44,7 +44,7 @@ use crate::{
 };
 
 /// The pause before a request is repeated that was refused temporarily.
-const RETRY: Duration = Duration::from_millis(20);
+const RETRY_PAUSE: Duration = Duration::from_millis(20);
 
 /// A handle to a node. Its async methods work with any executor.
 ///
@@ -79,7 +79,7 @@ const RETRY: Duration = Duration::from_millis(20);
 /// [`shutdown`](Self::shutdown). Exiting without this call is like a crash: no committed command is lost.
 #[derive(Clone)]
 pub struct Raft {
-    running: Arc<Running>,
+    system: Arc<NodeSystem>,
     propose_timeout: Duration,
     max_command_bytes: usize,
     machine: Known,
@@ -131,7 +131,7 @@ impl Raft {
     /// # Errors
     /// [`StartError`] describes the problem with the configuration, the data folder, the address or the threads.
     pub async fn start(config: Config) -> Result<Self, StartError> {
-        Self::started(config, Known::None, async |config| RaftActor::spawn(config)).await
+        Self::start_system(config, Known::None, async |config| RaftActor::spawn(config)).await
     }
 
     /// Starts a node with a state machine; see [`RaftActor::spawn_with`].
@@ -144,7 +144,7 @@ impl Raft {
         machine: impl BytesStateMachine,
     ) -> Result<Self, StartError> {
         let known = Known::of(&machine);
-        Self::started(config, known, async |config| {
+        Self::start_system(config, known, async |config| {
             RaftActor::spawn_with(config, machine)
         })
         .await
@@ -169,7 +169,7 @@ impl Raft {
     /// # Errors
     /// Those of [`RaftActor::lead`].
     pub async fn lead(config: Config) -> Result<Self, StartError> {
-        Self::started(config, Known::None, async |config| {
+        Self::start_system(config, Known::None, async |config| {
             RaftActor::lead(config).await
         })
         .await
@@ -185,7 +185,7 @@ impl Raft {
         machine: impl BytesStateMachine,
     ) -> Result<Self, StartError> {
         let known = Known::of(&machine);
-        Self::started(config, known, async |config| {
+        Self::start_system(config, known, async |config| {
             RaftActor::lead_with(config, machine).await
         })
         .await
@@ -204,7 +204,7 @@ impl Raft {
         addresses: impl IntoIterator<Item = A>,
     ) -> Result<Self, StartError> {
         let addresses: Vec<String> = addresses.into_iter().map(Into::into).collect();
-        Self::started(config, Known::None, async |config| {
+        Self::start_system(config, Known::None, async |config| {
             RaftActor::join(config, addresses).await
         })
         .await
@@ -222,23 +222,23 @@ impl Raft {
     ) -> Result<Self, StartError> {
         let addresses: Vec<String> = addresses.into_iter().map(Into::into).collect();
         let known = Known::of(&machine);
-        Self::started(config, known, async |config| {
+        Self::start_system(config, known, async |config| {
             RaftActor::join_with(config, addresses, machine).await
         })
         .await
     }
 
-    async fn started<S>(config: Config, machine: Known, spawn: S) -> Result<Self, StartError>
+    async fn start_system<S>(config: Config, machine: Known, spawn: S) -> Result<Self, StartError>
     where
         S: AsyncFnOnce(Config) -> Result<Addr<RaftActor>, StartError> + Send + 'static,
     {
         let propose_timeout = config.propose_timeout;
         let max_command_bytes = config.max_command_bytes;
-        let running = Running::start(move || spawn(config)).await?;
-        let metrics = running.node.send(GetRegistry).await.ok();
+        let system = NodeSystem::start(move || spawn(config)).await?;
+        let metrics = system.node.send(GetRegistry).await.ok();
         Ok(Self {
-            unconfirmed: running.node.send(GetUnconfirmed).await.unwrap_or_default(),
-            running: Arc::new(running),
+            unconfirmed: system.node.send(GetUnconfirmed).await.unwrap_or_default(),
+            system: Arc::new(system),
             propose_timeout,
             max_command_bytes,
             machine,
@@ -250,7 +250,7 @@ impl Raft {
     /// the node running.
     #[must_use]
     pub fn addr(&self) -> &Addr<RaftActor> {
-        &self.running.node
+        &self.system.node
     }
 
     /// Proposes a command and waits until it is committed and the leader has applied it. You can call this on any node.
@@ -265,7 +265,7 @@ impl Raft {
             Naming::Client { id, .. } => Some(id),
             Naming::Node | Naming::Nothing => None,
         };
-        self.settled(id, |node| node.send(propose)).await?
+        self.send_proposal(id, |node| node.send(propose)).await?
     }
 
     /// Proposes a command of the state machine `M` and returns the response. To avoid naming `M` at each call, use
@@ -326,7 +326,7 @@ impl Raft {
         let proposals: Vec<Propose> = commands.into_iter().map(Into::into).collect();
         let count = proposals.len();
         let batch = ProposeBatch(proposals);
-        let outcomes = self.settled(None, |node| node.send(batch)).await;
+        let outcomes = self.send_proposal(None, |node| node.send(batch)).await;
         outcomes.unwrap_or_else(|error| vec![Err(error); count])
     }
 
@@ -336,7 +336,7 @@ impl Raft {
     /// # Errors
     /// [`ProposeError::TooManySessions`] if the cluster has 10,000 sessions, and the errors of any proposal.
     pub async fn open_session(&self, open: OpenSession) -> Result<Session, ProposeError> {
-        let id = self.settled(None, |node| node.send(open)).await??;
+        let id = self.send_proposal(None, |node| node.send(open)).await??;
         Ok(Session::new(self.clone(), id))
     }
 
@@ -356,7 +356,7 @@ impl Raft {
     /// # Errors
     /// Those of any proposal. Closing a session that has expired or was closed before is not an error.
     pub async fn close_session(&self, id: SessionId) -> Result<(), ProposeError> {
-        self.settled(None, |node| node.send(CloseSession(id)))
+        self.send_proposal(None, |node| node.send(CloseSession(id)))
             .await?
     }
 
@@ -367,7 +367,8 @@ impl Raft {
     /// [`ProposeError::SessionExpired`] if the outcome is no longer stored. After [`ProposeError::Busy`],
     /// [`ProposeError::NoLeader`] or [`ProposeError::Unknown`], repeat the request.
     pub async fn cancel(&self, id: ProposalId) -> Result<Cancellation, ProposeError> {
-        self.settled(Some(id), |node| node.send(Cancel(id))).await?
+        self.send_proposal(Some(id), |node| node.send(Cancel(id)))
+            .await?
     }
 
     /// Returns the outcome of a proposal, or `None` if it has not been applied yet; see [`Resolve`]. To make sure that
@@ -379,7 +380,7 @@ impl Raft {
     /// cluster does not answer in time. [`ProposeError::Busy`], [`ProposeError::ShuttingDown`] and
     /// [`ProposeError::Failed`] mean that the lookup failed, so the outcome is still unknown.
     pub async fn resolve(&self, id: ProposalId) -> Result<Option<Committed>, ProposeError> {
-        self.settled(Some(id), |node| node.send(Resolve(id)))
+        self.send_proposal(Some(id), |node| node.send(Resolve(id)))
             .await?
     }
 
@@ -529,7 +530,7 @@ impl Raft {
     /// but its folder and address may then stay in use for a while: for example, if its disk hangs, or if your code has
     /// stopped its actix system.
     pub async fn shutdown(&self) -> Result<(), NodeFailure> {
-        self.running.shutdown().await
+        self.system.shutdown().await
     }
 
     /// Waits until the node has stopped. Returns `Ok` after a shutdown, or after the node has left the cluster.
@@ -537,7 +538,7 @@ impl Raft {
     /// # Errors
     /// The reason, if the node failed. A program that cannot work without its node should then exit.
     pub async fn ended(&self) -> Result<(), NodeFailure> {
-        self.running.ended().await
+        self.system.ended().await
     }
 
     /// Removes this node from the cluster permanently and stops it; see [`Leave`](crate::Leave).
@@ -548,9 +549,9 @@ impl Raft {
     pub async fn leave(&self) -> Result<(), MembershipError> {
         // The response has its own channel, because the actix system ends with the node, possibly before it delivers
         // the response of an actor.
-        let (teller, told) = oneshot::channel();
-        self.addr().do_send(LeaveAndTell(teller));
-        let left = told.await.unwrap_or(Err(MembershipError::NodeEnded));
+        let (sender, result) = oneshot::channel();
+        self.addr().do_send(LeaveWithChannel(sender));
+        let left = result.await.unwrap_or(Err(MembershipError::NodeEnded));
         left.inspect_err(|error| self.unconfirmed.reopen_after(error))
     }
 
@@ -587,7 +588,7 @@ impl Raft {
 
     /// Sends a request that changes the log. If the node has already ended, the request certainly has no effect. If the
     /// node ends before it responds, the outcome is unknown.
-    async fn settled<T, F>(
+    async fn send_proposal<T, F>(
         &self,
         id: Option<ProposalId>,
         send: impl FnOnce(&Addr<RaftActor>) -> F,

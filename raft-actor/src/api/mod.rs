@@ -1,4 +1,4 @@
-//! What programs use: the actor, and the handle.
+//! The two interfaces for programs: the actor `RaftActor` and the handle `Raft`.
 
 pub(crate) mod actor;
 pub(crate) mod handle;

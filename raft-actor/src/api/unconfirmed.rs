@@ -10,14 +10,14 @@ use tokio::sync::watch;
 use crate::group::Ending;
 use crate::{MembershipError, NodeFailure, RaftActor};
 
-/// The longest wait for the commands, which leaves time for the rest of a shutdown.
-const WAIT_MAX: Duration = Duration::from_secs(10);
+/// The maximum wait for pending commands. It leaves time for the rest of a shutdown.
+const MAX_DRAIN_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// See the [module](self). Clones share the counts.
 #[derive(Clone, Default)]
 pub(crate) struct Unconfirmed {
     counts: watch::Sender<Counts>,
-    wait: Duration,
+    drain_timeout: Duration,
 }
 
 #[derive(Default)]
@@ -29,8 +29,14 @@ struct Counts {
 
 impl Unconfirmed {
     pub(crate) fn new(propose_timeout: Duration) -> Self {
-        let (counts, wait) = (watch::Sender::default(), propose_timeout.min(WAIT_MAX));
-        Self { counts, wait }
+        let (counts, drain_timeout) = (
+            watch::Sender::default(),
+            propose_timeout.min(MAX_DRAIN_TIMEOUT),
+        );
+        Self {
+            counts,
+            drain_timeout,
+        }
     }
 
     /// Counts a new command, or returns `false` if the node is about to end.
@@ -41,7 +47,7 @@ impl Unconfirmed {
         })
     }
 
-    /// A command is no longer proposed.
+    /// Counts a command as committed or as failed.
     pub(crate) fn finish(&self, is_committed: bool) {
         self.counts.send_modify(|counts| {
             counts.pending -= 1;
@@ -69,7 +75,7 @@ impl Unconfirmed {
     /// Refuses further commands, and waits for the pending ones.
     pub(crate) async fn drain(&self) -> Result<(), MembershipError> {
         self.close();
-        let (mut counts, waited) = (self.counts.subscribe(), self.wait);
+        let (mut counts, waited) = (self.counts.subscribe(), self.drain_timeout);
         let drained = counts.wait_for(|counts| counts.pending == 0);
         let drained = tokio::time::timeout(waited, drained).await;
         drained

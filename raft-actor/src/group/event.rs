@@ -11,8 +11,8 @@ use raft_storage::{SnapshotInfo, StorageError};
 
 use crate::delivery::FromDelivery;
 use crate::group::ports::AfterRecord;
-use crate::membership::joining::{Invitation, JoinRequest};
-use crate::membership::leaving::Left;
+use crate::membership::joining::{Invitation, JoinRequest, Reachability, VisitAnswer};
+use crate::membership::leaving::LeaveResult;
 use crate::membership::requests::{Op, Requester};
 use crate::message::reply::Reply;
 use crate::{Invite, Leave, MembershipError, NodeFailure, ProposeError, SessionId, SnapshotError};
@@ -27,20 +27,27 @@ pub(crate) enum Event {
     Tick,
 
     // From the network.
-    Received(Inbound),
-    Peer(PeerEvent),
+    /// Frames have arrived from a peer.
+    FramesReceived(Inbound),
+    /// A connection to a peer was established, refused or lost.
+    ConnectionChanged(PeerEvent),
+    /// A snapshot from a peer is complete on disk. The reply says whether this node uses it.
     SnapshotArrived(SnapshotArrived, Reply<bool>),
+    /// The transfer of a snapshot to a peer has succeeded or failed.
     SnapshotSent(SnapshotSent),
     /// A snapshot was not sent: its file cannot be opened, or the peer was removed or has a program that is too old.
     SnapshotNotSent(NodeId),
-    Visit(Inquiry),
+    /// A node that need not be a peer has sent a request, for example to join.
+    InquiryReceived(Inquiry),
 
     // From the disk.
     /// A write has become durable, or has failed.
     DiskProgress,
     /// The result of [`Task::Read`](crate::group::ports::Task::Read).
     EntriesRead(Option<RequestId>, Result<Vec<Entry>, StorageError>),
+    /// The result of writing the cluster id or the members to disk, and what to do next.
     Recorded(AfterRecord, Result<(), StorageError>),
+    /// The result of writing a snapshot of this node's state to a file.
     SnapshotWritten {
         meta: SnapshotMeta,
         result: Result<SnapshotInfo, String>,
@@ -48,13 +55,15 @@ pub(crate) enum Event {
     },
 
     // From the thread that applies commands.
+    /// Proposals, reads or a snapshot that the applier hands to the group.
     Delivery(FromDelivery),
+    /// The result of opening the session for proposals whose callers have none.
     OwnSessionOpened(Result<SessionId, ProposeError>),
 
-    // From the program.
+    // From the program. `AllowUpgrade` and the variants with a `Reply` stand for the public messages of the same name.
     /// Proposals wait in the queue.
     ProposalsQueued,
-    /// The time for which proposals were held back is over.
+    /// The time for which proposals were held back to form a larger batch is over.
     Gathered,
     /// Reads wait to be confirmed.
     ReadsGathered,
@@ -63,7 +72,7 @@ pub(crate) enum Event {
     /// A request that the leader must answer within this time.
     LeaderRequest(Op, Duration, Requester),
     Invite(Invite, Reply<Result<NodeId, MembershipError>>),
-    Leave(Leave, Reply<Left>),
+    Leave(Leave, Reply<LeaveResult>),
     Shutdown(Reply<Result<(), NodeFailure>>),
     WaitForEnd(Reply<Result<(), NodeFailure>>),
 
@@ -72,17 +81,19 @@ pub(crate) enum Event {
     Reached {
         request: JoinRequest,
         shown: Option<PeerCertificate>,
-        found: crate::membership::joining::Reachability,
+        found: Reachability,
     },
     /// The ids and addresses of the cluster's nodes, as reported by one of them.
     NodesFound(Vec<(u64, String)>),
     /// The answer of a node that was invited to join.
     Invited {
         address: String,
-        said: Result<crate::membership::joining::VisitAnswer, String>,
+        said: Result<VisitAnswer, String>,
         invitation: Invitation,
     },
+    /// The numbers of connections and frames that the listener has refused.
     ListenerStats(ListenerStats),
+    /// Another part of the node has failed, so the whole node must stop.
     PartFailed(NodeFailure),
     /// All parts of the node have ended.
     Closed(Result<(), NodeFailure>),

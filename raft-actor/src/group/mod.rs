@@ -4,8 +4,8 @@
 //! through its [`Ports`]. It has no thread, socket, file or clock of its own, so a simulation can run it, and a process
 //! can have several.
 //!
-//! Read `event` and `ports` first: they describe what can happen to a group, and what it can do. `turn` is the path of
-//! every event, and `effects` the way through the protocol.
+//! Read `event` and `ports` first: they describe what can happen to a group, and what it can do. `turn` has the steps
+//! around every event, and `effects` carries out the protocol's effects.
 //!
 //! Each feature, such as [`Changes`] or [`ProposalRouter`], keeps its state in a field of the group. The methods of
 //! `Group` that act for it are in the same module as that state.
@@ -96,16 +96,16 @@ pub(crate) struct Group<P: Ports> {
     pub(crate) end_callers: EndCallers,
 }
 
-/// How a node ended.
+/// The result with which a node has stopped.
 pub(crate) type Ending = Result<(), NodeFailure>;
 
 impl<P: Ports> Group<P> {
     fn dispatch(&mut self, event: Event) {
         match event {
-            Event::Started => self.started(),
+            Event::Started => self.handle_start(),
             Event::Tick => self.tick(),
-            Event::Received(inbound) => self.received(inbound),
-            Event::Peer(event) => {
+            Event::FramesReceived(inbound) => self.handle_frames(inbound),
+            Event::ConnectionChanged(event) => {
                 self.observer.event();
                 self.peer_event(event);
                 self.disconnect_old_peers();
@@ -116,7 +116,7 @@ impl<P: Ports> Group<P> {
                 let arrived = false;
                 self.step(Input::SnapshotSent { to, arrived });
             }
-            Event::Visit(inquiry) => self.handle_inquiry(inquiry),
+            Event::InquiryReceived(inquiry) => self.handle_inquiry(inquiry),
             // `handle` has already processed the result of the write.
             Event::DiskProgress => {}
             Event::EntriesRead(_, Err(StorageError::Closed)) => {} // The node ends.
@@ -132,7 +132,7 @@ impl<P: Ports> Group<P> {
             Event::SnapshotWritten { meta, result, took } => {
                 self.snapshot_written(meta, result, took);
             }
-            Event::Delivery(told) => self.delivery_told(told),
+            Event::Delivery(message) => self.handle_applier_message(message),
             Event::OwnSessionOpened(opened) => {
                 let now = self.view.now.instant;
                 if self.router.own_session_opened(opened, now) {
@@ -180,7 +180,7 @@ impl<P: Ports> Group<P> {
         }
     }
 
-    fn started(&mut self) {
+    fn handle_start(&mut self) {
         self.begin_to_connect();
         self.form_cluster();
         self.begin_alone();
@@ -197,7 +197,7 @@ impl<P: Ports> Group<P> {
         self.invitations.check(&self.view);
     }
 
-    fn received(&mut self, inbound: Inbound) {
+    fn handle_frames(&mut self, inbound: Inbound) {
         let Inbound {
             from,
             starts,
@@ -218,8 +218,8 @@ impl<P: Ports> Group<P> {
         }
     }
 
-    fn delivery_told(&mut self, told: FromDelivery) {
-        match told {
+    fn handle_applier_message(&mut self, message: FromDelivery) {
+        match message {
             FromDelivery::Returned(proposals) => {
                 self.router.take_back(proposals, &self.view);
                 self.flush();

@@ -1,4 +1,4 @@
-//! The members of the cluster as this node knows them, and which of them are healthy, if it leads.
+//! The status of the cluster's members as this node knows it, including their health if this node is the leader.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -10,10 +10,10 @@ use crate::membership::tolerance::{FailureTolerance, UnhealthyReason, tolerance}
 use crate::view::{GroupView, Link};
 use crate::{MemberRole, MemberStatus, Members};
 
-/// A node with more missing entries than this is not healthy. A busy cluster commits as many in a fraction of a second.
-const BEHIND_MAX: u64 = 10_000;
+/// A node that lacks more entries than this is unhealthy. A busy cluster commits this many in a fraction of a second.
+const MAX_MISSING_ENTRIES: u64 = 10_000;
 /// The longest description of a problem with a peer, in bytes.
-pub(crate) const TROUBLE_LEN_MAX: usize = 200;
+pub(crate) const MAX_REASON_BYTES: usize = 200;
 
 impl<L: Link> GroupView<L> {
     /// Why a node is not healthy, according to this leader and its `status`.
@@ -24,26 +24,26 @@ impl<L: Link> GroupView<L> {
             return cannot_serve;
         }
         let peer = self.peers.get(&id);
-        let patience = 2 * self.core_config.election_timeout_ticks_min;
+        let timeout = 2 * self.core_config.election_timeout_ticks_min;
         let is_overdue = || {
             let overdue = self.leading().and_then(|raft| raft.overdue_ticks(id));
-            overdue.is_some_and(|ticks| ticks >= patience)
+            overdue.is_some_and(|ticks| ticks >= timeout)
         };
-        let trouble = || beginning(&self.trouble_with(id)).to_owned();
-        let fed = status.peers.iter().find(|fed| fed.id == id);
-        match fed {
-            Some(fed) if fed.active => {
-                let behind = status.last.index.0.saturating_sub(fed.matched.0);
-                match fed.state {
+        let trouble = || truncated(&self.trouble_with(id)).to_owned();
+        let progress = status.peers.iter().find(|progress| progress.id == id);
+        match progress {
+            Some(progress) if progress.active => {
+                let behind = status.last.index.0.saturating_sub(progress.matched.0);
+                match progress.state {
                     PeerState::Snapshot => Some(UnhealthyReason::Snapshot),
-                    // It was reached a moment ago, and the connection is lost.
+                    // The peer has answered recently, but the connection has been lost since.
                     PeerState::Probe if !peer.is_some_and(|peer| peer.connected) => {
                         Some(UnhealthyReason::NotConnected(trouble()))
                     }
                     PeerState::Probe => Some(UnhealthyReason::Behind(behind)),
                     // A hanging disk delays acknowledgements of entries, but not the answers to heartbeats.
                     PeerState::Replicate => {
-                        let is_behind = behind > BEHIND_MAX || behind > 0 && is_overdue();
+                        let is_behind = behind > MAX_MISSING_ENTRIES || behind > 0 && is_overdue();
                         let reason = is_behind.then_some(UnhealthyReason::Behind(behind));
                         reason.or(cannot_serve)
                     }
@@ -76,27 +76,27 @@ impl<L: Link> GroupView<L> {
         best.map(|peer| peer.id)
     }
 
-    /// Whether this node has led for two of the shortest election timeouts, so that all healthy nodes have had the time
-    /// to answer.
-    pub(crate) fn knows_its_peers(&self) -> bool {
+    /// Whether this node has been the leader for twice the minimum election timeout, so that all healthy nodes have had
+    /// time to answer.
+    pub(crate) fn knows_peer_health(&self) -> bool {
         let enough = self.silence_max();
         self.leads_since
             .is_some_and(|since| self.now.instant.saturating_duration_since(since) >= enough)
     }
 
-    /// How many more voters may fail. `None` if this node does not lead, or has not led long enough to tell.
+    /// How many more voters may fail. `None` if this node is not the leader, or is too new a leader to know.
     pub(crate) fn tolerance(&self) -> Option<FailureTolerance> {
         self.tolerance_of(&self.leading()?.status())
     }
 
-    /// The same, for this `status` of the leader.
+    /// Like [`Self::tolerance`], for a `status` that the caller already has.
     pub(crate) fn tolerance_of(&self, status: &Status) -> Option<FailureTolerance> {
         let members = status.configuration.members();
-        let ailing = members.into_iter();
-        let ailing = ailing.filter_map(|id| Some((id, self.unhealthy_reason(id, status)?)));
-        let ailing: BTreeMap<NodeId, UnhealthyReason> = ailing.collect();
-        let known = ailing.is_empty() || self.knows_its_peers();
-        known.then(|| tolerance(&status.configuration, &ailing))
+        let unhealthy = members.into_iter();
+        let unhealthy = unhealthy.filter_map(|id| Some((id, self.unhealthy_reason(id, status)?)));
+        let unhealthy: BTreeMap<NodeId, UnhealthyReason> = unhealthy.collect();
+        let known = unhealthy.is_empty() || self.knows_peer_health();
+        known.then(|| tolerance(&status.configuration, &unhealthy))
     }
 
     /// The members, and the other nodes to which this one connects.
@@ -109,7 +109,8 @@ impl<L: Link> GroupView<L> {
         let member = |id| {
             let about = configuration.and_then(|c| c.about.get(&id));
             let peer = self.peers.get(&id);
-            let fed = leads.and_then(|status| status.peers.iter().find(|fed| fed.id == id));
+            let progress =
+                leads.and_then(|status| status.peers.iter().find(|progress| progress.id == id));
             let address = match peer {
                 Some(peer) => peer.link.address(),
                 None if id == self.id => self.own_address.clone(),
@@ -123,24 +124,26 @@ impl<L: Link> GroupView<L> {
             let raft = self.leading();
             let catches_up =
                 raft.filter(|raft| raft.is_promotion_pending(id) || !raft.has_caught_up(id));
-            let rounds = fed.filter(|_| catches_up.is_some()).map(|fed| fed.rounds);
+            let rounds = progress
+                .filter(|_| catches_up.is_some())
+                .map(|progress| progress.rounds);
             let role = configuration.and_then(|c| role(c, id, rounds));
             MemberStatus {
                 id,
                 address,
                 connected: id == self.id || peer.is_some_and(|peer| peer.connected),
-                role: role.or(fed.map(|_| MemberRole::Leaving)),
+                role: role.or(progress.map(|_| MemberRole::Leaving)),
                 priority: configuration.map_or(0, |c| c.priority(id)),
                 incarnation,
                 healthy: leads.map(|status| self.unhealthy_reason(id, status).is_none()),
                 queue: peer.map(|peer| peer.link.stats()),
-                progress: fed.cloned().map(Into::into),
+                progress: progress.cloned().map(Into::into),
             }
         };
         ids.into_iter().map(member).collect()
     }
 
-    /// The members, if this node leads.
+    /// The response to [`GetMembers`](crate::GetMembers), or `None` if this node is not the leader.
     pub(crate) fn members_as_leader(&self) -> Option<Members> {
         let raft = self.leading()?;
         let status = raft.status();
@@ -161,10 +164,10 @@ impl<L: Link> GroupView<L> {
     }
 }
 
-/// The longest beginning of `text` that fits into [`TROUBLE_LEN_MAX`].
-fn beginning(text: &str) -> &str {
+/// The longest prefix of `text` that fits into [`MAX_REASON_BYTES`].
+fn truncated(text: &str) -> &str {
     let ends = text.char_indices().map(|(at, char)| at + char.len_utf8());
-    let end = ends.take_while(|end| *end <= TROUBLE_LEN_MAX).last();
+    let end = ends.take_while(|end| *end <= MAX_REASON_BYTES).last();
     &text[..end.unwrap_or(0)]
 }
 
@@ -190,9 +193,9 @@ mod tests {
 
     #[test]
     fn long_texts_are_cut_between_characters() {
-        assert_eq!(beginning("short"), "short");
-        assert_eq!(beginning(&"a".repeat(300)).len(), TROUBLE_LEN_MAX);
+        assert_eq!(truncated("short"), "short");
+        assert_eq!(truncated(&"a".repeat(300)).len(), MAX_REASON_BYTES);
         let crabs = format!("a{}", "\u{1F980}".repeat(300));
-        assert_eq!(beginning(&crabs).len(), TROUBLE_LEN_MAX - 3);
+        assert_eq!(truncated(&crabs).len(), MAX_REASON_BYTES - 3);
     }
 }

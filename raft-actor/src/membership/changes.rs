@@ -2,8 +2,8 @@
 //! arrived.
 //!
 //! Invariants:
-//! - At most [`QUEUE_MAX`] requests wait. Each has a deadline until it begins. Then it ends with the change, or when
-//!   this node stops leading.
+//! - At most [`MAX_QUEUED_REQUESTS`] requests wait. Each has a deadline until it begins. Then it ends with the change,
+//!   or when this node stops leading.
 //! - No change begins that would leave less than a majority of healthy voters, unless it is forced.
 //! - A leader transfers the leadership before it removes its own vote. So the cluster has no leader for a round trip or
 //!   two, and not for an election timeout.
@@ -24,28 +24,28 @@ use crate::config::step::Step;
 use crate::group::Group;
 use crate::group::ports::Ports;
 use crate::membership::joining::JoinRequest;
-use crate::membership::requests::Done;
+use crate::membership::requests::LeaderResponse;
 use crate::metrics::ChangeOutcome;
 use crate::view::GroupView;
 use crate::{MembershipChanged, MembershipError};
 
-/// The most requests that wait.
-const QUEUE_MAX: usize = 64;
+/// The maximum number of requests that have not begun.
+const MAX_QUEUED_REQUESTS: usize = 64;
 
-/// How long a request waits if it is not repeated. Nodes repeat theirs every two seconds.
+/// How long a request stays queued unless it is repeated. Nodes repeat their requests every two seconds.
 pub(crate) const QUEUE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The origin of a change or a transfer, which receives the result.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Origin {
     /// A request of this node, by its number.
-    Own(u64),
+    Local(u64),
     /// A request that a peer has sent, by the peer's number for it.
     Peer { node: NodeId, request: u64 },
     /// A node that joins, by its data folder.
-    Joiner(Incarnation),
+    JoiningNode(Incarnation),
     /// The leader itself. The text completes "could not ..." in the log.
-    Upkeep(&'static str),
+    Maintenance(&'static str),
 }
 
 /// What the leader is asked to do. The steps of a change are checked or computed when it begins: then the node leads,
@@ -57,7 +57,7 @@ pub(crate) enum Goal {
         forced: bool,
     },
     /// Make these steps of the leader itself, which need not be checked.
-    Upkeep(Vec<MemberChange>),
+    Maintenance(Vec<MemberChange>),
     /// Add a node that joins, which has presented this certificate.
     Admit(JoinRequest, Option<PeerCertificate>),
     /// Transfer the leadership to this node, or to the most suitable voter.
@@ -67,9 +67,9 @@ pub(crate) enum Goal {
 /// Why a request has not succeeded.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum RequestFailure {
-    /// This node does not lead, and has done nothing.
+    /// This node is not the leader, and has not executed the request.
     NotLeader,
-    /// This node has stopped leading. The change may still be committed.
+    /// This node has lost the leadership. The change may still be committed.
     Deposed,
     /// The request failed, and is not tried again.
     Error(MembershipError),
@@ -85,12 +85,12 @@ impl From<MembershipError> for RequestFailure {
 #[derive(Default)]
 pub(crate) struct Changes {
     /// The requests that have not begun.
-    queue: VecDeque<Pending>,
-    under_way: Option<UnderWay>,
+    queue: VecDeque<QueuedRequest>,
+    in_progress: Option<InProgress>,
     /// The target of a transfer that has ended in this turn, and whether this node is still the leader.
     ended_transfer: Option<(NodeId, bool)>,
     /// The requests that have ended, until the end of the turn reports their results.
-    pub(super) ended: VecDeque<(Origin, RequestKind, Result<Done, RequestFailure>)>,
+    pub(super) ended: VecDeque<(Origin, RequestKind, Result<LeaderResponse, RequestFailure>)>,
 }
 
 /// The metrics count membership changes, but not transfers.
@@ -100,34 +100,34 @@ pub(super) enum RequestKind {
 }
 
 /// A change or a transfer that has not begun.
-struct Pending {
+struct QueuedRequest {
     origin: Origin,
     since: Instant,
     deadline: Instant,
     goal: Goal,
     /// Whether the change removes this leader's vote without a transfer before, because no other node can take over the
     /// leadership, or the transfer has failed.
-    steps_down: bool,
+    skips_transfer: bool,
 }
 
 #[derive(Clone, Copy)]
-enum UnderWay {
-    /// The entry is in this leader's log.
+enum InProgress {
+    /// A change whose entry is in this leader's log at index `first`.
     Change {
         origin: Origin,
         first: LogIndex,
         term: Term,
     },
-    /// The leadership is being transferred, on request.
+    /// A leadership transfer that a node has requested.
     Transfer { origin: Origin },
-    /// It is being transferred, because the first change of the queue removes this leader's vote.
-    MakeWay,
+    /// A leadership transfer that precedes the first queued change, which removes this leader's vote.
+    TransferBeforeChange,
 }
 
 impl<P: Ports> Group<P> {
     /// Reports the requests that have ended, and begins queued ones until one has to wait.
     pub(super) fn continue_changes(&mut self) {
-        if !self.changes.settle(&self.view) {
+        if !self.changes.end_finished_requests(&self.view) {
             return;
         }
         loop {
@@ -143,7 +143,7 @@ impl<P: Ports> Group<P> {
         }
     }
 
-    /// A transfer has ended: the other node leads, or this one still does.
+    /// Handles the end of a leadership transfer to `to`, whether or not it has succeeded.
     pub(crate) fn transfer_ended(&mut self, to: NodeId) {
         let raft = self.view.raft();
         let still_leads = raft.is_some_and(|raft| raft.role() == Role::Leader);
@@ -166,27 +166,27 @@ impl Changes {
         view: &GroupView<L>,
     ) {
         let deadline = view.now.instant + timeout;
-        let pending = Pending {
+        let pending = QueuedRequest {
             origin,
             since: view.now.instant,
             deadline,
             goal,
-            steps_down: false,
+            skips_transfer: false,
         };
         if !view.leads() {
-            self.end_one(pending, Err(RequestFailure::NotLeader));
-        } else if self.has(origin, deadline) {
-            // The result goes to the origin of the request that is already here, which is the same.
-        } else if self.queue.len() >= QUEUE_MAX {
-            self.end_one(pending, Err(MembershipError::Busy.into()));
+            self.end_request(pending, Err(RequestFailure::NotLeader));
+        } else if self.is_duplicate(origin, deadline) {
+            // The request is a repetition, and its origin receives the result of the earlier copy.
+        } else if self.queue.len() >= MAX_QUEUED_REQUESTS {
+            self.end_request(pending, Err(MembershipError::Busy.into()));
         } else {
             self.queue.push_back(pending);
         }
     }
 
     /// Whether the same request is already queued or in progress. If queued, it now waits at least until `deadline`.
-    fn has(&mut self, origin: Origin, deadline: Instant) -> bool {
-        if !matches!(origin, Origin::Own(_) | Origin::Peer { .. }) {
+    fn is_duplicate(&mut self, origin: Origin, deadline: Instant) -> bool {
+        if !matches!(origin, Origin::Local(_) | Origin::Peer { .. }) {
             return false; // Only nodes repeat their requests.
         }
         let mut queue = self.queue.iter_mut();
@@ -194,11 +194,11 @@ impl Changes {
             pending.deadline = pending.deadline.max(deadline);
             return true;
         }
-        match self.under_way {
-            Some(UnderWay::Change { origin: other, .. } | UnderWay::Transfer { origin: other }) => {
-                other == origin
-            }
-            Some(UnderWay::MakeWay) | None => false,
+        match self.in_progress {
+            Some(
+                InProgress::Change { origin: other, .. } | InProgress::Transfer { origin: other },
+            ) => other == origin,
+            Some(InProgress::TransferBeforeChange) | None => false,
         }
     }
 
@@ -208,27 +208,27 @@ impl Changes {
     }
 
     /// Ends the requests that have succeeded, failed or timed out. Returns `false` if there are no requests at all.
-    pub(super) fn settle<L>(&mut self, view: &GroupView<L>) -> bool {
+    pub(super) fn end_finished_requests<L>(&mut self, view: &GroupView<L>) -> bool {
         let ended_transfer = self.ended_transfer.take();
-        if self.queue.is_empty() && self.under_way.is_none() {
+        if self.queue.is_empty() && self.in_progress.is_none() {
             return !self.ended.is_empty();
         }
-        if let (Some(under_way), Some(raft)) = (self.under_way, view.raft())
-            && self.try_finish(under_way, ended_transfer, raft, view)
+        if let (Some(in_progress), Some(raft)) = (self.in_progress, view.raft())
+            && self.try_finish(in_progress, ended_transfer, raft, view)
         {
-            self.under_way = None;
+            self.in_progress = None;
         }
         let (now, leads) = (view.now.instant, view.leads());
-        if leads && self.under_way.is_some() {
+        if leads && self.in_progress.is_some() {
             return true;
         }
         for pending in std::mem::take(&mut self.queue) {
             if !leads {
-                self.end_one(pending, Err(RequestFailure::NotLeader));
+                self.end_request(pending, Err(RequestFailure::NotLeader));
             } else if pending.deadline <= now {
                 let waited = now.saturating_duration_since(pending.since);
                 let error = MembershipError::TimedOut { waited };
-                self.end_one(pending, Err(RequestFailure::Error(error)));
+                self.end_request(pending, Err(RequestFailure::Error(error)));
             } else {
                 self.queue.push_back(pending);
             }
@@ -239,14 +239,14 @@ impl Changes {
     /// Ends the change or transfer in progress if its result is known, and returns whether it is.
     fn try_finish<L>(
         &mut self,
-        under_way: UnderWay,
+        in_progress: InProgress,
         ended_transfer: Option<(NodeId, bool)>,
         raft: &Raft,
         view: &GroupView<L>,
     ) -> bool {
         let leads = raft.role() == Role::Leader;
-        match under_way {
-            UnderWay::Change {
+        match in_progress {
+            InProgress::Change {
                 origin,
                 first,
                 term,
@@ -258,7 +258,11 @@ impl Changes {
                 let result = if is_same_term && raft.commit() >= first && !configuration.is_joint()
                 {
                     tracing::debug!(at = first.0, "the membership is committed: {configuration}");
-                    Ok(Done::Changed(changed(Some(first), configuration, raft)))
+                    Ok(LeaderResponse::Changed(change_response(
+                        Some(first),
+                        configuration,
+                        raft,
+                    )))
                 } else if is_same_term && leads {
                     return false;
                 } else {
@@ -266,7 +270,7 @@ impl Changes {
                 };
                 self.ended.push_back((origin, RequestKind::Change, result));
             }
-            UnderWay::Transfer { origin } => {
+            InProgress::Transfer { origin } => {
                 let failure = match ended_transfer {
                     // The request is repeated to the next leader, which knows whether it is the requested one.
                     Some((_, false)) => RequestFailure::Deposed,
@@ -277,13 +281,13 @@ impl Changes {
                 self.ended
                     .push_back((origin, RequestKind::Transfer, Err(failure)));
             }
-            UnderWay::MakeWay => match (ended_transfer, self.queue.front_mut()) {
+            InProgress::TransferBeforeChange => match (ended_transfer, self.queue.front_mut()) {
                 (Some((_, false)), _) => view.steps.at(Step::LeaveTransferred),
                 (Some((to, true)), Some(first)) => {
                     tracing::warn!(
                         "node {to} did not take over the leadership: stepping down without transferring it"
                     );
-                    first.steps_down = true;
+                    first.skips_transfer = true;
                 }
                 (Some(_), None) => {}
                 (None, _) => return !leads,
@@ -292,13 +296,17 @@ impl Changes {
         true
     }
 
-    fn end_first(&mut self, result: Result<Done, RequestFailure>) {
+    fn end_first_request(&mut self, result: Result<LeaderResponse, RequestFailure>) {
         if let Some(first) = self.queue.pop_front() {
-            self.end_one(first, result);
+            self.end_request(first, result);
         }
     }
 
-    fn end_one(&mut self, pending: Pending, result: Result<Done, RequestFailure>) {
+    fn end_request(
+        &mut self,
+        pending: QueuedRequest,
+        result: Result<LeaderResponse, RequestFailure>,
+    ) {
         let kind = match pending.goal {
             Goal::Transfer { .. } => RequestKind::Transfer,
             _ => RequestKind::Change,
@@ -308,9 +316,11 @@ impl Changes {
 }
 
 /// The outcome for the metrics. `None` if this node did not lead.
-fn outcome_of(result: &Result<Done, RequestFailure>) -> Option<ChangeOutcome> {
+fn outcome_of(result: &Result<LeaderResponse, RequestFailure>) -> Option<ChangeOutcome> {
     Some(match result {
-        Ok(Done::Changed(MembershipChanged { index: None, .. })) => ChangeOutcome::Unneeded,
+        Ok(LeaderResponse::Changed(MembershipChanged { index: None, .. })) => {
+            ChangeOutcome::Unneeded
+        }
         Ok(_) => ChangeOutcome::Committed,
         Err(RequestFailure::NotLeader) => return None,
         Err(RequestFailure::Deposed) => ChangeOutcome::Deposed,
@@ -319,9 +329,9 @@ fn outcome_of(result: &Result<Done, RequestFailure>) -> Option<ChangeOutcome> {
     })
 }
 
-/// The committed membership. The learners that this leader was asked to promote are catching up, even if they have just
-/// begun. The others remain learners until they are needed.
-fn changed(
+/// The response to a change that has resulted in `configuration`. Only the learners whose promotion was requested are
+/// reported as catching up. The others remain learners until they are needed.
+fn change_response(
     index: Option<LogIndex>,
     configuration: &Configuration,
     raft: &Raft,
@@ -343,35 +353,35 @@ mod tests {
     fn a_repeated_request_is_queued_once_and_waits_longer() {
         let (now, node) = (Instant::now(), NodeId(2));
         let origin = Origin::Peer { node, request: 7 };
-        let pending = |origin| Pending {
+        let pending = |origin| QueuedRequest {
             origin,
             since: now,
             deadline: now + QUEUE_TIMEOUT,
             goal: Goal::Transfer { to: None },
-            steps_down: false,
+            skips_transfer: false,
         };
         let mut changes = Changes::default();
         let later = now + 2 * QUEUE_TIMEOUT;
-        assert!(!changes.has(origin, later));
+        assert!(!changes.is_duplicate(origin, later));
         changes.queue.push_back(pending(origin));
-        assert!(changes.has(origin, later));
+        assert!(changes.is_duplicate(origin, later));
         assert_eq!(changes.queue[0].deadline, later);
-        assert!(changes.has(origin, now));
+        assert!(changes.is_duplicate(origin, now));
         assert_eq!(changes.queue[0].deadline, later);
         // The same number from another node, another number from the same node, and the same number from this node.
         for (node, request) in [(NodeId(3), 7), (node, 8)] {
-            assert!(!changes.has(Origin::Peer { node, request }, later));
+            assert!(!changes.is_duplicate(Origin::Peer { node, request }, later));
         }
-        assert!(!changes.has(Origin::Own(7), later));
+        assert!(!changes.is_duplicate(Origin::Local(7), later));
         // The leader's own changes are never repetitions.
-        let upkeep = Origin::Upkeep("test");
+        let upkeep = Origin::Maintenance("test");
         changes.queue.push_back(pending(upkeep));
-        assert!(!changes.has(upkeep, later));
+        assert!(!changes.is_duplicate(upkeep, later));
 
         changes.queue.clear();
-        changes.under_way = Some(UnderWay::Transfer { origin });
-        assert!(changes.has(origin, later) && !changes.has(upkeep, later));
-        changes.under_way = Some(UnderWay::MakeWay);
-        assert!(!changes.has(origin, later));
+        changes.in_progress = Some(InProgress::Transfer { origin });
+        assert!(changes.is_duplicate(origin, later) && !changes.is_duplicate(upkeep, later));
+        changes.in_progress = Some(InProgress::TransferBeforeChange);
+        assert!(!changes.is_duplicate(origin, later));
     }
 }

@@ -1,9 +1,9 @@
 //! How a node leaves its cluster: at its own request, or because it was removed.
 //!
 //! ```text
-//! Stays ──Leave──▶ Draining ──1 s, or nothing waits──▶ Asking ──removal is committed──▶ Departing ──recorded──▶ ends
-//!   ▲                                                    │                                 ▲
-//!   └──────────────── refused, or no leader ─────────────┘       removed by others ────────┘
+//! NotLeaving ──Leave──▶ Draining ──1 s, or no proposals──▶ RemovalRequested ──committed──▶ RecordingRemoval ──▶ stops
+//!   ▲                                                         │                              ▲
+//!   └────────────────── refused, or no leader ────────────────┘     removed by others ───────┘
 //! ```
 //!
 //! Invariants:
@@ -24,48 +24,47 @@ use raft_storage::MetadataUpdate;
 use crate::config::step::Step;
 use crate::group::Group;
 use crate::group::ports::{AfterRecord, Ports, Task};
-use crate::membership::requests::{Done, Op, Requester};
-use crate::message::change::TIMEOUT;
+use crate::membership::requests::{LeaderResponse, Op, Requester};
+use crate::message::change::DEFAULT_TIMEOUT;
 use crate::message::reply::Reply;
 use crate::proposals::queue::TIMEOUT_MAX;
 use crate::view::{GroupView, Lifecycle};
 use crate::{Leave, MembershipError, NodeFailure};
 
-/// The time that earlier proposals have to be committed before the node asks to be removed.
-const DRAIN: Duration = Duration::from_secs(1);
+/// How long the node waits for earlier proposals to be committed before it requests its removal.
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// The result for the callers that want the node to leave.
-pub(crate) type Left = Result<(), MembershipError>;
+pub(crate) type LeaveResult = Result<(), MembershipError>;
 
 /// See the [module](self).
 #[derive(Default)]
 pub(crate) struct Leaving {
     stage: Stage,
     /// The callers that want the node to leave.
-    asked: Vec<Reply<Left>>,
+    callers: Vec<Reply<LeaveResult>>,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 enum Stage {
     #[default]
-    Stays,
-    /// New proposals are refused, and earlier ones have until then.
+    NotLeaving,
+    /// New proposals are refused. Earlier ones can be committed before `until`, and the request fails at `deadline`.
     Draining { until: Instant, deadline: Instant },
-    /// The leader was asked.
-    Asking,
-    /// The node is no longer a member, which is being recorded.
-    Departing,
+    /// The node waits for the leader's answer.
+    RemovalRequested,
+    /// The removal is committed, and is being recorded on disk.
+    RecordingRemoval,
 }
 
 impl Leaving {
     /// Whether a caller wants the node to leave.
     pub(crate) fn is_wanted(&self) -> bool {
-        !self.asked.is_empty()
+        !self.callers.is_empty()
     }
 
-    /// Answers these callers.
-    pub(crate) fn tell(&mut self, result: &Left) {
-        for answer in self.asked.drain(..) {
+    /// Answers all callers that want the node to leave.
+    pub(crate) fn tell(&mut self, result: &LeaveResult) {
+        for answer in self.callers.drain(..) {
             answer.give(result.clone());
         }
     }
@@ -73,9 +72,9 @@ impl Leaving {
 
 impl<P: Ports> Group<P> {
     /// Starts to leave the cluster, at a caller's request.
-    pub(crate) fn leave(&mut self, message: &Leave, reply: Reply<Left>) {
+    pub(crate) fn leave(&mut self, message: &Leave, reply: Reply<LeaveResult>) {
         match &self.view.life {
-            Lifecycle::Running(_) => self.leaving.asked.push(reply),
+            Lifecycle::Running(_) => self.leaving.callers.push(reply),
             Lifecycle::Forming { .. } => {
                 return reply.give(Err(MembershipError::NotAMember(self.view.id)));
             }
@@ -86,15 +85,15 @@ impl<P: Ports> Group<P> {
                 return reply.give(Err(MembershipError::Failed(why.clone())));
             }
         }
-        if self.leaving.stage != Stage::Stays {
+        if self.leaving.stage != Stage::NotLeaving {
             return; // All callers receive the same result.
         }
         tracing::info!("leaving the cluster");
         self.view.steps.at(Step::LeaveAsked);
         let now = self.view.now.instant;
-        let timeout = message.timeout.unwrap_or(TIMEOUT);
+        let timeout = message.timeout.unwrap_or(DEFAULT_TIMEOUT);
         self.leaving.stage = Stage::Draining {
-            until: now + DRAIN.min(timeout),
+            until: now + DRAIN_TIMEOUT.min(timeout),
             deadline: now + timeout.min(TIMEOUT_MAX),
         };
         self.flush_everything();
@@ -108,34 +107,41 @@ impl<P: Ports> Group<P> {
         };
         let (committed, now) = (raft.committed_configuration(), self.view.now.instant);
         match self.leaving.stage {
-            Stage::Departing => {}
+            Stage::RecordingRemoval => {}
             _ if committed.has_departed(self.view.id) => self.depart(committed.clone()),
             Stage::Draining { until, deadline }
                 if now >= until || self.queue.waiting_count() == 0 =>
             {
-                self.leaving.stage = Stage::Asking;
+                self.leaving.stage = Stage::RemovalRequested;
                 let (steps, forced) = (vec![MemberChange::Remove(self.view.id)], false);
                 let timeout = deadline.saturating_duration_since(now);
                 self.ask_leader(Op::Change { steps, forced }, timeout, Requester::Leaving);
             }
-            Stage::Stays | Stage::Draining { .. } | Stage::Asking => {}
+            Stage::NotLeaving | Stage::Draining { .. } | Stage::RemovalRequested => {}
         }
     }
 
     /// Handles the result of this node's request to be removed.
-    pub(super) fn handle_removal_result(&mut self, result: Result<Done, MembershipError>) {
-        if self.leaving.stage != Stage::Asking || !matches!(self.view.life, Lifecycle::Running(_)) {
+    pub(super) fn handle_removal_result(
+        &mut self,
+        result: Result<LeaderResponse, MembershipError>,
+    ) {
+        if self.leaving.stage != Stage::RemovalRequested
+            || !matches!(self.view.life, Lifecycle::Running(_))
+        {
             return; // The log or the peers have reported the removal first, or the node is stopping for another reason.
         }
         let error = match result {
-            Ok(Done::Changed(changed)) if changed.configuration.has_departed(self.view.id) => {
+            Ok(LeaderResponse::Changed(changed))
+                if changed.configuration.has_departed(self.view.id) =>
+            {
                 return self.depart(changed.configuration);
             }
             Ok(_) => MembershipError::Malformed,
             Err(error) => error,
         };
         tracing::warn!("could not leave the cluster: {error}");
-        self.leaving.stage = Stage::Stays;
+        self.leaving.stage = Stage::NotLeaving;
         self.queue.reopen();
         self.leaving.tell(&Err(error));
     }
@@ -147,7 +153,8 @@ impl<P: Ports> Group<P> {
     /// been removed, too.
     pub(crate) fn removed_by_refusal(&mut self, refusal: &Refusal) -> bool {
         let (view, node) = (&self.view, self.view.id);
-        if *refusal != (Refusal::Removed { node }) || self.leaving.stage == Stage::Departing {
+        if *refusal != (Refusal::Removed { node }) || self.leaving.stage == Stage::RecordingRemoval
+        {
             return false;
         }
         let Lifecycle::Running(raft) = &view.life else {
@@ -168,7 +175,7 @@ impl<P: Ports> Group<P> {
 
     /// Records `without`, a configuration that no longer contains this node. The node stops when it is durable.
     fn depart(&mut self, without: Configuration) {
-        self.leaving.stage = Stage::Departing;
+        self.leaving.stage = Stage::RecordingRemoval;
         tracing::info!("this node is no longer a member: {without}");
         self.view.steps.at(Step::LeaveCommitted);
         let record = MetadataUpdate {
@@ -194,10 +201,10 @@ impl<P: Ports> Group<P> {
     }
 }
 
-/// Whether a majority of the other voters of `of` says that this node was removed.
-fn is_removed_by<L>(of: &Configuration, view: &GroupView<L>) -> bool {
-    let others = || of.voters.iter().filter(|id| **id != view.id);
-    let says = |id: &&NodeId| view.peers.get(id).is_some_and(|peer| peer.says_removed);
-    let (all, saying) = (others().count(), others().filter(says).count());
-    saying > 0 && saying >= majority(all + 1).min(all)
+/// Whether a majority of the other voters in `configuration` reports that this node was removed.
+fn is_removed_by<L>(configuration: &Configuration, view: &GroupView<L>) -> bool {
+    let others = || configuration.voters.iter().filter(|id| **id != view.id);
+    let reports = |id: &&NodeId| view.peers.get(id).is_some_and(|peer| peer.says_removed);
+    let (all, reporting) = (others().count(), others().filter(reports).count());
+    reporting > 0 && reporting >= majority(all + 1).min(all)
 }

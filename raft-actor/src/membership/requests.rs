@@ -1,11 +1,11 @@
-//! Requests for the leader: those of this node, which are sent again until there is an answer or the time is up, and
-//! those of peers.
+//! Requests for the leader. This node repeats its own until there is an answer or they time out, and executes those of
+//! its peers while it is the leader.
 //!
 //! To add a request, define its message in `message/change.rs` and export it in `lib.rs`, add variants to [`Op`] and
-//! [`Done`] and an arm to `execute_request` in this file, and give it a number in `wire.rs`.
+//! [`LeaderResponse`] and an arm to `execute_request` in this file, and give it a number in `wire.rs`.
 //!
 //! Invariants:
-//! - At most [`REQUESTS_MAX`] of this node's requests wait, and each has a deadline.
+//! - At most [`MAX_PENDING_REQUESTS`] of this node's requests wait, and each has a deadline.
 //! - Requests can be repeated, because they describe the desired state. The exception is a transfer to any node: it is
 //!   done as soon as there is another leader, so the next leader is not asked again.
 //! - A node that does not lead never passes on the request of a peer. It answers that it does not lead.
@@ -28,15 +28,14 @@ use crate::proposals::queue::TIMEOUT_MAX;
 use crate::view::{Lifecycle, Urgency};
 use crate::{CodecError, Members, MembershipChanged, MembershipError};
 
-/// The most requests that this node has under way.
-const REQUESTS_MAX: usize = 64;
+/// The maximum number of this node's requests that wait for an answer.
+const MAX_PENDING_REQUESTS: usize = 64;
 /// The time without an answer after which the leader is asked again, because the request or the answer may be lost.
-const AGAIN_AFTER: Duration = Duration::from_secs(2);
-/// How long a node that has answered that it does not lead is not asked again, unless a new leader is known earlier.
-const AVOIDED: Duration = Duration::from_millis(100);
-/// The low bits of a request number count within one process of the node. The bits above them are the number of its
-/// start.
-const REQUEST_BITS: u32 = 40;
+const RESEND_INTERVAL: Duration = Duration::from_secs(2);
+/// How long to wait before asking a node again that has answered that it is not the leader.
+const NOT_LEADER_BACKOFF: Duration = Duration::from_millis(100);
+/// The low bits of a request number count the requests of one process. The high bits are the node's start count.
+const SEQUENCE_BITS: u32 = 40;
 
 /// A request that only the leader can carry out or answer.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -54,17 +53,17 @@ pub(crate) enum Op {
 
 /// The result of a successful request.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Done {
+pub(crate) enum LeaderResponse {
     Changed(MembershipChanged),
     Transferred(NodeId),
     Members(Members),
 }
 
-/// The answer of the node that was asked.
+/// The answer to an [`Op`] from the node that was assumed to be the leader.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum LeaderAnswer {
-    Done(Done),
-    /// It does not lead, and has done nothing.
+    Success(LeaderResponse),
+    /// The node is not the leader, and has not executed the request.
     NotLeader,
     Error(MembershipError),
 }
@@ -72,7 +71,7 @@ pub(crate) enum LeaderAnswer {
 /// The receiver of a request's result.
 pub(crate) enum Requester {
     /// A function that answers the caller. If it is dropped, the caller receives the error that the node has ended.
-    Caller(Box<dyn FnOnce(Result<Done, MembershipError>) + Send>),
+    Caller(Box<dyn FnOnce(Result<LeaderResponse, MembershipError>) + Send>),
     /// This node itself, which is leaving the cluster.
     Leaving,
 }
@@ -87,14 +86,14 @@ struct Request {
     op: Op,
     since: Instant,
     deadline: Instant,
-    /// The node that was asked last.
+    /// The node to which the request was last sent.
     to: Option<NodeId>,
-    /// Whether that node may carry out the request, or have done so.
+    /// Whether that node may execute the request, or may have executed it.
     sent: bool,
-    /// Whether a node that was asked earlier may do so.
+    /// Whether an earlier attempt may be executed, or may have been.
     sent_before: bool,
-    /// The same node is not asked again before this.
-    again_at: Instant,
+    /// The request is not sent to the same node again before this time.
+    resend_at: Instant,
     requester: Requester,
 }
 
@@ -104,22 +103,23 @@ impl Requests {
     pub(crate) fn new(starts: u64) -> Self {
         Self {
             pending: BTreeMap::new(),
-            last_request: starts << REQUEST_BITS,
+            last_request: starts << SEQUENCE_BITS,
         }
     }
 
     pub(super) fn mark_sent(&mut self, request: u64, leader: NodeId, now: Instant) {
         if let Some(request) = self.pending.get_mut(&request) {
             request.sent_before |= request.sent;
-            (request.to, request.sent, request.again_at) = (Some(leader), true, now + AGAIN_AFTER);
+            (request.to, request.sent, request.resend_at) =
+                (Some(leader), true, now + RESEND_INTERVAL);
         }
     }
 
-    /// The connection to `peer` broke, so its answer may be lost.
+    /// Makes the requests that were sent to `peer` due again, because its connection broke and answers may be lost.
     pub(crate) fn connection_lost(&mut self, peer: NodeId, now: Instant) {
         for request in self.pending.values_mut() {
             if request.to == Some(peer) {
-                request.again_at = now;
+                request.resend_at = now;
             }
         }
     }
@@ -134,10 +134,10 @@ impl<P: Ports> Group<P> {
             (Lifecycle::Draining { .. } | Lifecycle::Closing, _) => {
                 Some(MembershipError::NodeEnded)
             }
-            (_, Op::Change { steps, .. }) if steps.len() > wire::STEPS_MAX => {
+            (_, Op::Change { steps, .. }) if steps.len() > wire::MAX_STEPS => {
                 Some(ChangeError::TooManyMembers(steps.len()).into())
             }
-            _ => (requests.pending.len() >= REQUESTS_MAX).then_some(MembershipError::Busy),
+            _ => (requests.pending.len() >= MAX_PENDING_REQUESTS).then_some(MembershipError::Busy),
         };
         if let Some(error) = refused {
             return self.finish_request(requester, Err(error));
@@ -150,7 +150,7 @@ impl<P: Ports> Group<P> {
             to: None,
             sent: false,
             sent_before: false,
-            again_at: now,
+            resend_at: now,
             requester,
         };
         requests.last_request += 1;
@@ -167,11 +167,13 @@ impl<P: Ports> Group<P> {
         let (mut due, mut ended) = (Vec::new(), Vec::new());
         for (number, request) in &self.requests.pending {
             match leader {
-                _ if now >= request.deadline => ended.push((*number, Err(request.too_late(now)))),
-                Some(leader) if request.is_fulfilled_by(leader) => {
-                    ended.push((*number, Ok(Done::Transferred(leader))));
+                _ if now >= request.deadline => {
+                    ended.push((*number, Err(request.timeout_error(now))))
                 }
-                Some(leader) if request.to != Some(leader) || now >= request.again_at => {
+                Some(leader) if request.is_fulfilled_by(leader) => {
+                    ended.push((*number, Ok(LeaderResponse::Transferred(leader))));
+                }
+                Some(leader) if request.to != Some(leader) || now >= request.resend_at => {
                     due.push((*number, leader, request.op.clone()));
                 }
                 _ => {}
@@ -180,7 +182,7 @@ impl<P: Ports> Group<P> {
         for (request, leader, op) in due {
             if leader == self.view.id {
                 self.requests.mark_sent(request, leader, now);
-                self.execute_request(op, Origin::Own(request));
+                self.execute_request(op, Origin::Local(request));
             } else if self.tell(leader, |data| Frame::Manage { request, data }, op.encode()) {
                 self.requests.mark_sent(request, leader, now);
             }
@@ -213,7 +215,7 @@ impl<P: Ports> Group<P> {
         }
     }
 
-    /// A peer has answered a request of this node.
+    /// Handles a peer's answer to a request of this node.
     pub(crate) fn request_answered(&mut self, from: NodeId, request: u64, data: &Bytes) {
         let unreadable = LeaderAnswer::Error(MembershipError::Malformed);
         let answer = LeaderAnswer::decode(data).unwrap_or(unreadable);
@@ -229,9 +231,9 @@ impl<P: Ports> Group<P> {
         match answer {
             LeaderAnswer::NotLeader => {
                 request.sent = false;
-                request.again_at = self.view.now.instant + AVOIDED;
+                request.resend_at = self.view.now.instant + NOT_LEADER_BACKOFF;
             }
-            LeaderAnswer::Done(done) => self.finish_pending_request(number, Ok(done)),
+            LeaderAnswer::Success(done) => self.finish_pending_request(number, Ok(done)),
             LeaderAnswer::Error(error) => self.finish_pending_request(number, Err(error)),
         }
     }
@@ -243,13 +245,21 @@ impl<P: Ports> Group<P> {
         }
     }
 
-    fn finish_pending_request(&mut self, number: u64, result: Result<Done, MembershipError>) {
+    fn finish_pending_request(
+        &mut self,
+        number: u64,
+        result: Result<LeaderResponse, MembershipError>,
+    ) {
         if let Some(request) = self.requests.pending.remove(&number) {
             self.finish_request(request.requester, result);
         }
     }
 
-    fn finish_request(&mut self, requester: Requester, result: Result<Done, MembershipError>) {
+    fn finish_request(
+        &mut self,
+        requester: Requester,
+        result: Result<LeaderResponse, MembershipError>,
+    ) {
         match requester {
             Requester::Caller(answer) => answer(result),
             Requester::Leaving => self.handle_removal_result(result),
@@ -271,7 +281,7 @@ impl<P: Ports> Group<P> {
             Op::Change { steps, forced } => Goal::Change { steps, forced },
             Op::Transfer { to } => Goal::Transfer { to },
             Op::Members => {
-                let members = self.view.members_as_leader().map(Done::Members);
+                let members = self.view.members_as_leader().map(LeaderResponse::Members);
                 return self.report_result(origin, members.ok_or(RequestFailure::NotLeader));
             }
         };
@@ -280,22 +290,28 @@ impl<P: Ports> Group<P> {
     }
 
     /// Reports the result of a request to its origin.
-    pub(super) fn report_result(&mut self, origin: Origin, result: Result<Done, RequestFailure>) {
+    pub(super) fn report_result(
+        &mut self,
+        origin: Origin,
+        result: Result<LeaderResponse, RequestFailure>,
+    ) {
         let answer = match (origin, result) {
-            (Origin::Joiner(folder), result) => {
-                return self.admissions.ended(folder, result, &self.view);
+            (Origin::JoiningNode(folder), result) => {
+                return self
+                    .admissions
+                    .handle_admission_result(folder, result, &self.view);
             }
-            (Origin::Upkeep(what), Err(RequestFailure::Error(error))) => {
+            (Origin::Maintenance(what), Err(RequestFailure::Error(error))) => {
                 return tracing::warn!("could not {what}, trying again: {error}");
             }
             // The change may still be committed, so there is no answer: the request is repeated to the next leader.
             (_, Err(RequestFailure::Deposed)) => return,
             (_, Err(RequestFailure::NotLeader)) => LeaderAnswer::NotLeader,
             (_, Err(RequestFailure::Error(error))) => LeaderAnswer::Error(error),
-            (_, Ok(done)) => LeaderAnswer::Done(done),
+            (_, Ok(done)) => LeaderAnswer::Success(done),
         };
         match origin {
-            Origin::Own(request) => self.handle_leader_answer(self.view.id, request, answer),
+            Origin::Local(request) => self.handle_leader_answer(self.view.id, request, answer),
             Origin::Peer { node, request } => {
                 if answer == LeaderAnswer::NotLeader {
                     self.view.steps.at(Step::Redirecting);
@@ -305,14 +321,14 @@ impl<P: Ports> Group<P> {
                     self.tell(node, |data| Frame::Managed { request, data }, data);
                 }
             }
-            Origin::Joiner(_) | Origin::Upkeep(_) => {}
+            Origin::JoiningNode(_) | Origin::Maintenance(_) => {}
         }
     }
 }
 
 impl Request {
-    /// The error when the time is up.
-    fn too_late(&self, now: Instant) -> MembershipError {
+    /// The error after the deadline, which depends on whether a leader may have executed the request.
+    fn timeout_error(&self, now: Instant) -> MembershipError {
         let waited = now.saturating_duration_since(self.since);
         if self.sent || self.sent_before {
             MembershipError::TimedOut { waited }
@@ -321,7 +337,7 @@ impl Request {
         }
     }
 
-    /// Whether the request is fulfilled because there is a new leader.
+    /// Whether this is a transfer to any node, and `leader` is no longer the node that received it.
     fn is_fulfilled_by(&self, leader: NodeId) -> bool {
         let anybody = matches!(self.op, Op::Transfer { to: None });
         anybody && self.sent && self.to.is_some_and(|to| to != leader)

@@ -57,7 +57,7 @@ fn a_new_node_cannot_replace_the_leader() {
     let (node, address) = (leader.id, "new:7001".to_owned());
     let request = JoinRequest::new(Incarnation(9), address, String::new(), false, Some(node));
     let admissions = Admissions::new(&Config::new(node), false, leader.now.instant);
-    let steps = admissions.steps(&request, None, &leader, |_| Vec::new());
+    let steps = admissions.admission_steps(&request, None, &leader, |_| Vec::new());
     let refusal = Box::new(Refusal::Alive { node });
     assert_eq!(steps, Err(MembershipError::Refused(refusal)));
 }
@@ -126,13 +126,13 @@ fn cluster_with_an_offline_member() -> [View; 3] {
 /// The member that is removed when a new node with this host and TLS name is admitted.
 fn replaced_by(
     (host, tls_name): (&str, &str),
-    shown: Option<&PeerCertificate>,
+    certificate: Option<&PeerCertificate>,
     admissions: &Admissions,
     leader: &View,
 ) -> Result<Option<NodeId>, MembershipError> {
     let (address, tls_name) = (format!("{host}:7001"), tls_name.to_owned());
     let request = JoinRequest::new(Incarnation(9), address, tls_name, false, None);
-    let steps = admissions.steps(&request, shown, leader, |_| Vec::new())?;
+    let steps = admissions.admission_steps(&request, certificate, leader, |_| Vec::new())?;
     Ok(steps.into_iter().find_map(|step| match step {
         MemberChange::Remove(id) => Some(id),
         _ => None,
@@ -155,7 +155,7 @@ fn a_new_node_replaces_only_a_member_at_its_address_that_is_known_to_be_offline(
     assert_eq!(replaced("new"), Ok(None));
 
     for admitted in [offline, online] {
-        admissions.ended(admitted.incarnation, Ok(()), &leader);
+        admissions.handle_admission_result(admitted.incarnation, Ok(()), &leader);
     }
     let replaced = replaced_by(("offline", ""), None, &admissions, &leader);
     assert_eq!(replaced, waits, "the member has had no time to connect");
@@ -169,7 +169,7 @@ fn an_admission_records_the_address_of_each_member_that_has_none() {
     let admissions = Admissions::new(&Config::new(leader.id), false, leader.now.instant);
     let address = address_of(NodeId(4));
     let request = JoinRequest::new(Incarnation(4), address, String::new(), false, None);
-    let steps = admissions.steps(&request, None, &leader, |id| vec![address_of(id)]);
+    let steps = admissions.admission_steps(&request, None, &leader, |id| vec![address_of(id)]);
     let recorded = steps.unwrap().into_iter().filter_map(|step| match step {
         MemberChange::Describe(id, member) => Some((id, member.address)),
         _ => None,
@@ -208,13 +208,13 @@ async fn certificate(names: &[&str]) -> PeerCertificate {
 
 #[actix::test]
 async fn with_tls_a_new_node_needs_a_name_that_no_other_member_keeps() {
-    let shown = certificate(&["new", "offline", "node-4", "node-7"]).await;
+    let certificate = certificate(&["new", "offline", "node-4", "node-7"]).await;
     let mut views = cluster_with_an_offline_member();
     let (id, offline) = (views[0].id, views[2].id);
     lead_for_a_while(&mut views[0]);
     let admissions = Admissions::new(&Config::new(id), true, views[0].now.instant);
     let replaced =
-        |name, leader: &View| replaced_by(("new", name), Some(&shown), &admissions, leader);
+        |name, leader: &View| replaced_by(("new", name), Some(&certificate), &admissions, leader);
     let refused = |name: &str| {
         let name = name.to_owned();
         Err(MembershipError::Refused(Box::new(Refusal::TlsName {
@@ -252,14 +252,14 @@ fn a_leader_removes_only_new_members_that_have_not_connected_in_time() {
     let mut admissions = Admissions::new(&config, false, views[0].now.instant);
     for (id, host) in [(came, "came"), (absent, "absent")] {
         commit(&mut views, vec![MemberChange::Join(id), describe(id, host)]);
-        admissions.ended(Incarnation(id.0.into()), Ok(()), &views[0]);
+        admissions.handle_admission_result(Incarnation(id.0.into()), Ok(()), &views[0]);
     }
     let leader = &mut views[0];
     // Its address must not be recorded for the other members.
     leader.own_address = "leader:7001".to_owned();
-    assert!(admissions.upkeep(leader).is_empty());
+    assert!(admissions.maintenance_changes(leader).is_empty());
     leader.now.instant += config.pending_member_timeout;
-    let (_, steps) = admissions.upkeep(leader).pop().unwrap();
+    let (_, steps) = admissions.maintenance_changes(leader).pop().unwrap();
     assert_eq!(steps, [MemberChange::Remove(absent)]);
 }
 
@@ -274,23 +274,28 @@ fn a_node_that_reaches_no_leader_asks_its_peers_and_dials_new_nodes() {
     for mut view in [cut_off, leaderless] {
         let mut search = Search::new(&Config::new(view.id));
         let address_of = |id: NodeId| Some(format!("node-{id}:7001"));
-        assert!(search.due(&view, address_of).is_empty());
+        assert!(search.addresses_to_ask(&view, address_of).is_empty());
         view.now.instant += QUEUE_TIMEOUT;
-        assert_eq!(search.due(&view, address_of).len(), 2);
-        assert_eq!(search.found(NodeId(4), "new:7001", &view), Some(true));
+        assert_eq!(search.addresses_to_ask(&view, address_of).len(), 2);
+        assert_eq!(
+            search.check_reported_address(NodeId(4), "new:7001", &view),
+            Some(true)
+        );
         for (id, peer) in &view.peers {
-            let is_tried = search.found(*id, "moved:7001", &view).is_some();
+            let is_tried = search
+                .check_reported_address(*id, "moved:7001", &view)
+                .is_some();
             assert_eq!(is_tried, !peer.connected);
         }
     }
 }
 
 #[test]
-fn a_search_forgets_only_unreached_strangers_and_only_when_there_is_a_leader() {
+fn a_search_forgets_only_unreached_provisional_peers_and_only_when_there_is_a_leader() {
     let ([mut leader, ..], mut leaderless) = (cluster(), view(NodeId(1)));
     let mut search = Search::new(&Config::new(NodeId(1)));
     for (id, is_provisional, connected) in [(4, true, true), (5, false, false), (6, true, false)] {
-        search.found(NodeId(id), "new:7001", &leaderless);
+        search.check_reported_address(NodeId(id), "new:7001", &leaderless);
         for view in [&mut leader, &mut leaderless] {
             let peer = Peer {
                 is_provisional,
@@ -300,6 +305,6 @@ fn a_search_forgets_only_unreached_strangers_and_only_when_there_is_a_leader() {
             view.peers.insert(NodeId(id), peer);
         }
     }
-    assert!(search.take_useless(&leaderless).is_empty());
-    assert_eq!(search.take_useless(&leader), [NodeId(6)]);
+    assert!(search.take_unreached(&leaderless).is_empty());
+    assert_eq!(search.take_unreached(&leader), [NodeId(6)]);
 }

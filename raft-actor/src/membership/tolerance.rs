@@ -66,21 +66,24 @@ impl FailureTolerance {
     }
 }
 
-/// The tolerance of `configuration`, if only these members are unhealthy.
+/// The failure tolerance of `configuration` if all members except those in `unhealthy` are healthy.
 pub(crate) fn tolerance(
     configuration: &Configuration,
-    ailing: &BTreeMap<NodeId, UnhealthyReason>,
+    unhealthy: &BTreeMap<NodeId, UnhealthyReason>,
 ) -> FailureTolerance {
     let halves = [&configuration.voters, &configuration.voters_outgoing];
     let halves = halves.into_iter().filter(|voters| !voters.is_empty());
     let of = |voters: &BTreeSet<NodeId>| {
-        let healthy = voters.iter().filter(|id| !ailing.contains_key(id)).count();
+        let healthy = voters
+            .iter()
+            .filter(|id| !unhealthy.contains_key(id))
+            .count();
         let needed = majority(voters.len());
         let possible = voters.len() - needed;
         (healthy.saturating_sub(needed), possible, voters.len())
     };
     let (now, possible, voters) = halves.map(of).min().unwrap_or((0, 0, 0));
-    let why = ailing.iter().filter(|(id, _)| configuration.votes(**id));
+    let why = unhealthy.iter().filter(|(id, _)| configuration.votes(**id));
     FailureTolerance {
         now,
         possible,
@@ -90,41 +93,41 @@ pub(crate) fn tolerance(
 }
 
 /// A lower tolerance is logged only when it has lasted for this time, so that the restart of a node causes no warning.
-const SETTLED: Duration = Duration::from_secs(10);
+const WARNING_DELAY: Duration = Duration::from_secs(10);
 /// The pause between two reports of the same problem.
-const AGAIN: Duration = Duration::from_secs(60);
+const WARNING_INTERVAL: Duration = Duration::from_secs(60);
 
 /// Decides when a lower tolerance is logged.
 #[derive(Debug, Default)]
 pub(crate) struct Alarm {
-    /// Since when fewer voters can fail than if all were healthy.
+    /// When the tolerance became lower than it would be with all voters healthy.
     since: Option<Instant>,
-    told: Option<Instant>,
-    single: Single,
+    last_warning: Option<Instant>,
+    single_copy: SingleCopyState,
 }
 
 /// Whether only a single disk is guaranteed to have all acknowledged data, and whether this was logged.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-enum Single {
+enum SingleCopyState {
     #[default]
     No,
     Since(Instant),
     Logged,
 }
 
-/// What is logged.
+/// A change of the failure tolerance that must be logged.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Notice<'t> {
     Reduced(&'t FailureTolerance),
     Restored(&'t FailureTolerance),
     /// Only a single disk is guaranteed to have all acknowledged data. This is logged once.
     SingleCopy,
-    /// From now on, a majority of this many voters has it on disk.
+    /// Acknowledged data is on several disks again: those of a majority of this many voters.
     Copies(usize),
 }
 
 impl Alarm {
-    /// Receives the current tolerance. It is `None` if this node does not know it, because another node leads.
+    /// Takes the current tolerance, which is `None` unless this node is the leader, and returns what to log.
     pub(crate) fn sees<'t>(
         &mut self,
         tolerance: Option<&'t FailureTolerance>,
@@ -134,39 +137,46 @@ impl Alarm {
             *self = Self::default();
             return None;
         };
-        if let Some(notice) = self.sees_copies(tolerance, now) {
+        if let Some(notice) = self.update_single_copy(tolerance, now) {
             return Some(notice);
         }
         if !tolerance.is_reduced() {
             self.since = None;
-            return self.told.take().map(|_| Notice::Restored(tolerance));
+            return self
+                .last_warning
+                .take()
+                .map(|_| Notice::Restored(tolerance));
         }
         let since = *self.since.get_or_insert(now);
-        let due = self.told.map_or(since + SETTLED, |told| told + AGAIN);
+        let due = self
+            .last_warning
+            .map_or(since + WARNING_DELAY, |last_warning| {
+                last_warning + WARNING_INTERVAL
+            });
         if now < due {
             return None;
         }
-        self.told = Some(now);
+        self.last_warning = Some(now);
         Some(Notice::Reduced(tolerance))
     }
 
-    fn sees_copies(
+    fn update_single_copy(
         &mut self,
         tolerance: &FailureTolerance,
         now: Instant,
     ) -> Option<Notice<'static>> {
-        let (single, notice) = match self.single {
-            Single::Logged if !tolerance.is_single_copy() => {
-                (Single::No, Some(Notice::Copies(tolerance.voters)))
+        let (single_copy, notice) = match self.single_copy {
+            SingleCopyState::Logged if !tolerance.is_single_copy() => {
+                (SingleCopyState::No, Some(Notice::Copies(tolerance.voters)))
             }
-            _ if !tolerance.is_single_copy() => (Single::No, None),
-            Single::No => (Single::Since(now), None),
-            Single::Since(since) if now >= since + SETTLED => {
-                (Single::Logged, Some(Notice::SingleCopy))
+            _ if !tolerance.is_single_copy() => (SingleCopyState::No, None),
+            SingleCopyState::No => (SingleCopyState::Since(now), None),
+            SingleCopyState::Since(since) if now >= since + WARNING_DELAY => {
+                (SingleCopyState::Logged, Some(Notice::SingleCopy))
             }
             other => (other, None),
         };
-        self.single = single;
+        self.single_copy = single_copy;
         notice
     }
 }
@@ -198,7 +208,7 @@ mod tests {
 
     use super::*;
 
-    fn ailing(ids: &[u64]) -> BTreeMap<NodeId, UnhealthyReason> {
+    fn unhealthy(ids: &[u64]) -> BTreeMap<NodeId, UnhealthyReason> {
         ids.iter()
             .map(|id| (NodeId(*id), UnhealthyReason::Silent))
             .collect()
@@ -206,7 +216,7 @@ mod tests {
 
     #[test]
     fn a_minority_of_the_remaining_voters_can_fail() {
-        for (voters, ill, now, possible) in [
+        for (voters, down, now, possible) in [
             (1, &[][..], 0, 0),
             (2, &[], 0, 0),
             (2, &[2], 0, 0),
@@ -225,14 +235,14 @@ mod tests {
             (3, &[9], 1, 1),
         ] {
             let of = Configuration::of((1..=voters).map(NodeId));
-            let found = tolerance(&of, &ailing(ill));
+            let found = tolerance(&of, &unhealthy(down));
             assert_eq!(
                 (found.now, found.possible),
                 (now, possible),
-                "{voters} {ill:?}"
+                "{voters} {down:?}"
             );
             let blamed: Vec<u64> = found.why.iter().map(|(id, _)| id.0).collect();
-            let voting: Vec<u64> = ill.iter().copied().filter(|id| *id <= voters).collect();
+            let voting: Vec<u64> = down.iter().copied().filter(|id| *id <= voters).collect();
             assert_eq!((found.voters as u64, blamed), (voters, voting));
         }
     }
@@ -249,10 +259,10 @@ mod tests {
             auto_leave: true,
         };
         let joint = apply(&Configuration::of([1, 2, 3].map(NodeId)), &change).unwrap();
-        for (ill, now) in [(&[][..], 1), (&[2], 0), (&[4], 0), (&[2, 4], 0)] {
-            let found = tolerance(&joint, &ailing(ill));
-            assert_eq!((found.now, found.possible), (now, 1), "{ill:?}");
-            assert_eq!(found.why.len(), ill.len(), "{ill:?}");
+        for (down, now) in [(&[][..], 1), (&[2], 0), (&[4], 0), (&[2, 4], 0)] {
+            let found = tolerance(&joint, &unhealthy(down));
+            assert_eq!((found.now, found.possible), (now, 1), "{down:?}");
+            assert_eq!(found.why.len(), down.len(), "{down:?}");
         }
     }
 
@@ -260,27 +270,33 @@ mod tests {
     fn learners_do_not_change_the_tolerance() {
         let change = Change::Simple(vec![MemberChange::AddLearner(NodeId(4))]);
         let of = apply(&Configuration::of([1, 2, 3].map(NodeId)), &change).unwrap();
-        let (well, ill) = (tolerance(&of, &ailing(&[])), tolerance(&of, &ailing(&[4])));
+        let (well, down) = (
+            tolerance(&of, &unhealthy(&[])),
+            tolerance(&of, &unhealthy(&[4])),
+        );
         assert_eq!((well.now, well.voters), (1, 3));
-        assert_eq!(well, ill);
+        assert_eq!(well, down);
     }
 
     #[test]
     fn a_lasting_problem_and_its_end_are_logged() {
         let of = Configuration::of([1, 2, 3].map(NodeId));
-        let (whole, reduced) = (tolerance(&of, &ailing(&[])), tolerance(&of, &ailing(&[2])));
+        let (whole, reduced) = (
+            tolerance(&of, &unhealthy(&[])),
+            tolerance(&of, &unhealthy(&[2])),
+        );
         let (mut alarm, begin) = (Alarm::default(), Instant::now());
         let mut sees = |tolerance, seconds: f64| {
             let now = begin + Duration::from_secs_f64(seconds);
             alarm.sees(tolerance, now)
         };
-        // A node is away for a moment, which is not logged.
+        // A short outage of a node is not logged.
         assert_eq!(sees(Some(&whole), 0.0), None);
         assert_eq!(sees(Some(&reduced), 1.0), None);
         assert_eq!(sees(Some(&reduced), 2.9), None);
         assert_eq!(sees(Some(&whole), 3.0), None);
-        // It stays away: this is logged once, and then each minute until it is back.
-        for (seconds, told) in [
+        // A long outage is logged once, and then every minute until it ends.
+        for (seconds, is_logged) in [
             (4.0, false),
             (13.9, false),
             (14.0, true),
@@ -288,12 +304,12 @@ mod tests {
             (73.9, false),
             (74.0, true),
         ] {
-            let notice = told.then_some(Notice::Reduced(&reduced));
+            let notice = is_logged.then_some(Notice::Reduced(&reduced));
             assert_eq!(sees(Some(&reduced), seconds), notice, "{seconds}");
         }
         assert_eq!(sees(Some(&whole), 75.0), Some(Notice::Restored(&whole)));
         assert_eq!(sees(Some(&whole), 76.0), None);
-        // While another node leads, it reports the tolerance, and this node starts again from nothing.
+        // While another node is the leader, that node logs the tolerance, and this node's state is reset.
         assert_eq!(sees(Some(&reduced), 80.0), None);
         assert_eq!(sees(Some(&reduced), 90.0), Some(Notice::Reduced(&reduced)));
         assert_eq!(sees(None, 91.0), None);
@@ -304,7 +320,7 @@ mod tests {
     fn a_single_disk_is_logged_once() {
         let [one, three] = [1, 3].map(|voters| {
             let of = Configuration::of((1..=voters).map(NodeId));
-            tolerance(&of, &ailing(&[]))
+            tolerance(&of, &unhealthy(&[]))
         });
         assert!(one.is_single_copy() && !three.is_single_copy());
         assert_eq!(

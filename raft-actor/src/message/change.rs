@@ -9,12 +9,12 @@ use raft_core::membership::{Configuration, MemberChange};
 use raft_core::{LogIndex, NodeId};
 
 use crate::group::event::Event;
-use crate::membership::requests::{Done, Op, Requester};
+use crate::membership::requests::{LeaderResponse, Op, Requester};
 use crate::message::reply::Reply;
 use crate::{Members, MembershipError, Raft, RaftActor};
 
 /// The default time to wait for the leader's answer.
-pub(crate) const TIMEOUT: Duration = Duration::from_secs(10);
+pub(crate) const DEFAULT_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Changes the members of the cluster, their voting rights or their priorities. Any node accepts this message and
 /// forwards it to the leader. The response comes when the change is committed.
@@ -46,7 +46,7 @@ impl ChangeMembership {
         Self::default()
     }
 
-    fn and(mut self, step: MemberChange) -> Self {
+    fn with_step(mut self, step: MemberChange) -> Self {
         self.steps.push(step);
         self
     }
@@ -55,7 +55,7 @@ impl ChangeMembership {
     /// [`NodeFailure::Removed`](crate::NodeFailure::Removed). If it is the leader, it transfers its leadership first.
     #[must_use]
     pub fn remove(self, node: NodeId) -> Self {
-        self.and(MemberChange::Remove(node))
+        self.with_step(MemberChange::Remove(node))
     }
 
     /// Promotes a learner to a voter as soon as its log is up to date. The response can arrive before then; see
@@ -67,14 +67,14 @@ impl ChangeMembership {
     /// four voters, for example, tolerate no more failures than three.
     #[must_use]
     pub fn promote(self, node: NodeId) -> Self {
-        self.and(MemberChange::Join(node))
+        self.with_step(MemberChange::Join(node))
     }
 
     /// Demotes a voter to a learner, which receives the log but does not vote. The leader does not promote it again
     /// automatically. If the node is the leader, it transfers its leadership first.
     #[must_use]
     pub fn demote(self, node: NodeId) -> Self {
-        self.and(MemberChange::AddLearner(node))
+        self.with_step(MemberChange::AddLearner(node))
     }
 
     /// Sets the leadership priority of a node. The default is 0. A leader transfers its leadership to a voter with a
@@ -83,7 +83,7 @@ impl ChangeMembership {
     /// failed as the leader several times.
     #[must_use]
     pub fn priority(self, node: NodeId, priority: u32) -> Self {
-        self.and(MemberChange::SetPriority(node, priority))
+        self.with_step(MemberChange::SetPriority(node, priority))
     }
 
     /// Makes the change even if too few healthy voters remain for a majority. Without this, such a change is refused
@@ -232,7 +232,7 @@ pub(crate) trait LeaderRequest: Message {
 }
 
 /// Implements [`LeaderRequest`] and the handler of [`RaftActor`] for each row. A row has the message, the variant of
-/// [`Done`] that contains its response, and a function that returns its [`Op`] and its timeout.
+/// [`LeaderResponse`] that contains its response, and a function that returns its [`Op`] and its timeout.
 macro_rules! leader_requests {
     ($($message:ty => $done:path, $request:expr;)*) => {$(
         impl LeaderRequest for $message {
@@ -253,10 +253,10 @@ macro_rules! leader_requests {
 }
 
 leader_requests! {
-    ChangeMembership => Done::Changed,
-        |Self { steps, forced, timeout }| (Op::Change { steps, forced }, timeout.unwrap_or(TIMEOUT));
-    TransferLeadership => Done::Transferred, |Self { to }| (Op::Transfer { to }, TIMEOUT);
-    GetMembers => Done::Members, |_| (Op::Members, TIMEOUT);
+    ChangeMembership => LeaderResponse::Changed,
+        |Self { steps, forced, timeout }| (Op::Change { steps, forced }, timeout.unwrap_or(DEFAULT_TIMEOUT));
+    TransferLeadership => LeaderResponse::Transferred, |Self { to }| (Op::Transfer { to }, DEFAULT_TIMEOUT);
+    GetMembers => LeaderResponse::Members, |_| (Op::Members, DEFAULT_TIMEOUT);
 }
 
 impl Raft {

@@ -12,7 +12,7 @@ use actix::{Actor, Message};
 
 enum Slot<R> {
     Empty,
-    Asked(OneshotSender<R>),
+    CallerWaiting(OneshotSender<R>),
     Answered(R),
     Done,
 }
@@ -22,16 +22,16 @@ pub struct DeferredReply<R>(Arc<Mutex<Slot<R>>>);
 
 /// Answers one caller, once.
 pub(crate) struct Reply<R> {
-    to: To<R>,
+    to: Destination<R>,
     fallback: fn() -> R,
 }
 
-enum To<R> {
+enum Destination<R> {
     /// The caller is not known before the handler has returned.
     Slot(Arc<Mutex<Slot<R>>>),
     Caller(OneshotSender<R>),
     /// There is no caller, or it has been answered.
-    Nobody,
+    None,
 }
 
 /// Creates the result of a handler, and the [`Reply`] that answers its caller. `fallback` is the answer if there is no
@@ -41,7 +41,7 @@ pub(crate) fn deferred_reply<R>(fallback: fn() -> R) -> (DeferredReply<R>, Reply
     (
         DeferredReply(Arc::clone(&slot)),
         Reply {
-            to: To::Slot(slot),
+            to: Destination::Slot(slot),
             fallback,
         },
     )
@@ -58,25 +58,25 @@ impl<R> Reply<R> {
     /// Answers a caller that is known already, if there is one.
     pub(crate) fn to(caller: Option<OneshotSender<R>>, fallback: fn() -> R) -> Self {
         Self {
-            to: caller.map_or(To::Nobody, To::Caller),
+            to: caller.map_or(Destination::None, Destination::Caller),
             fallback,
         }
     }
 
     /// Answers the caller. If it does not wait any more, nothing happens.
     pub(crate) fn give(mut self, answer: R) {
-        self.put(answer);
+        self.send_once(answer);
     }
 
-    fn put(&mut self, answer: R) {
-        let slot = match std::mem::replace(&mut self.to, To::Nobody) {
-            To::Slot(slot) => slot,
-            To::Caller(caller) => return drop(caller.send(answer)),
-            To::Nobody => return,
+    fn send_once(&mut self, answer: R) {
+        let slot = match std::mem::replace(&mut self.to, Destination::None) {
+            Destination::Slot(slot) => slot,
+            Destination::Caller(caller) => return drop(caller.send(answer)),
+            Destination::None => return,
         };
         let mut slot = slot.lock().unwrap_or_else(PoisonError::into_inner);
         match std::mem::replace(&mut *slot, Slot::Done) {
-            Slot::Asked(caller) => drop(caller.send(answer)),
+            Slot::CallerWaiting(caller) => drop(caller.send(answer)),
             Slot::Empty => *slot = Slot::Answered(answer),
             Slot::Answered(_) | Slot::Done => {}
         }
@@ -85,8 +85,8 @@ impl<R> Reply<R> {
 
 impl<R> Drop for Reply<R> {
     fn drop(&mut self) {
-        if !matches!(self.to, To::Nobody) {
-            self.put((self.fallback)());
+        if !matches!(self.to, Destination::None) {
+            self.send_once((self.fallback)());
         }
     }
 }
@@ -109,9 +109,9 @@ impl<R> DeferredReply<R> {
     pub(crate) fn answer(self, caller: OneshotSender<R>) {
         let mut slot = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         match std::mem::replace(&mut *slot, Slot::Done) {
-            Slot::Empty => *slot = Slot::Asked(caller),
+            Slot::Empty => *slot = Slot::CallerWaiting(caller),
             Slot::Answered(answer) => drop(caller.send(answer)),
-            Slot::Asked(_) | Slot::Done => {}
+            Slot::CallerWaiting(_) | Slot::Done => {}
         }
     }
 }

@@ -1,4 +1,4 @@
-//! What happens before a node has an id: `lead` and `join`.
+//! Starting a node that has no configured id: `lead` and `join`.
 //!
 //! Both are futures that end when the node runs. They use the opened data folder and the bound listener, and release
 //! both when they are dropped. Only what was recorded by then remains.
@@ -15,17 +15,17 @@ use raft_net::{AddressProblem, ConnectionAttempt, Limits, Tls, inquire, is_withi
 use raft_storage::MetadataUpdate;
 use tokio::time::timeout;
 
-use self::request::{JoinListener, Joining, answer};
+use self::request::{JoinListener, Joining, answer_inquiry};
 use crate::config::step::Step;
 use crate::error::join::ABOUT_TO_LEAD;
 use crate::group::only_voter::LISTEN;
 use crate::machine::{BytesStateMachine, Machine};
-use crate::membership::joining::message::{ADDRESSES_MAX, JoinRequest, VisitAnswer, VisitRequest};
+use crate::membership::joining::message::{JoinRequest, MAX_ADDRESSES, VisitAnswer, VisitRequest};
 use crate::node::spawn::Prepared;
 use crate::{Config, ConfigError, JoinError, RaftActor, StartError};
 
-/// How long a node that continues asks for the addresses of the others.
-const WHO: Duration = Duration::from_secs(1);
+/// How long a restarted member waits for a name lookup, or for another node to report the members' addresses.
+const LOOKUP_TIMEOUT: Duration = Duration::from_secs(1);
 
 impl RaftActor {
     /// Creates a cluster with this node as its first member, or continues with the cluster in the data folder. Other
@@ -59,7 +59,7 @@ impl RaftActor {
         lead(config, Some(Box::new(machine))).await
     }
 
-    /// Joins the cluster of the members at `addresses` (`host:port`), or continues with the cluster in the data folder.
+    /// Joins the cluster of the members at `addresses` (`responder:port`), or continues with the cluster in the data folder.
     /// One reachable member is enough. A host name can resolve to several members. The node runs until
     /// [`Shutdown`](crate::Shutdown), as after [`spawn`](Self::spawn).
     ///
@@ -98,21 +98,21 @@ impl RaftActor {
     }
 }
 
-/// The addresses to which `addresses` resolve. A name can stand for several nodes, including this one. Names that
-/// cannot be resolved are kept, and dialling them reports the error.
-async fn resolved(addresses: &[String]) -> Vec<String> {
+/// Resolves host names. A name can stand for several nodes, including this one. Names that cannot be resolved are kept,
+/// and dialling them reports the error.
+async fn resolve_addresses(addresses: &[String]) -> Vec<String> {
     let mut all: Vec<String> = Vec::new();
-    for address in addresses.iter().take(ADDRESSES_MAX) {
+    for address in addresses.iter().take(MAX_ADDRESSES) {
         let found = match is_within_process(address) {
             true => None,
-            false => raft_net::look_up(address, WHO).await.ok(),
+            false => raft_net::look_up(address, LOOKUP_TIMEOUT).await.ok(),
         };
         let found: Vec<_> = found.map_or_else(
             || vec![address.clone()],
             |all| all.iter().map(ToString::to_string).collect(),
         );
         for address in found {
-            if !all.contains(&address) && all.len() < ADDRESSES_MAX {
+            if !all.contains(&address) && all.len() < MAX_ADDRESSES {
                 all.push(address);
             }
         }
@@ -121,7 +121,7 @@ async fn resolved(addresses: &[String]) -> Vec<String> {
 }
 
 /// Opens the data folder and binds the address. Also returns the id of the node if the folder belongs to a member.
-fn prepared(
+fn prepare(
     config: Config,
     machine: Option<Box<dyn Machine>>,
 ) -> Result<(Prepared, Option<NodeId>), StartError> {
@@ -140,7 +140,7 @@ async fn lead(
     config: Config,
     machine: Option<Box<dyn Machine>>,
 ) -> Result<Addr<RaftActor>, StartError> {
-    let (mut prepared, node) = prepared(config, machine)?;
+    let (mut prepared, node) = prepare(config, machine)?;
     if let Some(id) = node {
         return prepared.go(id);
     }
@@ -151,26 +151,26 @@ async fn lead(
     prepared.warn_of_join_settings();
     let incarnation = prepared.opened.identity.incarnation;
     let mut listening = JoinListener::open(&mut prepared)?;
-    let looked_for = timeout(LISTEN.max(prepared.config.election_timeout_min), async {
+    let expected = timeout(LISTEN.max(prepared.config.election_timeout_min), async {
         loop {
             tokio::select! {
-                dialled = listening.dialled.recv() => match dialled {
+                connection_attempts = listening.connection_attempts.recv() => match connection_attempts {
                     Some(ConnectionAttempt { from, to: node, cluster: Some(cluster), .. }) => {
                         return JoinError::Expected { from, node, cluster };
                     }
                     Some(_) => {}
                     None => std::future::pending().await,
                 },
-                visit = listening.visits.recv() => match visit {
-                    Some(visit) => drop(answer(visit, incarnation, false, ABOUT_TO_LEAD)),
+                inquiry = listening.inquiries.recv() => match inquiry {
+                    Some(inquiry) => drop(answer_inquiry(inquiry, incarnation, false, ABOUT_TO_LEAD)),
                     None => std::future::pending().await,
                 },
             }
         }
     });
-    let looked_for = looked_for.await;
+    let expected = expected.await;
     prepared.bound = Some(listening.listener.stop().await);
-    if let Ok(error) = looked_for {
+    if let Ok(error) = expected {
         return Err(error.into());
     }
     let id = NodeId(1);
@@ -192,13 +192,13 @@ async fn join(
 ) -> Result<Addr<RaftActor>, StartError> {
     // A list can end with a separator.
     addresses.retain(|address| !address.is_empty());
-    let (mut prepared, node) = prepared(config, machine)?;
+    let (mut prepared, node) = prepare(config, machine)?;
     prepared.config.join_addresses.clone_from(&addresses);
     if let Some(id) = node {
-        find(&mut prepared, &addresses).await?;
+        find_members(&mut prepared, &addresses).await?;
         return prepared.go(id);
     }
-    check(&addresses, prepared.config.own_address().as_deref())?;
+    check_addresses(&addresses, prepared.config.own_address().as_deref())?;
     let steps = prepared.config.steps;
     let listening = JoinListener::open(&mut prepared)?;
     let joining = Joining::new(&prepared, addresses);
@@ -233,7 +233,7 @@ async fn join(
 }
 
 /// Fails if none of the addresses is valid, or if all of them are the address of this node.
-fn check(addresses: &[String], own: Option<&str>) -> Result<(), JoinError> {
+fn check_addresses(addresses: &[String], own: Option<&str>) -> Result<(), JoinError> {
     if let Some(address) = own
         && !addresses.is_empty()
         && addresses.iter().all(|other| other == address)
@@ -261,19 +261,21 @@ fn check(addresses: &[String], own: Option<&str>) -> Result<(), JoinError> {
     first.map_or(Ok(()), Err)
 }
 
-/// Asks for the current addresses of the nodes of this cluster. No answer is not an error, but another cluster is,
-/// unless a node of the right one answers, too.
-async fn find(prepared: &mut Prepared, addresses: &[String]) -> Result<(), StartError> {
+/// Asks for the current addresses of this cluster's nodes. Fails only if a node of another cluster answers and no node
+/// of this cluster does.
+async fn find_members(prepared: &mut Prepared, addresses: &[String]) -> Result<(), StartError> {
     let Some(ours) = prepared.opened.identity.cluster else {
         return Ok(());
     };
     let (mut found, mut other) = (false, None);
-    for (address, answer) in ask_for_nodes(addresses, ours, prepared.tls.as_ref(), WHO).await {
+    for (address, answer) in
+        ask_for_nodes(addresses, ours, prepared.tls.as_ref(), LOOKUP_TIMEOUT).await
+    {
         match answer {
             VisitAnswer::Nodes(nodes) => {
                 found = true;
                 let nodes = nodes.into_iter().map(|(id, at)| (NodeId(id), at));
-                prepared.found.extend(nodes.take(ADDRESSES_MAX));
+                prepared.found.extend(nodes.take(MAX_ADDRESSES));
             }
             VisitAnswer::Other => other = Some(JoinError::OtherCluster { address, ours }),
             _ => {}
@@ -302,6 +304,6 @@ pub(super) async fn ask_for_nodes(
         }
         None
     };
-    let answers = join_all(resolved(addresses).await.into_iter().map(&ask)).await;
+    let answers = join_all(resolve_addresses(addresses).await.into_iter().map(&ask)).await;
     answers.into_iter().flatten().collect()
 }

@@ -20,7 +20,7 @@ use crate::config::TICK;
 use crate::delivery::{FromDelivery, PartFailed, ReadJob};
 use crate::group::event::Event;
 use crate::group::{Ending, Group};
-use crate::membership::leaving::Left;
+use crate::membership::leaving::LeaveResult;
 use crate::message::Stop;
 use crate::message::change::LeaderRequest;
 use crate::message::reply::{DeferredReply, Reply, deferred_reply};
@@ -55,7 +55,7 @@ struct ReadsQueued;
 /// response of a handler, so the result is sent through a channel.
 #[derive(Message)]
 #[rtype(result = "()")]
-pub(crate) struct LeaveAndTell(pub(crate) tokio::sync::oneshot::Sender<Left>);
+pub(crate) struct LeaveWithChannel(pub(crate) tokio::sync::oneshot::Sender<LeaveResult>);
 
 impl Node {
     fn event(&mut self, event: Event, ctx: &mut Context<Self>) {
@@ -63,11 +63,11 @@ impl Node {
         #[cfg(feature = "simulation")]
         crate::simulation::tape::event(self.group.view.id, now, &event);
         self.group.handle(now, event);
-        self.go_on(ctx);
+        self.run_context_actions(ctx);
     }
 
-    /// Does what the event has requested from the actor's context.
-    fn go_on(&mut self, ctx: &mut Context<Self>) {
+    /// Performs the actions that the group has requested and that need the actor's context.
+    fn run_context_actions(&mut self, ctx: &mut Context<Self>) {
         let next = std::mem::take(&mut self.group.ports.next);
         let ForContext {
             proposals,
@@ -139,10 +139,10 @@ macro_rules! events {
 
 events! {
     Event => |event| event,
-    Inbound => Event::Received,
-    PeerEvent => Event::Peer,
+    Inbound => Event::FramesReceived,
+    PeerEvent => Event::ConnectionChanged,
     SnapshotSent => Event::SnapshotSent,
-    Inquiry => Event::Visit,
+    Inquiry => Event::InquiryReceived,
     FromDelivery => Event::Delivery,
     PartFailed => |PartFailed(failure)| Event::PartFailed(failure),
     ProposalsQueued => |_| Event::ProposalsQueued,
@@ -164,7 +164,7 @@ macro_rules! requests {
     )*};
 }
 
-fn ended<T>() -> Result<T, MembershipError> {
+fn node_ended<T>() -> Result<T, MembershipError> {
     Err(MembershipError::NodeEnded)
 }
 
@@ -172,8 +172,8 @@ requests! {
     SnapshotArrived => bool, || false, Event::SnapshotArrived;
     TakeSnapshot => Result<LogId, SnapshotError>, || Err(SnapshotError::NodeEnded),
         |_, answer| Event::TakeSnapshot(answer);
-    Invite => Result<NodeId, MembershipError>, ended, Event::Invite;
-    Leave => Left, ended, Event::Leave;
+    Invite => Result<NodeId, MembershipError>, node_ended, Event::Invite;
+    Leave => LeaveResult, node_ended, Event::Leave;
     Shutdown => Ending, died, |_, answer| Event::Shutdown(answer);
     WaitForEnd => Ending, died, |_, answer| Event::WaitForEnd(answer);
 }
@@ -182,15 +182,15 @@ impl<T: 'static, M: LeaderRequest<Result = Result<T, MembershipError>>> Handler<
     type Result = DeferredReply<M::Result>;
 
     fn handle(&mut self, message: M, ctx: &mut Self::Context) -> Self::Result {
-        self.request(ended, |reply| message.into_event(reply), ctx)
+        self.request(node_ended, |reply| message.into_event(reply), ctx)
     }
 }
 
-impl Handler<LeaveAndTell> for Node {
+impl Handler<LeaveWithChannel> for Node {
     type Result = ();
 
-    fn handle(&mut self, LeaveAndTell(caller): LeaveAndTell, ctx: &mut Self::Context) {
-        let answer = Reply::to(Some(caller), ended);
+    fn handle(&mut self, LeaveWithChannel(caller): LeaveWithChannel, ctx: &mut Self::Context) {
+        let answer = Reply::to(Some(caller), node_ended);
         self.event(Event::Leave(Leave::default(), answer), ctx);
     }
 }
@@ -200,7 +200,7 @@ impl Handler<QueueRead> for Node {
 
     fn handle(&mut self, QueueRead(job): QueueRead, ctx: &mut Self::Context) {
         self.group.read(job);
-        self.go_on(ctx);
+        self.run_context_actions(ctx);
     }
 }
 

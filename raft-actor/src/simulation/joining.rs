@@ -1,5 +1,5 @@
-//! Requests between nodes that are not peers. The members' side is real. That of a node without an id is a short
-//! replacement for `node/join.rs`, which needs sockets and timers.
+//! Requests between nodes that are not peers. Members run the real code. For a node without an id, short functions
+//! replace `node/join.rs`, which needs sockets and timers.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -16,26 +16,26 @@ use crate::group::event::Event;
 use crate::membership::joining::{JoinRequest, Reachability, VisitAnswer, VisitRequest};
 use crate::{Config, NodeFailure, StartError};
 
-/// A leader checks whether a node that wants to join can be reached.
+/// A leader's check that a node that wants to join can be reached.
 #[derive(Debug)]
 pub struct Reach(pub(super) JoinRequest);
 
 impl Reach {
-    /// The address of the node.
+    /// The address that the joining node has advertised.
     #[must_use]
     pub fn address(&self) -> &str {
         &self.0.address
     }
 }
 
-/// What follows from the answer to a request to join.
+/// The next step of a joining node after an answer to its request.
 #[derive(Debug)]
 pub enum Admission {
     /// The node has this id. Its disk has recorded that, so it can be started.
     Joined(NodeId),
-    /// It must ask the node at this address.
+    /// The node must repeat its request at this address.
     Redirect(String),
-    /// It must ask again later.
+    /// The node must repeat its request later.
     Wait,
 }
 
@@ -94,7 +94,7 @@ fn record(
 }
 
 impl Node {
-    /// A request has arrived from a node that need not be a peer.
+    /// Passes in a request from a node that need not be a peer, and returns the receiver of the answer.
     pub fn inquire(
         &mut self,
         now: Duration,
@@ -108,25 +108,26 @@ impl Node {
             shown: None,
             reply,
         };
-        self.handle(now, Event::Visit(inquiry));
+        self.handle(now, Event::InquiryReceived(inquiry));
         answer
     }
 
-    /// The result of [`Output::Reach`](super::Output::Reach): the disk of the node that has answered, if any.
+    /// Passes in the result of [`Output::Reach`](super::Output::Reach): the disk of the node that has answered, if any.
     pub fn reached(&mut self, now: Duration, Reach(request): Reach, disk: Option<Incarnation>) {
         let found = match disk == Some(request.incarnation()) {
             true => Reachability::Reached,
             false => Reachability::Unreachable,
         };
+        let shown = None;
         let event = Event::Reached {
             request,
-            shown: None,
+            shown,
             found,
         };
         self.handle(now, event);
     }
 
-    /// The answer to [`Output::FindNodes`](super::Output::FindNodes).
+    /// Passes in the answer to [`Output::FindNodes`](super::Output::FindNodes).
     pub fn nodes_found(&mut self, now: Duration, answer: &[u8]) {
         if let Some(VisitAnswer::Nodes(nodes)) = VisitAnswer::decode(answer) {
             self.handle(now, Event::NodesFound(nodes));

@@ -83,13 +83,13 @@ pub enum Work {
     Event,
     /// The thread that applies commands handles the next message.
     Apply,
-    /// That thread continues with the work that it has postponed.
+    /// The thread that applies commands continues with the work that it has postponed.
     ApplyMore,
-    /// That thread receives the entries that it has requested from the log.
+    /// The thread that applies commands receives the entries that it has requested from the log.
     ApplyRead,
-    /// That thread has [spent](spend) the time that its commands take.
+    /// The thread that applies commands has [spent](spend) the time that its commands take.
     Applied,
-    /// The disk syncs all writes that wait.
+    /// The disk syncs all pending writes.
     Sync,
     /// The oldest task ends: a read of the log, a record, or the file of a snapshot.
     Task,
@@ -114,29 +114,29 @@ impl Work {
 /// A request of a node to the network.
 #[derive(Debug)]
 pub enum Output {
-    /// It starts to dial this peer, and does so until `HangUp`.
+    /// The node starts to dial this peer, and keeps doing so until `HangUp`.
     Dial(NodeId),
-    /// It ends the connection to this peer for good.
+    /// The node closes the connection to this peer permanently.
     HangUp(NodeId),
     /// A frame for a peer.
     Frame {
-        /// The peer.
+        /// The id of the receiver.
         to: NodeId,
-        /// The frame.
+        /// The frame to deliver, not encoded.
         frame: Frame,
     },
     /// A snapshot for a peer.
     Snapshot(Transfer),
-    /// It checks whether a node that wants to join can be reached. [`Node::reached`] receives the result.
+    /// The node checks whether a node that wants to join can be reached. [`Node::reached`] receives the result.
     Reach(Reach),
-    /// It asks a node for the addresses of the others. [`Node::nodes_found`] receives the answer.
+    /// The node asks another one for the members' addresses. [`Node::nodes_found`] receives the answer.
     FindNodes {
-        /// The address of that node.
+        /// The address of the node to ask.
         address: String,
         /// The request for [`Node::inquire`].
         question: Bytes,
     },
-    /// It records that it is no longer a member, so it can never be started again.
+    /// The node records that it is no longer a member, so it can never be started again.
     Departs,
     /// The node has ended.
     Ended,
@@ -145,7 +145,7 @@ pub enum Output {
 /// A snapshot that is sent to a peer.
 #[derive(Clone, Debug)]
 pub struct Transfer {
-    /// The receiver.
+    /// The id of the peer that receives the snapshot.
     pub to: NodeId,
     /// The offer that the receiver gets first.
     pub offer: SnapshotOffer,
@@ -254,7 +254,7 @@ impl Node {
         })
     }
 
-    /// Puts a bug into the node.
+    /// Enables a deliberate bug in this node.
     pub fn break_with(&mut self, bug: Bug) {
         let world = &mut self.group.ports;
         world.above.loses_answers.set(bug == Bug::LostAnswer);
@@ -318,17 +318,17 @@ impl Node {
         }
     }
 
-    /// Frames have arrived from a peer. `starts` is how often that peer has been started, which identifies its process.
+    /// Passes in frames from a peer. `starts` is how often that peer has been started, which identifies its process.
     pub fn receive(&mut self, now: Duration, from: NodeId, starts: u64, frames: Vec<Frame>) {
         let inbound = Inbound {
             from,
             starts,
             frames,
         };
-        self.handle(now, Event::Received(inbound));
+        self.handle(now, Event::FramesReceived(inbound));
     }
 
-    /// What the handshakes of this node are validated against.
+    /// The identity and the members against which this node validates handshakes.
     #[must_use]
     pub fn local(&self) -> &LocalNode {
         &self.group.ports.local
@@ -340,7 +340,7 @@ impl Node {
         self.group.view.core_config.start
     }
 
-    /// The state of a connection has changed.
+    /// Passes in a change of a connection's state.
     pub fn peer_event(&mut self, now: Duration, event: PeerEvent) {
         let world = &mut self.group.ports;
         match &event {
@@ -352,10 +352,10 @@ impl Node {
             }
             _ => {}
         }
-        self.handle(now, Event::Peer(event));
+        self.handle(now, Event::ConnectionChanged(event));
     }
 
-    /// A snapshot has arrived. Returns whether the node uses it.
+    /// Passes in a snapshot from a peer. Returns whether the node uses it.
     pub fn receive_snapshot(
         &mut self,
         now: Duration,
@@ -388,7 +388,7 @@ impl Node {
         answer.try_recv().unwrap_or(false)
     }
 
-    /// The transfer of a snapshot to a peer has ended.
+    /// Reports that the transfer of a snapshot to a peer has ended.
     pub fn snapshot_sent(&mut self, now: Duration, to: NodeId, arrived: bool) {
         let arrived = if arrived {
             Ok(())
@@ -429,7 +429,7 @@ impl Node {
         message: Read<S, R>,
     ) -> Receiver<Result<ReadValue<R>, ReadError>> {
         let now = self.time(now);
-        self.asked(self.reading.read(message, now.instant))
+        self.queue_read(self.reading.read(message, now.instant))
     }
 
     /// Asks for the outcome of a proposal.
@@ -439,7 +439,7 @@ impl Node {
         message: Resolve,
     ) -> Receiver<Result<Option<Committed>, ProposeError>> {
         let now = self.time(now);
-        self.asked(self.reading.resolve(message, now.instant))
+        self.queue_read(self.reading.resolve(message, now.instant))
     }
 
     /// Opens a session.
@@ -448,7 +448,7 @@ impl Node {
         now: Duration,
         message: OpenSession,
     ) -> Receiver<Result<SessionId, ProposeError>> {
-        self.entered(self.queue.open_session(message, || self.base + now))
+        self.notify_of_proposal(self.queue.open_session(message, || self.base + now))
     }
 
     /// Cancels a proposal.
@@ -457,17 +457,17 @@ impl Node {
         now: Duration,
         message: Cancel,
     ) -> Receiver<Result<Cancellation, ProposeError>> {
-        self.entered(self.queue.cancel(message, || self.base + now))
+        self.notify_of_proposal(self.queue.cancel(message, || self.base + now))
     }
 
-    fn asked<R>(&mut self, (later, job): (DeferredReply<R>, Option<ReadJob>)) -> Receiver<R> {
+    fn queue_read<R>(&mut self, (later, job): (DeferredReply<R>, Option<ReadJob>)) -> Receiver<R> {
         if let Some(job) = job {
             self.group.read(job);
         }
         receiver(later)
     }
 
-    fn entered<R>(&self, (later, must_notify): (DeferredReply<R>, bool)) -> Receiver<R> {
+    fn notify_of_proposal<R>(&self, (later, must_notify): (DeferredReply<R>, bool)) -> Receiver<R> {
         if must_notify {
             self.group.ports.above.push(Event::ProposalsQueued);
         }
@@ -485,7 +485,7 @@ impl Node {
         now: Duration,
         to: Option<NodeId>,
     ) -> Receiver<Result<NodeId, MembershipError>> {
-        self.request(now, ended, |reply| {
+        self.request(now, node_ended, |reply| {
             TransferLeadership { to }.into_event(reply)
         })
     }
@@ -496,7 +496,7 @@ impl Node {
         now: Duration,
         message: ChangeMembership,
     ) -> Receiver<Result<MembershipChanged, MembershipError>> {
-        self.request(now, ended, |reply| message.into_event(reply))
+        self.request(now, node_ended, |reply| message.into_event(reply))
     }
 
     /// Takes a snapshot.
@@ -511,7 +511,7 @@ impl Node {
         now: Duration,
         message: Leave,
     ) -> Receiver<Result<(), MembershipError>> {
-        self.request(now, ended, |answer| Event::Leave(message, answer))
+        self.request(now, node_ended, |answer| Event::Leave(message, answer))
     }
 
     /// Shuts the node down.
@@ -599,11 +599,11 @@ fn receiver<R>(later: DeferredReply<R>) -> Receiver<R> {
     answer
 }
 
-fn ended<T>() -> Result<T, MembershipError> {
+fn node_ended<T>() -> Result<T, MembershipError> {
     Err(MembershipError::NodeEnded)
 }
 
-/// The machine was started an hour before the simulation.
+/// Converts simulated time to a clock reading, for a host that was booted an hour before the simulation began.
 fn time(base: Instant, now: Duration) -> Now {
     Now {
         instant: base + now,

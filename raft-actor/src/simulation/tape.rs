@@ -29,7 +29,7 @@ pub struct Tape(Vec<Entry>);
 /// One thing that a part of the node has done, or a frame that it has sent.
 pub(crate) enum Entry {
     Created(Now),
-    Event(Now, Recorded),
+    Event(Now, RecordedEvent),
     Propose(Instant, Propose),
     /// The applier has handled a message, or continued with postponed work.
     Applier(Now, Work),
@@ -38,8 +38,8 @@ pub(crate) enum Entry {
     Sent(NodeId, Frame),
 }
 
-/// An event of the group.
-pub(crate) enum Recorded {
+/// A copy of an event of the group, with what is needed to replay it.
+pub(crate) enum RecordedEvent {
     /// An event without content.
     Plain(fn() -> Event),
     Received {
@@ -54,7 +54,7 @@ pub(crate) enum Recorded {
     Closed(NodeId),
     LeaderRequest(Op, Duration),
     /// An event from another part of the node. In the replay, the same part creates it again.
-    Made(Discriminant<Event>),
+    Internal(Discriminant<Event>),
     /// An event that changes nothing.
     Ignored,
 }
@@ -140,56 +140,58 @@ impl Tape {
 }
 
 impl Node {
-    fn replay_event(&mut self, now: Now, event: Recorded) -> Result<(), String> {
+    fn replay_event(&mut self, now: Now, event: RecordedEvent) -> Result<(), String> {
         let event = match event {
-            Recorded::Plain(event) => event(),
-            Recorded::Received {
+            RecordedEvent::Plain(event) => event(),
+            RecordedEvent::Received {
                 from,
                 starts,
                 frames,
-            } => Event::Received(Inbound {
+            } => Event::FramesReceived(Inbound {
                 from,
                 starts,
                 frames,
             }),
-            Recorded::Connected(peer, hello) => {
+            RecordedEvent::Connected(peer, hello) => {
                 self.group.ports.connected.insert(peer);
-                Event::Peer(PeerEvent::Connected { peer, hello })
+                Event::ConnectionChanged(PeerEvent::Connected { peer, hello })
             }
-            Recorded::Accepted(peer, hello) => Event::Peer(PeerEvent::Accepted { peer, hello }),
-            Recorded::Lost(peer, reset) => {
+            RecordedEvent::Accepted(peer, hello) => {
+                Event::ConnectionChanged(PeerEvent::Accepted { peer, hello })
+            }
+            RecordedEvent::Lost(peer, reset) => {
                 self.group.ports.connected.remove(&peer);
                 let reason = DisconnectReason::Reset;
-                Event::Peer(PeerEvent::Lost {
+                Event::ConnectionChanged(PeerEvent::Lost {
                     peer,
                     reset,
                     reason,
                 })
             }
-            Recorded::Unreachable(peer, refused) => {
+            RecordedEvent::Unreachable(peer, refused) => {
                 let reason = DialError::NoAddress;
-                Event::Peer(PeerEvent::Unreachable {
+                Event::ConnectionChanged(PeerEvent::Unreachable {
                     peer,
                     refused,
                     reason,
                 })
             }
-            Recorded::Closed(peer) => {
+            RecordedEvent::Closed(peer) => {
                 let reason = DisconnectReason::Closed;
-                Event::Peer(PeerEvent::Closed { peer, reason })
+                Event::ConnectionChanged(PeerEvent::Closed { peer, reason })
             }
-            Recorded::LeaderRequest(op, timeout) => {
+            RecordedEvent::LeaderRequest(op, timeout) => {
                 Event::LeaderRequest(op, timeout, Requester::Caller(Box::new(drop)))
             }
-            Recorded::Made(kind) => self.next_made(kind)?,
-            Recorded::Ignored => return Ok(()),
+            RecordedEvent::Internal(kind) => self.take_internal_event(kind)?,
+            RecordedEvent::Ignored => return Ok(()),
         };
         self.group.handle(now, event);
         Ok(())
     }
 
-    /// The next event of this kind that another part of the node has made.
-    fn next_made(&mut self, kind: Discriminant<Event>) -> Result<Event, String> {
+    /// Removes and returns the next event of this kind that another part of the node has created.
+    fn take_internal_event(&mut self, kind: Discriminant<Event>) -> Result<Event, String> {
         loop {
             let mut events = self.group.ports.above.events();
             let found = events.iter().position(|event| discriminant(event) == kind);
@@ -207,7 +209,7 @@ impl Node {
     }
 }
 
-impl Recorded {
+impl RecordedEvent {
     fn of(event: &Event) -> Self {
         match event {
             Event::Started => Self::Plain(|| Event::Started),
@@ -216,12 +218,12 @@ impl Recorded {
             Event::Gathered => Self::Plain(|| Event::Gathered),
             Event::ReadsGathered => Self::Plain(|| Event::ReadsGathered),
             Event::DiskProgress => Self::Plain(|| Event::DiskProgress),
-            Event::Received(inbound) => Self::Received {
+            Event::FramesReceived(inbound) => Self::Received {
                 from: inbound.from,
                 starts: inbound.starts,
                 frames: inbound.frames.clone(),
             },
-            Event::Peer(event) => match event {
+            Event::ConnectionChanged(event) => match event {
                 PeerEvent::Connected { peer, hello } => Self::Connected(*peer, hello.clone()),
                 PeerEvent::Accepted { peer, hello } => Self::Accepted(*peer, hello.clone()),
                 PeerEvent::Lost { peer, reset, .. } => Self::Lost(*peer, *reset),
@@ -231,13 +233,13 @@ impl Recorded {
             },
             Event::ListenerStats(_) => Self::Plain(|| Event::DiskProgress),
             Event::LeaderRequest(op, timeout, _) => Self::LeaderRequest(op.clone(), *timeout),
-            other => Self::Made(discriminant(other)),
+            other => Self::Internal(discriminant(other)),
         }
     }
 }
 
 /// Adds an entry if this node is being recorded.
-fn note(node: NodeId, entry: impl FnOnce() -> Entry) {
+fn record_entry(node: NodeId, entry: impl FnOnce() -> Entry) {
     TAPE.with_borrow_mut(|tape| {
         if let Some((recorded, tape)) = tape
             && *recorded == node
@@ -248,29 +250,29 @@ fn note(node: NodeId, entry: impl FnOnce() -> Entry) {
 }
 
 pub(crate) fn created(node: NodeId, now: Now) {
-    note(node, || Entry::Created(now));
+    record_entry(node, || Entry::Created(now));
 }
 
 pub(crate) fn event(node: NodeId, now: Now, event: &Event) {
-    note(node, || Entry::Event(now, Recorded::of(event)));
+    record_entry(node, || Entry::Event(now, RecordedEvent::of(event)));
 }
 
 pub(crate) fn propose(node: NodeId, message: &Propose) {
-    note(node, || Entry::Propose(Instant::now(), message.clone()));
+    record_entry(node, || Entry::Propose(Instant::now(), message.clone()));
 }
 
 pub(crate) fn applier(node: NodeId, work: Work) {
-    note(node, || Entry::Applier(Now::read(), work));
+    record_entry(node, || Entry::Applier(Now::read(), work));
 }
 
 pub(crate) fn sweep(node: NodeId) {
-    note(node, || Entry::Sweep(Now::read()));
+    record_entry(node, || Entry::Sweep(Now::read()));
 }
 
 pub(crate) fn synced(node: NodeId) {
-    note(node, || Entry::Synced(Now::read()));
+    record_entry(node, || Entry::Synced(Now::read()));
 }
 
 pub(crate) fn sent(node: NodeId, to: NodeId, frame: &Frame) {
-    note(node, || Entry::Sent(to, frame.clone()));
+    record_entry(node, || Entry::Sent(to, frame.clone()));
 }

@@ -9,7 +9,7 @@ use crate::{ChangeMembership, Invite, MemberRole, MembershipError};
 
 /// The longest wait until a new leader has determined which nodes are healthy.
 const HEALTH_TIMEOUT: Duration = Duration::from_secs(10);
-/// How often it is checked whether the new node is a voter.
+/// The interval between two requests for the members while a replacement waits.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 impl Raft {
@@ -65,11 +65,11 @@ impl Raft {
         let since = Instant::now();
         let members = loop {
             let members = self.members().await?;
-            // A new leader has not heard from any node yet.
+            // A new leader does not know yet which nodes are healthy.
             if members.tolerance.is_some() || since.elapsed() >= HEALTH_TIMEOUT {
                 break members.members;
             }
-            self.running.pause(POLL_INTERVAL).await;
+            self.system.pause(POLL_INTERVAL).await;
         };
         let Some(found) = members.iter().find(|member| member.id == old) else {
             return Err(MembershipError::NotAMember(old));
@@ -97,7 +97,7 @@ impl Raft {
                     self.change(change).await?;
                     return Ok(new);
                 }
-                Some(_) if since.elapsed() < timeout => self.running.pause(POLL_INTERVAL).await,
+                Some(_) if since.elapsed() < timeout => self.system.pause(POLL_INTERVAL).await,
                 Some(_) => {
                     let waited = since.elapsed();
                     return Err(MembershipError::TimedOut { waited });

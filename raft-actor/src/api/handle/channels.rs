@@ -3,20 +3,20 @@
 //! Invariants:
 //! - An accepted command is proposed until it is in the log, once, or the node ends. [`Unconfirmed`] counts it until
 //!   then.
-//! - At most [`WAITING`] commands wait, and as many are being proposed. Then senders wait.
+//! - At most [`MAX_QUEUED_COMMANDS`] commands wait, and as many are being proposed. Then senders wait.
 
 use actix::Addr;
 use bytes::Bytes;
 use tokio::sync::mpsc;
 
-use super::{Event, Events, Position, RETRY, Raft};
+use super::{Event, Events, Position, RETRY_PAUSE, Raft};
 use crate::api::unconfirmed::Unconfirmed;
 use crate::message::Naming;
 use crate::proposals::queue::TIMEOUT_MAX;
 use crate::{Delivered, Propose, ProposeError, RaftActor, SubscribeError, SubscriptionEnd};
 
-/// The most commands that wait to be proposed.
-const WAITING: usize = 64;
+/// The maximum number of commands that wait to be proposed.
+const MAX_QUEUED_COMMANDS: usize = 64;
 
 /// Sends commands to all nodes of the cluster. [`Raft::channels`] returns it. Clones share a queue.
 #[derive(Clone, Debug)]
@@ -35,10 +35,10 @@ pub(super) async fn channels(
     from: Position,
 ) -> Result<(CommandSender, CommandReceiver), SubscribeError> {
     let receiver = CommandReceiver(Events::of(raft, from).await?);
-    let (commands, waiting) = mpsc::channel(WAITING);
+    let (commands, waiting) = mpsc::channel(MAX_QUEUED_COMMANDS);
     let raft = raft.clone();
-    let proposing = broadcast(raft.addr().clone(), waiting, raft.unconfirmed.clone());
-    raft.running.arbiter.spawn(proposing);
+    let proposing = propose_commands(raft.addr().clone(), waiting, raft.unconfirmed.clone());
+    raft.system.arbiter.spawn(proposing);
     Ok((CommandSender { commands, raft }, receiver))
 }
 
@@ -65,9 +65,9 @@ impl CommandSender {
         if len > max {
             return Err(ProposeError::TooLarge { len, max });
         }
-        let room = self.commands.reserve().await.ok();
-        let room = room.filter(|_| self.raft.unconfirmed.accept());
-        room.ok_or(ProposeError::ShuttingDown)?.send(command);
+        let permit = self.commands.reserve().await.ok();
+        let permit = permit.filter(|_| self.raft.unconfirmed.accept());
+        permit.ok_or(ProposeError::ShuttingDown)?.send(command);
         Ok(())
     }
 }
@@ -92,13 +92,13 @@ impl CommandReceiver {
 }
 
 /// Proposes the waiting commands together, as often as necessary, and then those that have arrived meanwhile.
-async fn broadcast(
+async fn propose_commands(
     node: Addr<RaftActor>,
     mut waiting: mpsc::Receiver<Bytes>,
     unconfirmed: Unconfirmed,
 ) {
     let mut gathered = Vec::new();
-    while waiting.recv_many(&mut gathered, WAITING).await > 0 {
+    while waiting.recv_many(&mut gathered, MAX_QUEUED_COMMANDS).await > 0 {
         // After a timeout, a copy would be sent over a connection that may only be slow.
         let propose = |command| Propose::new(command).timeout(TIMEOUT_MAX);
         let mut proposals: Vec<_> = gathered.drain(..).map(propose).collect();
@@ -130,7 +130,7 @@ async fn broadcast(
                 break;
             }
             proposals = again;
-            tokio::time::sleep(RETRY).await;
+            tokio::time::sleep(RETRY_PAUSE).await;
         }
     }
 }

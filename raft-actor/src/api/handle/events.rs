@@ -72,7 +72,7 @@ pub enum Event {
 /// At most one batch is in memory, and a slow program does not delay the node or other subscribers. Dropping this value
 /// ends the subscription. The node keeps running as long as this value exists.
 pub struct Events {
-    subscribed: Subscription,
+    subscription: Subscription,
     batches: mpsc::Receiver<Batch>,
     current: Option<Batch>,
     /// Dropped when the program asks for the first event. Among many subscriptions, none is read before that.
@@ -80,13 +80,13 @@ pub struct Events {
     ending: Option<Pin<Box<dyn Future<Output = SubscriptionEnd> + Send + Sync>>>,
     end: Option<SubscriptionEnd>,
     /// Whether the stream has returned the end.
-    told: bool,
+    end_returned: bool,
     _raft: Raft,
 }
 
 type EventIter = Box<dyn ExactSizeIterator<Item = Event> + Send + Sync>;
 
-/// Events on their way to the program.
+/// A batch of events that the program has not finished reading.
 struct Batch {
     events: EventIter,
     /// Answered when the program asks for the next event after this batch. If it is dropped earlier, the events do not
@@ -97,7 +97,7 @@ struct Batch {
 impl Events {
     pub(super) async fn of(raft: &Raft, from: Position) -> Result<Self, SubscribeError> {
         let (sender, batches) = mpsc::channel(1);
-        let relay = Relay::start_in_arbiter(&raft.running.arbiter, |_| Relay(sender));
+        let relay = Relay::start_in_arbiter(&raft.system.arbiter, |_| Relay(sender));
         let to = relay.clone().recipient::<DeliveredBatch>();
         let subscribe = match from {
             Position::Start => Subscribe::from_start(to),
@@ -110,13 +110,13 @@ impl Events {
         subscribe.first_request = Some(requested);
         let sent = raft.addr().send(subscribe).await;
         Ok(Self {
-            subscribed: sent.unwrap_or(Err(SubscribeError::NodeEnded))?,
+            subscription: sent.unwrap_or(Err(SubscribeError::NodeEnded))?,
             batches,
             current: None,
             first_request: Some(first_request),
             ending: None,
             end: None,
-            told: false,
+            end_returned: false,
             _raft: raft.clone(),
         })
     }
@@ -124,7 +124,7 @@ impl Events {
     /// Returns the log index at which the subscription starts. All commands from there on are delivered.
     #[must_use]
     pub fn first(&self) -> LogIndex {
-        self.subscribed.next
+        self.subscription.next
     }
 
     /// Waits for the next event. If the returned future is dropped, no event is lost.
@@ -137,13 +137,13 @@ impl Events {
 
     /// Ends the subscription and waits until its cursor is free for another subscription.
     pub async fn close(self) {
-        self.subscribed.cancel();
-        self.subscribed.ended().await;
+        self.subscription.cancel();
+        self.subscription.ended().await;
     }
 
     /// Ends the subscription. All further calls return `end`.
     pub(super) fn end_with(&mut self, end: SubscriptionEnd) {
-        self.subscribed.cancel();
+        self.subscription.cancel();
         self.current = None;
         self.end = Some(end);
     }
@@ -179,14 +179,14 @@ impl Events {
 
     /// Waits for the reason why the subscription has ended. If the thread of the system has ended, there is none.
     fn poll_end(&mut self, cx: &mut Polling<'_>) -> Poll<SubscriptionEnd> {
-        let ending = &self.subscribed.ending;
+        let ending = &self.subscription.ending;
         let wait = self.ending.get_or_insert_with(|| {
             let ending = ending.clone();
             ending.cancel();
             Box::pin(async move { ending.wait().await })
         });
         wait.as_mut().poll(cx).map(|end| match end {
-            // It was cancelled here, or the actor is gone because the system has ended.
+            // The subscription was cancelled here, or the actor is gone because the system has ended.
             SubscriptionEnd::Cancelled | SubscriptionEnd::SubscriberGone => {
                 SubscriptionEnd::NodeEnded
             }
@@ -199,25 +199,25 @@ impl Stream for Events {
     type Item = Result<Event, SubscriptionEnd>;
 
     fn poll_next(mut self: Pin<&mut Self>, cx: &mut Polling<'_>) -> Poll<Option<Self::Item>> {
-        if self.told {
+        if self.end_returned {
             return Poll::Ready(None);
         }
         let next = ready!(self.poll_recv(cx));
-        self.told = next.is_err();
+        self.end_returned = next.is_err();
         Poll::Ready(Some(next))
     }
 }
 
 impl Drop for Events {
     fn drop(&mut self) {
-        self.subscribed.cancel();
+        self.subscription.cancel();
     }
 }
 
 impl std::fmt::Debug for Events {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("Events")
-            .field("subscribed", &self.subscribed)
+            .field("subscribed", &self.subscription)
             .finish_non_exhaustive()
     }
 }
@@ -231,7 +231,7 @@ impl Actor for Relay {
 
 impl Relay {
     /// Passes a batch on. The future ends when the batch is handled, and never if it is dropped.
-    fn hand_on(&self, events: EventIter) -> ResponseActFuture<Self, ()> {
+    fn forward(&self, events: EventIter) -> ResponseActFuture<Self, ()> {
         let (handled, wait) = oneshot::channel();
         let to = self.0.clone();
         let handing =
@@ -259,7 +259,7 @@ impl Handler<DeliveredBatch> for Relay {
         DeliveredBatch(events): DeliveredBatch,
         _: &mut Self::Context,
     ) -> Self::Result {
-        self.hand_on(match Arc::try_unwrap(events) {
+        self.forward(match Arc::try_unwrap(events) {
             Ok(events) => Box::new(events.into_iter().map(Event::Delivered)),
             // A copy of the list for each subscriber would need more memory than short commands do.
             Err(shared) => {
@@ -277,6 +277,6 @@ impl Handler<Compacted> for Relay {
             Compacted::Snapshot(snapshot) => Event::Snapshot(snapshot),
             Compacted::Gap { from, first } => Event::Gap { from, first },
         };
-        self.hand_on(Box::new(once(event)))
+        self.forward(Box::new(once(event)))
     }
 }

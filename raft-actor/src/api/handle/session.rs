@@ -11,7 +11,7 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
-use super::{CommandError, RETRY, Raft};
+use super::{CommandError, RETRY_PAUSE, Raft};
 use crate::ledger::WINDOW;
 use crate::machine::codec;
 use crate::message::Naming;
@@ -21,7 +21,7 @@ use crate::{
 };
 
 /// The longest time that a proposal waits, as with [`Propose::timeout`].
-const DAY: Duration = Duration::from_secs(24 * 60 * 60);
+const MAX_PROPOSAL_TIMEOUT: Duration = Duration::from_secs(24 * 60 * 60);
 
 /// A client's session, in which each proposal has a sequence number. However often a proposal is sent, it is applied
 /// only once, even if the client restarts in between. [`Raft::open_session`] opens a session.
@@ -61,16 +61,16 @@ const DAY: Duration = Duration::from_secs(24 * 60 * 60);
 /// the lowest outstanding number, and refuses higher numbers with [`ProposeError::BeyondWindow`]. So settle every
 /// outstanding number with [`propose_as`](Self::propose_as), [`resolve`](Self::resolve) or [`cancel`](Self::cancel).
 #[derive(Clone)]
-pub struct Session(Arc<Shared>);
+pub struct Session(Arc<SessionState>);
 
-struct Shared {
+struct SessionState {
     raft: Raft,
     id: SessionId,
-    names: Mutex<Names>,
+    numbers: Mutex<SequenceNumbers>,
 }
 
 /// The next sequence number, and the earlier ones whose outcome is not known.
-struct Names {
+struct SequenceNumbers {
     next: u64,
     /// The outstanding sequence numbers, and whether each may have been sent.
     outstanding: BTreeMap<u64, bool>,
@@ -78,7 +78,7 @@ struct Names {
     resumed: bool,
 }
 
-impl Names {
+impl SequenceNumbers {
     fn low(&self) -> u64 {
         let first = self.outstanding.first_key_value();
         first.map_or(self.next, |(sequence, _)| *sequence)
@@ -92,14 +92,14 @@ impl Names {
     }
 
     /// Releases a reserved sequence number. It stays outstanding if it may have been sent.
-    fn give_back(&mut self, sequence: u64) {
+    fn release(&mut self, sequence: u64) {
         if self.outstanding.get(&sequence) == Some(&false) {
             self.outstanding.remove(&sequence);
         }
     }
 
     /// Marks a sequence number as sent. Returns whether it may have been sent before.
-    fn take(&mut self, sequence: u64) -> bool {
+    fn mark_sent(&mut self, sequence: u64) -> bool {
         // An earlier process may have sent proposals with the skipped numbers.
         for skipped in self.next..sequence {
             self.outstanding.insert(skipped, true);
@@ -122,19 +122,22 @@ impl Session {
     }
 
     fn with(raft: Raft, id: SessionId, next: u64, resumed: bool) -> Self {
-        let names = Mutex::new(Names {
+        let numbers = Mutex::new(SequenceNumbers {
             next,
             outstanding: BTreeMap::new(),
             resumed,
         });
-        Self(Arc::new(Shared { raft, id, names }))
+        Self(Arc::new(SessionState { raft, id, numbers }))
     }
 
-    fn names(&self) -> MutexGuard<'_, Names> {
-        self.0.names.lock().unwrap_or_else(PoisonError::into_inner)
+    fn numbers(&self) -> MutexGuard<'_, SequenceNumbers> {
+        self.0
+            .numbers
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn name(&self, sequence: u64) -> ProposalId {
+    fn proposal_id(&self, sequence: u64) -> ProposalId {
         ProposalId {
             session: self.0.id,
             sequence,
@@ -151,20 +154,20 @@ impl Session {
     /// Save it for [`Raft::resume_session`] after a restart of the client.
     #[must_use]
     pub fn low(&self) -> u64 {
-        self.names().low()
+        self.numbers().low()
     }
 
     /// Returns the sequence numbers that were reserved or proposed and whose outcome is not known, in ascending order.
     #[must_use]
     pub fn outstanding(&self) -> Vec<u64> {
-        self.names().outstanding.keys().copied().collect()
+        self.numbers().outstanding.keys().copied().collect()
     }
 
     /// Reserves the next sequence number and returns it. Save it with the command before you pass both to
     /// [`propose_as`](Self::propose_as).
     #[must_use = "it stays outstanding until it is proposed"]
     pub fn reserve(&self) -> u64 {
-        self.names().reserve()
+        self.numbers().reserve()
     }
 
     /// Proposes a command with the next sequence number.
@@ -180,7 +183,7 @@ impl Session {
         let sequence = self.reserve();
         let outcome = self.propose_as(sequence, command).await;
         if matches!(outcome, Err(ProposeError::BeyondWindow(_))) {
-            self.names().give_back(sequence);
+            self.numbers().release(sequence);
         }
         outcome
     }
@@ -203,23 +206,23 @@ impl Session {
         command: impl Into<Propose>,
     ) -> Result<Committed, ProposeError> {
         let mut propose = command.into();
-        let id = self.name(sequence);
-        let mut unknown = self.take(sequence)?;
+        let id = self.proposal_id(sequence);
+        let mut unknown = self.mark_sent(sequence)?;
         let timeout = propose.timeout.unwrap_or(self.0.raft.propose_timeout);
-        let deadline = Instant::now() + timeout.min(DAY);
+        let deadline = Instant::now() + timeout.min(MAX_PROPOSAL_TIMEOUT);
         let outcome = loop {
             let done_below = self.low();
             propose.naming = Naming::Client { id, done_below };
             propose.timeout = Some(deadline.saturating_duration_since(Instant::now()));
             let error = match self.0.raft.propose(propose.clone()).await {
-                Err(error) if !is_outcome(&error) => error,
+                Err(error) if !is_final_outcome(&error) => error,
                 outcome => break outcome,
             };
-            let again = may_pass(&error);
+            let again = is_retryable(&error);
             if let ProposeError::Unknown { .. } = error {
                 unknown = Some(error.clone());
             }
-            if !again || deadline.saturating_duration_since(Instant::now()) <= RETRY {
+            if !again || deadline.saturating_duration_since(Instant::now()) <= RETRY_PAUSE {
                 let known = matches!(
                     error,
                     ProposeError::SessionExpired(_) | ProposeError::Done(_)
@@ -230,14 +233,14 @@ impl Session {
                     unknown.unwrap_or(error)
                 });
             }
-            self.0.raft.running.pause(RETRY).await;
+            self.0.raft.system.pause(RETRY_PAUSE).await;
         };
         let done = match &outcome {
             Ok(_) => true,
-            Err(error) => error.is_certainly_not_applied() || is_outcome(error),
+            Err(error) => error.is_certainly_not_applied() || is_final_outcome(error),
         };
         if done {
-            self.done(sequence);
+            self.mark_done(sequence);
         }
         outcome
     }
@@ -311,10 +314,10 @@ impl Session {
     /// # Errors
     /// Those of [`Raft::resolve`].
     pub async fn resolve(&self, sequence: u64) -> Result<Option<Committed>, ProposeError> {
-        let resolved = self.0.raft.resolve(self.name(sequence)).await;
+        let resolved = self.0.raft.resolve(self.proposal_id(sequence)).await;
         match &resolved {
-            Ok(Some(_)) => self.done(sequence),
-            Err(error) if is_outcome(error) => self.done(sequence),
+            Ok(Some(_)) => self.mark_done(sequence),
+            Err(error) if is_final_outcome(error) => self.mark_done(sequence),
             _ => {}
         }
         resolved
@@ -326,10 +329,10 @@ impl Session {
     /// # Errors
     /// Those of [`Raft::cancel`].
     pub async fn cancel(&self, sequence: u64) -> Result<Cancellation, ProposeError> {
-        let cancelled = self.0.raft.cancel(self.name(sequence)).await;
+        let cancelled = self.0.raft.cancel(self.proposal_id(sequence)).await;
         match &cancelled {
-            Ok(_) => self.done(sequence),
-            Err(error) if is_outcome(error) => self.done(sequence),
+            Ok(_) => self.mark_done(sequence),
+            Err(error) if is_final_outcome(error) => self.mark_done(sequence),
             Err(_) => {}
         }
         cancelled
@@ -346,25 +349,27 @@ impl Session {
 
     /// Marks a sequence number as sent. If it may have been sent before, returns the error that applies until its
     /// outcome is known.
-    fn take(&self, sequence: u64) -> Result<Option<ProposeError>, ProposeError> {
-        let id = self.name(sequence);
-        let mut names = self.names();
+    fn mark_sent(&self, sequence: u64) -> Result<Option<ProposeError>, ProposeError> {
+        let id = self.proposal_id(sequence);
+        let mut numbers = self.numbers();
         if sequence == 0 {
             return Err(ProposeError::SequenceZero);
         }
-        match sequence.checked_sub(names.low()) {
+        match sequence.checked_sub(numbers.low()) {
             None => return Err(ProposeError::Done(id)),
             Some(ahead) if ahead >= WINDOW => return Err(ProposeError::BeyondWindow(id)),
             Some(_) => {}
         }
-        Ok(names.take(sequence).then_some(ProposeError::Unknown {
-            cause: UnknownCause::TimedOut,
-            id: Some(id),
-        }))
+        Ok(numbers
+            .mark_sent(sequence)
+            .then_some(ProposeError::Unknown {
+                cause: UnknownCause::TimedOut,
+                id: Some(id),
+            }))
     }
 
-    fn done(&self, sequence: u64) {
-        self.names().outstanding.remove(&sequence);
+    fn mark_done(&self, sequence: u64) {
+        self.numbers().outstanding.remove(&sequence);
     }
 }
 
@@ -378,7 +383,7 @@ impl std::fmt::Debug for Session {
 }
 
 /// Whether this error is the final outcome of a proposal in the cluster.
-fn is_outcome(error: &ProposeError) -> bool {
+fn is_final_outcome(error: &ProposeError) -> bool {
     matches!(
         error,
         ProposeError::Refused { .. }
@@ -388,7 +393,7 @@ fn is_outcome(error: &ProposeError) -> bool {
 }
 
 /// Whether the same proposal can succeed if it is sent again.
-fn may_pass(error: &ProposeError) -> bool {
+fn is_retryable(error: &ProposeError) -> bool {
     match error {
         ProposeError::Busy | ProposeError::NoLeader { .. } | ProposeError::Superseded => true,
         ProposeError::Unknown { cause, .. } => *cause != UnknownCause::NodeEnded,

@@ -18,26 +18,26 @@ use crate::group::Ending;
 use crate::node::parts::died;
 use crate::{NodeFailure, RaftActor, Shutdown, StartError, WaitForEnd};
 
-/// The longest wait for the end of a node. Its parts have shorter limits, so only a defective node, or one whose thread
-/// waits for its disk, reaches this.
-const SHUTDOWN_MAX: Duration = Duration::from_secs(30);
+/// The maximum wait for a node to stop. Its parts have shorter limits, so only a defective node, or one whose thread is
+/// blocked by its disk, reaches this.
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// What the handles share: the node, and the system around it. When it is dropped, the system ends.
-pub(super) struct Running {
+/// The node and its actor system, shared by all handles. When this is dropped, the system stops.
+pub(super) struct NodeSystem {
     pub(super) node: Addr<RaftActor>,
     /// The thread of the system, for timers that the program waits for.
     pub(super) arbiter: ArbiterHandle,
-    leave: CancellationToken,
+    stop: CancellationToken,
     ended: watch::Receiver<Option<Ending>>,
 }
 
-impl Drop for Running {
+impl Drop for NodeSystem {
     fn drop(&mut self) {
-        self.leave.cancel();
+        self.stop.cancel();
     }
 }
 
-impl Running {
+impl NodeSystem {
     /// Starts a system, and calls `spawn` in it. If the caller stops waiting for this, the node is shut down.
     pub(super) async fn start<S>(
         spawn: impl FnOnce() -> S + Send + 'static,
@@ -68,11 +68,11 @@ impl Running {
     pub(super) async fn shutdown(&self) -> Ending {
         // The node has its own limits, unless its thread waits for a disk that does not answer.
         let sent = pin!(self.node.send(Shutdown));
-        let answer = match select(sent, self.alarm(SHUTDOWN_MAX)).await {
+        let answer = match select(sent, self.timer(SHUTDOWN_TIMEOUT)).await {
             Either::Left((answer, _)) => answer,
             Either::Right((Ok(()), _)) => {
-                self.leave.cancel();
-                return Err(NodeFailure::CloseTimedOut(SHUTDOWN_MAX));
+                self.stop.cancel();
+                return Err(NodeFailure::CloseTimedOut(SHUTDOWN_TIMEOUT));
             }
             // The system has ended, and the node may have answered just before. Or only the timer has ended, because
             // the program stopped the system. In both cases, the answer of the node decides.
@@ -80,21 +80,21 @@ impl Running {
         };
         let ending = match answer {
             Ok(ending) => ending,
-            // It has ended already, and its result is stored.
+            // The node has already ended, and its result is stored.
             Err(_) => self.ended().await,
         };
-        self.leave.cancel();
+        self.stop.cancel();
         ending
     }
 
     /// Waits with the timer of the system, because the executor of the program may have none. Ends early if the system
     /// ends. The caller's next request to the node then fails.
     pub(super) async fn pause(&self, duration: Duration) {
-        let _ = self.alarm(duration).await;
+        let _ = self.timer(duration).await;
     }
 
     /// Sends a message after `duration`, or drops the channel if the system ends before.
-    fn alarm(&self, duration: Duration) -> oneshot::Receiver<()> {
+    fn timer(&self, duration: Duration) -> oneshot::Receiver<()> {
         let (over, wait) = oneshot::channel();
         self.arbiter.spawn(async move {
             tokio::time::sleep(duration).await;
@@ -104,7 +104,7 @@ impl Running {
     }
 }
 
-fn run<S>(spawn: impl FnOnce() -> S, mut started: oneshot::Sender<Result<Running, StartError>>)
+fn run<S>(spawn: impl FnOnce() -> S, mut started: oneshot::Sender<Result<NodeSystem, StartError>>)
 where
     S: Future<Output = Result<Addr<RaftActor>, StartError>>,
 {
@@ -126,17 +126,17 @@ where
             return;
         }
     };
-    let (kept, ended) = watch::channel(None);
-    let leave = CancellationToken::new();
-    let running = Running {
+    let (result, ended) = watch::channel(None);
+    let stop = CancellationToken::new();
+    let running = NodeSystem {
         node: node.clone(),
         arbiter: Arbiter::current(),
-        leave: leave.clone(),
+        stop: stop.clone(),
         ended,
     };
     // If the caller is gone, this is dropped here, which ends the system.
     let _ = started.send(Ok(running));
-    system.block_on(serve(&node, &leave, &kept));
+    system.block_on(serve(&node, &stop, &result));
     System::current().stop();
     if let Err(error) = system.run() {
         tracing::error!("the actor system failed: {error}");
@@ -146,32 +146,32 @@ where
 /// Stores the result of the node, and ends the node when there are no handles any more.
 async fn serve(
     node: &Addr<RaftActor>,
-    leave: &CancellationToken,
-    kept: &watch::Sender<Option<Ending>>,
+    stop: &CancellationToken,
+    result: &watch::Sender<Option<Ending>>,
 ) {
     let mut ended = pin!(node.send(WaitForEnd));
     let ending = tokio::select! {
         biased;
         ending = &mut ended => Some(ending.unwrap_or_else(|_| died())),
-        () = leave.cancelled() => None,
+        () = stop.cancelled() => None,
     };
     let failed = ending.as_ref().is_some_and(Result::is_err);
     if let Some(ending) = ending {
-        kept.send_replace(Some(ending));
+        result.send_replace(Some(ending));
         if !failed {
             return;
         }
         // Later callers still receive the reason.
-        leave.cancelled().await;
+        stop.cancelled().await;
     }
-    let shut_down = match timeout(SHUTDOWN_MAX, node.send(Shutdown)).await {
+    let shut_down = match timeout(SHUTDOWN_TIMEOUT, node.send(Shutdown)).await {
         Ok(Ok(ending)) => ending,
-        // It had ended already, and its result came just before.
+        // The node had already ended, and has just sent its result.
         Ok(Err(_)) if !failed => ended.await.unwrap_or_else(|_| died()),
         Ok(Err(_)) => died(),
-        Err(_) => Err(NodeFailure::CloseTimedOut(SHUTDOWN_MAX)),
+        Err(_) => Err(NodeFailure::CloseTimedOut(SHUTDOWN_TIMEOUT)),
     };
     if !failed {
-        kept.send_replace(Some(shut_down));
+        result.send_replace(Some(shut_down));
     }
 }

@@ -6,12 +6,12 @@ use raft_core::membership::{Change, ChangeError, Configuration, MemberChange, ap
 use raft_core::quorum::majority;
 use raft_core::{Input, NodeId, Raft, Rejection};
 
-use super::{Goal, UnderWay, changed};
+use super::{Goal, InProgress, change_response};
 use crate::MembershipError;
 use crate::config::step::Step;
 use crate::group::Group;
 use crate::group::ports::Ports;
-use crate::membership::requests::Done;
+use crate::membership::requests::LeaderResponse;
 use crate::proposals::Proposed;
 use crate::view::{GroupView, Link};
 
@@ -25,37 +25,37 @@ impl<P: Ports> Group<P> {
             return false;
         };
         let is_changing = raft.change_is_under_way() || raft.configuration().is_joint();
-        if is_changing || self.changes.under_way.is_some() || !self.view.leads() {
+        if is_changing || self.changes.in_progress.is_some() || !self.view.leads() {
             return false;
         }
-        let (forced, steps_down) = (
+        let (forced, skips_transfer) = (
             matches!(first.goal, Goal::Change { forced: true, .. }),
-            first.steps_down,
+            first.skips_transfer,
         );
         let result = match &first.goal {
             Goal::Transfer { to } => self.begin_transfer(*to, first.since),
             Goal::Change { steps, .. } => check_members(steps, raft.configuration())
-                .and_then(|steps| self.begin_change(steps, forced, steps_down)),
-            Goal::Upkeep(steps) => self.begin_change(steps.clone(), forced, steps_down),
-            Goal::Admit(request, shown) => self
+                .and_then(|steps| self.begin_change(steps, forced, skips_transfer)),
+            Goal::Maintenance(steps) => self.begin_change(steps.clone(), forced, skips_transfer),
+            Goal::Admit(request, certificate) => self
                 .admissions
-                .steps(request, shown.as_ref(), &self.view, |id| {
+                .admission_steps(request, certificate.as_ref(), &self.view, |id| {
                     self.addresses_of(id)
                 })
-                .and_then(|steps| self.begin_change(steps, forced, steps_down)),
+                .and_then(|steps| self.begin_change(steps, forced, skips_transfer)),
         };
         result.unwrap_or_else(|error| {
-            self.changes.end_first(Err(error.into()));
+            self.changes.end_first_request(Err(error.into()));
             true
         })
     }
 
-    /// Begins a change. With `steps_down`, this leader gives up its vote without transferring the leadership first.
+    /// Begins a change. With `skips_transfer`, this leader gives up its vote without transferring the leadership first.
     fn begin_change(
         &mut self,
         steps: Vec<MemberChange>,
         forced: bool,
-        steps_down: bool,
+        skips_transfer: bool,
     ) -> BeginResult {
         let (view, change) = (&self.view, Change::Auto(steps));
         let Some(raft) = view.raft() else {
@@ -64,7 +64,7 @@ impl<P: Ports> Group<P> {
         let current = raft.configuration();
         // A learner replaces a voter that is removed, but a new leader does not know yet which learners are up to date.
         let learners_unknown =
-            !view.knows_its_peers() && current.joining.iter().any(|id| !raft.has_caught_up(*id));
+            !view.knows_peer_health() && current.joining.iter().any(|id| !raft.has_caught_up(*id));
         let target = match apply(current, &change) {
             Ok(target) if learners_unknown && target.voters.len() < current.voters.len() => {
                 return Ok(false);
@@ -85,11 +85,13 @@ impl<P: Ports> Group<P> {
                 return Ok(false);
             };
             self.changes
-                .end_first(Ok(Done::Changed(changed(None, &target, raft))));
+                .end_first_request(Ok(LeaderResponse::Changed(change_response(
+                    None, &target, raft,
+                ))));
             return Ok(true);
         }
         if !forced && let Some(error) = missing_healthy_majority(view, raft, &target) {
-            if !view.knows_its_peers() {
+            if !view.knows_peer_health() {
                 return Ok(false);
             }
             tracing::warn!("refused to change the membership to {target}: {error}");
@@ -97,7 +99,7 @@ impl<P: Ports> Group<P> {
         }
         let loses_vote = current.votes(view.id) && !target.voters.contains(&view.id);
         if loses_vote
-            && !steps_down
+            && !skips_transfer
             && let Some(to) = view.successor(raft, |id| target.voters.contains(&id))
         {
             return Ok(self.transfer_before_change(to));
@@ -109,7 +111,7 @@ impl<P: Ports> Group<P> {
                     self.view.steps.at(Step::LeaveAppended);
                 }
                 let origin = self.changes.queue.pop_front().map(|pending| pending.origin);
-                self.changes.under_way = origin.map(|origin| UnderWay::Change {
+                self.changes.in_progress = origin.map(|origin| InProgress::Change {
                     origin,
                     first,
                     term,
@@ -127,9 +129,9 @@ impl<P: Ports> Group<P> {
         tracing::info!(%to, "transferring the leadership to node {to}, because this node will no longer be a voter");
         let answer = self.step(Input::TransferLeadership { to: Some(to) });
         match (answer, self.changes.queue.front_mut()) {
-            (None, Some(_)) => self.changes.under_way = Some(UnderWay::MakeWay),
+            (None, Some(_)) => self.changes.in_progress = Some(InProgress::TransferBeforeChange),
             (Some(Proposed::Rejected(Rejection::NoCandidate(_))), Some(first)) => {
-                first.steps_down = true
+                first.skips_transfer = true
             }
             _ => return false,
         }
@@ -149,7 +151,8 @@ impl<P: Ports> Group<P> {
             return wait_or_fail(MembershipError::NoCandidate);
         };
         if to == view.id {
-            self.changes.end_first(Ok(Done::Transferred(to)));
+            self.changes
+                .end_first_request(Ok(LeaderResponse::Transferred(to)));
             return Ok(true);
         }
         let is_connected = view.peers.get(&to).is_some_and(|peer| peer.connected);
@@ -159,7 +162,7 @@ impl<P: Ports> Group<P> {
         match self.step(Input::TransferLeadership { to: Some(to) }) {
             None => {
                 let origin = self.changes.queue.pop_front().map(|pending| pending.origin);
-                self.changes.under_way = origin.map(|origin| UnderWay::Transfer { origin });
+                self.changes.in_progress = origin.map(|origin| InProgress::Transfer { origin });
                 Ok(true)
             }
             Some(Proposed::Rejected(Rejection::NoCandidate(_))) => {

@@ -1,7 +1,7 @@
 //! How the leader admits nodes.
 //!
 //! Invariants:
-//! - At most [`JOINS_MAX`] nodes join at the same time, each for as long as its connection waits. If the leader
+//! - At most [`MAX_JOINS`] nodes join at the same time, each for as long as its connection waits. If the leader
 //!   changes, they ask the next one.
 //! - Changes are made one at a time, and a new node gets its id when its change begins. So two nodes that join at the
 //!   same time get different ids.
@@ -16,8 +16,10 @@ use raft_core::{Incarnation, NodeId};
 use raft_net::{Inquiry, PeerCertificate, Refusal};
 use tokio::sync::oneshot;
 
-use super::message::{self, JoinRequest, VisitAnswer, VisitRequest, Welcome, not_understood};
-use super::rules::{Judged, Unfit};
+use super::message::{
+    self, JoinRequest, VisitAnswer, VisitRequest, Welcome, unknown_request_refusal,
+};
+use super::rules::{JoinCheck, JoinObstacle};
 use crate::config::Store;
 use crate::config::step::Step;
 use crate::group::Group;
@@ -27,58 +29,59 @@ use crate::membership::changes::{Goal, Origin, RequestFailure};
 use crate::view::{GroupView, Lifecycle, Link};
 use crate::{Config, MembershipError};
 
-/// The most nodes that join at the same time.
-const JOINS_MAX: usize = 8;
-/// The most of them from one host, because each makes the leader dial an address.
-const JOINS_OF_HOST_MAX: usize = 2;
-/// How long the entry that admits a node may take. The node waits for 4 s in all, and then asks again.
-pub(crate) const COMMIT: Duration = Duration::from_secs(2);
+/// The maximum number of nodes that join at the same time.
+const MAX_JOINS: usize = 8;
+/// The maximum number of joining nodes per host, because each makes the leader dial an address.
+const MAX_JOINS_PER_HOST: usize = 2;
+/// How long an admission or a maintenance change may stay queued. A joining node waits for 4 s in all, and then asks
+/// again.
+pub(crate) const ADMISSION_QUEUE_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Answers a node that is not a peer.
-pub(crate) type VisitReply = oneshot::Sender<Result<bytes::Bytes, Refusal>>;
+/// The channel for the answer to a node that is not a peer.
+pub(crate) type InquiryReply = oneshot::Sender<Result<bytes::Bytes, Refusal>>;
 
-/// What a node needs to admit others.
+/// The leader's state for admitting new nodes and maintaining the members.
 pub(crate) struct Admissions {
-    pub(super) joins: bool,
-    pub(super) joiner_timeout: Duration,
+    pub(super) accept_joins: bool,
+    pub(super) pending_member_timeout: Duration,
     /// Whether nodes need a certificate.
     pub(crate) uses_tls: bool,
     /// The nodes that wait for an answer, by the ids of their data folders.
-    pub(super) waiting: BTreeMap<Incarnation, (IpAddr, VisitReply)>,
+    pub(super) waiting: BTreeMap<Incarnation, (IpAddr, InquiryReply)>,
     /// The nodes that this leader has recently admitted, and when.
     pub(super) admitted: BTreeMap<NodeId, Instant>,
     /// The admitted nodes that have not connected since.
-    pub(super) awaited: BTreeSet<NodeId>,
+    pub(super) never_connected: BTreeSet<NodeId>,
     /// This node's data folder, if it has one.
     pub(crate) folder: Option<PathBuf>,
-    pub(super) looked: Instant,
-    pub(super) described: Option<Instant>,
-    /// Since when nodes that are joining have been silent.
-    pub(super) unheard: BTreeMap<NodeId, Instant>,
-    /// How many rounds of entries each joining node had received at the last report.
-    pub(super) rounds: BTreeMap<NodeId, u32>,
+    pub(super) last_check: Instant,
+    pub(super) last_address_update: Option<Instant>,
+    /// For each silent joining node, when the leader first noticed its silence.
+    pub(super) silent_since: BTreeMap<NodeId, Instant>,
+    /// How many catch-up rounds each joining node had completed at the last warning about it.
+    pub(super) rounds_at_warning: BTreeMap<NodeId, u32>,
     /// The configuration at the last call of [`Self::report_steps`], and whether it contained this node.
-    pub(super) seen: (Configuration, bool),
+    pub(super) last_configuration: (Configuration, bool),
 }
 
 impl Admissions {
     pub(crate) fn new(config: &Config, uses_tls: bool, now: Instant) -> Self {
         Self {
-            joins: config.accept_joins,
-            joiner_timeout: config.pending_member_timeout,
+            accept_joins: config.accept_joins,
+            pending_member_timeout: config.pending_member_timeout,
             uses_tls,
             waiting: BTreeMap::new(),
             admitted: BTreeMap::new(),
-            awaited: BTreeSet::new(),
+            never_connected: BTreeSet::new(),
             folder: match &config.store {
                 Store::Folder(folder) => Some(folder.clone()),
                 Store::Missing | Store::Memory(_) | Store::Custom(_) => None,
             },
-            looked: now,
-            described: None,
-            unheard: BTreeMap::new(),
-            rounds: BTreeMap::new(),
-            seen: (Configuration::default(), false),
+            last_check: now,
+            last_address_update: None,
+            silent_since: BTreeMap::new(),
+            rounds_at_warning: BTreeMap::new(),
+            last_configuration: (Configuration::default(), false),
         }
     }
 }
@@ -87,7 +90,7 @@ impl Admissions {
 pub(crate) enum Reachability {
     Unreachable,
     Reached,
-    /// It was reached, but has a program of the first release, although the cluster has switched versions.
+    /// The node was reached, but runs the first release, and the cluster has switched to a later version.
     TooOld,
 }
 
@@ -103,7 +106,7 @@ impl<P: Ports> Group<P> {
     /// Handles a request from a node that is not a peer, or not yet.
     pub(crate) fn handle_inquiry(&mut self, inquiry: Inquiry) {
         let Some(request) = VisitRequest::decode(&inquiry.data) else {
-            return send_answer(inquiry.reply, Err(not_understood()));
+            return send_answer(inquiry.reply, Err(unknown_request_refusal()));
         };
         let here_if = |is_here| match is_here {
             true => VisitAnswer::here(self.view.incarnation),
@@ -117,7 +120,7 @@ impl<P: Ports> Group<P> {
             VisitRequest::Invite { cluster, .. } => {
                 here_if(self.view.cluster == Some(message::cluster(&cluster)))
             }
-            VisitRequest::Who(cluster) => self.member_addresses(message::cluster(&cluster)),
+            VisitRequest::FindNodes(cluster) => self.member_addresses(message::cluster(&cluster)),
             VisitRequest::Join(request) => return self.handle_join_request(request, inquiry),
         };
         send_answer(inquiry.reply, Ok(answer));
@@ -125,8 +128,8 @@ impl<P: Ports> Group<P> {
 
     /// Handles a request to join. If the node may join, this leader first checks that it can reach the node.
     fn handle_join_request(&mut self, request: JoinRequest, inquiry: Inquiry) {
-        let (shown, host) = (inquiry.shown, inquiry.remote.ip());
-        if let Some(answer) = self.immediate_answer(&request, shown.as_ref(), host) {
+        let (certificate, host) = (inquiry.shown, inquiry.remote.ip());
+        if let Some(answer) = self.immediate_answer(&request, certificate.as_ref(), host) {
             return send_answer(inquiry.reply, answer);
         }
         // If the same node has asked before, its earlier connection is gone, and the check is already running.
@@ -143,7 +146,7 @@ impl<P: Ports> Group<P> {
         let has_switched = self.ports.applied().versions != Versions::default();
         self.ports.start(Task::Reach {
             request,
-            shown,
+            shown: certificate,
             has_switched,
         });
     }
@@ -152,7 +155,7 @@ impl<P: Ports> Group<P> {
     fn immediate_answer(
         &self,
         request: &JoinRequest,
-        shown: Option<&PeerCertificate>,
+        certificate: Option<&PeerCertificate>,
         from: IpAddr,
     ) -> Option<Result<VisitAnswer, Refusal>> {
         let view = &self.view;
@@ -174,15 +177,15 @@ impl<P: Ports> Group<P> {
             return Some(Ok(VisitAnswer::Redirect { addresses }));
         }
         view.steps.at(Step::HostAsked);
-        match self.admissions.judge(request, shown, view) {
-            Err(Unfit::Wait(why)) => return wait(100, why),
-            Err(Unfit::Refused(refusal)) => return Some(Err(refusal)),
-            Ok(Judged::In(id)) => return Some(welcome(id, view)),
-            Ok(Judged::Admit { .. }) => {}
+        match self.admissions.check_request(request, certificate, view) {
+            Err(JoinObstacle::Wait(why)) => return wait(100, why),
+            Err(JoinObstacle::Refused(refusal)) => return Some(Err(refusal)),
+            Ok(JoinCheck::AlreadyMember(id)) => return Some(welcome(id, view)),
+            Ok(JoinCheck::Admit { .. }) => {}
         }
         let waiting = &self.admissions.waiting;
         let of_host = waiting.values().filter(|(host, _)| *host == from).count();
-        let is_full = waiting.len() >= JOINS_MAX || of_host >= JOINS_OF_HOST_MAX;
+        let is_full = waiting.len() >= MAX_JOINS || of_host >= MAX_JOINS_PER_HOST;
         if is_full && !waiting.contains_key(&request.incarnation()) {
             return wait(200, "too many nodes are joining at the same time");
         }
@@ -193,17 +196,20 @@ impl<P: Ports> Group<P> {
     pub(crate) fn admit_if_reached(
         &mut self,
         request: JoinRequest,
-        shown: Option<PeerCertificate>,
+        certificate: Option<PeerCertificate>,
         found: Reachability,
     ) {
         let (folder, address) = (request.incarnation(), request.address.clone());
         let (why, refusal) = match found {
             Reachability::Reached => {
                 self.view.steps.at(Step::HostReached);
-                let goal = Goal::Admit(request, shown);
-                return self
-                    .changes
-                    .enqueue(Origin::Joiner(folder), goal, COMMIT, &self.view);
+                let goal = Goal::Admit(request, certificate);
+                return self.changes.enqueue(
+                    Origin::JoiningNode(folder),
+                    goal,
+                    ADMISSION_QUEUE_TIMEOUT,
+                    &self.view,
+                );
             }
             Reachability::Unreachable => (
                 "it does not answer at this address",
@@ -224,14 +230,14 @@ impl<P: Ports> Group<P> {
 
 impl Admissions {
     /// The steps that add a node to the current configuration. There are none if it is a member already.
-    pub(crate) fn steps<L: Link>(
+    pub(crate) fn admission_steps<L: Link>(
         &self,
         request: &JoinRequest,
-        shown: Option<&PeerCertificate>,
+        certificate: Option<&PeerCertificate>,
         view: &GroupView<L>,
         where_is: impl Fn(NodeId) -> Vec<String>,
     ) -> Result<Vec<MemberChange>, MembershipError> {
-        let Judged::Admit { old } = self.judge(request, shown, view)? else {
+        let JoinCheck::Admit { old } = self.check_request(request, certificate, view)? else {
             return Ok(Vec::new());
         };
         let Some(raft) = view.raft() else {
@@ -264,8 +270,8 @@ impl Admissions {
         Ok(steps)
     }
 
-    /// The change that admits a node has ended.
-    pub(crate) fn ended<T, L: Link>(
+    /// Answers a joining node when the change that admits it has ended.
+    pub(crate) fn handle_admission_result<T, L: Link>(
         &mut self,
         incarnation: Incarnation,
         result: Result<T, RequestFailure>,
@@ -280,20 +286,20 @@ impl Admissions {
                 match folders.find(|(_, folder)| *folder == incarnation) {
                     Some((id, _)) => {
                         tracing::info!(peer = %id, "admitted node {id}");
-                        let (now, patience) = (view.now.instant, view.silence_max());
+                        let (now, timeout) = (view.now.instant, view.silence_max());
                         let admitted = &mut self.admitted;
-                        admitted.retain(|_, since| now - *since < patience);
+                        admitted.retain(|_, since| now - *since < timeout);
                         admitted.insert(id, now);
-                        self.awaited.insert(id);
+                        self.never_connected.insert(id);
                         welcome(id, view)
                     }
-                    None => outcome_of(MembershipError::Busy),
+                    None => answer_for_error(MembershipError::Busy),
                 }
             }
             Err(RequestFailure::NotLeader | RequestFailure::Deposed) => {
-                outcome_of(MembershipError::Busy)
+                answer_for_error(MembershipError::Busy)
             }
-            Err(RequestFailure::Error(error)) => outcome_of(error),
+            Err(RequestFailure::Error(error)) => answer_for_error(error),
         };
         self.answer(incarnation, answer);
     }
@@ -306,7 +312,7 @@ impl Admissions {
     }
 }
 
-fn send_answer(reply: VisitReply, answer: Result<VisitAnswer, Refusal>) {
+fn send_answer(reply: InquiryReply, answer: Result<VisitAnswer, Refusal>) {
     // If this fails, the other node has stopped waiting.
     let _ = reply.send(answer.map(|answer| answer.encode()));
 }
@@ -314,7 +320,7 @@ fn send_answer(reply: VisitReply, answer: Result<VisitAnswer, Refusal>) {
 /// The answer for a new member, with the current addresses of all members.
 fn welcome<L: Link>(id: NodeId, view: &GroupView<L>) -> Result<VisitAnswer, Refusal> {
     let (Some(cluster), Some(raft)) = (view.cluster, view.raft()) else {
-        return outcome_of(MembershipError::Busy);
+        return answer_for_error(MembershipError::Busy);
     };
     let mut configuration = raft.committed_configuration().clone();
     for (id, about) in &mut configuration.about {
@@ -327,7 +333,7 @@ fn welcome<L: Link>(id: NodeId, view: &GroupView<L>) -> Result<VisitAnswer, Refu
 }
 
 /// The answer for a node that was not admitted.
-fn outcome_of(error: MembershipError) -> Result<VisitAnswer, Refusal> {
+fn answer_for_error(error: MembershipError) -> Result<VisitAnswer, Refusal> {
     match error {
         MembershipError::Refused(refusal) => Err(*refusal),
         MembershipError::Alive(node) => Err(Refusal::Alive { node }),

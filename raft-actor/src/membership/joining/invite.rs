@@ -1,10 +1,10 @@
-//! Adding a node from a member: the node waits at an address, and the member tells it which cluster to join.
+//! Invitations: a new node waits at an address, and a member sends it the addresses of the cluster to join.
 
 use std::time::{Duration, Instant};
 
 use raft_core::{Incarnation, NodeId};
 
-use super::message::{self, ADDRESSES_MAX, VisitAnswer, VisitRequest};
+use super::message::{self, MAX_ADDRESSES, VisitAnswer, VisitRequest};
 use crate::group::Group;
 use crate::group::ports::{Ports, Task};
 use crate::message::reply::Reply;
@@ -12,8 +12,8 @@ use crate::proposals::queue::TIMEOUT_MAX;
 use crate::view::GroupView;
 use crate::{Invite, MembershipError};
 
-/// The most invitations at the same time.
-const INVITATIONS_MAX: usize = 64;
+/// The maximum number of invited nodes that this node waits for at the same time.
+const MAX_INVITATIONS: usize = 64;
 
 /// The nodes that this one has invited, and that are not members yet.
 #[derive(Default)]
@@ -34,7 +34,7 @@ impl Invitation {
         now: Instant,
     ) -> Self {
         Self {
-            // The answer contains it.
+            // The invited node's answer provides the real value.
             incarnation: Incarnation(0),
             since: now,
             until: now + timeout.min(TIMEOUT_MAX),
@@ -49,7 +49,7 @@ impl<P: Ports> Group<P> {
         if self.view.raft().is_none() {
             return reply.give(Err(MembershipError::NodeEnded));
         }
-        if self.invitations.0.len() >= INVITATIONS_MAX {
+        if self.invitations.0.len() >= MAX_INVITATIONS {
             return reply.give(Err(MembershipError::Busy));
         }
         let Some(cluster) = self.view.cluster else {
@@ -59,7 +59,7 @@ impl<P: Ports> Group<P> {
         let mut addresses = vec![self.view.own_address.clone()];
         addresses.extend(self.view.peers.keys().filter_map(|id| self.address_of(*id)));
         addresses.retain(|address| !address.is_empty());
-        addresses.truncate(ADDRESSES_MAX);
+        addresses.truncate(MAX_ADDRESSES);
         let question = VisitRequest::Invite {
             cluster: message::number(cluster.0),
             addresses,
@@ -75,7 +75,7 @@ impl<P: Ports> Group<P> {
 }
 
 impl Invitations {
-    /// The node at the address has answered, or the request has failed.
+    /// Handles the invited node's answer, or the failure to reach it.
     pub(crate) fn answered(
         &mut self,
         address: String,
@@ -100,7 +100,7 @@ impl Invitations {
         invitation.reply.give(Err(error));
     }
 
-    /// Answers the callers whose nodes are members now, or whose time is up.
+    /// Answers the callers whose nodes have become members, or whose invitations have timed out.
     pub(crate) fn check<L>(&mut self, view: &GroupView<L>) {
         if self.0.is_empty() {
             return;

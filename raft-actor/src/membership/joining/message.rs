@@ -14,17 +14,17 @@ use serde_bytes::ByteArray;
 use crate::Config;
 
 const VERSION: u8 = 1;
-/// The most addresses in one message.
-pub(crate) const ADDRESSES_MAX: usize = 64;
+/// The maximum number of addresses in one message.
+pub(crate) const MAX_ADDRESSES: usize = 64;
 
-/// A number with 16 bytes, as it is encoded.
-type Number = ByteArray<16>;
+/// The encoding of a cluster id or an incarnation: 16 bytes, big-endian.
+type EncodedId = ByteArray<16>;
 
 /// A request to join a cluster.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct JoinRequest {
-    incarnation: Number,
-    /// The address of the node.
+    incarnation: EncodedId,
+    /// The address at which other nodes can reach the joining node.
     pub(crate) address: String,
     /// The name in its certificate, or empty for the default name of its id.
     pub(crate) tls_name: String,
@@ -82,25 +82,26 @@ impl JoinRequest {
     }
 }
 
-/// A request.
+/// A request from a node that need not be a peer. The names of the variants are part of the encoding.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum VisitRequest {
     /// The sender wants to join.
     Join(JoinRequest),
-    /// Is the node with this data folder at this address?
-    Reach(Number),
-    /// The node should join this cluster.
+    /// Checks that the receiver is the node with this data folder.
+    Reach(EncodedId),
+    /// Asks the receiver to join this cluster through these addresses.
     Invite {
-        cluster: Number,
+        cluster: EncodedId,
         addresses: Vec<String>,
         learner: bool,
         replacing: u64,
     },
-    /// The sender belongs to this cluster. Where are its nodes?
-    Who(Number),
+    /// Asks for the addresses of the nodes of this cluster, to which the sender belongs.
+    #[serde(rename = "Who")]
+    FindNodes(EncodedId),
     /// As `Reach`, after the cluster has switched versions. Programs of the first release would misread what follows
     /// the switch, and do not know this request.
-    ReachUpgraded(Number),
+    ReachUpgraded(EncodedId),
 }
 
 impl VisitRequest {
@@ -113,7 +114,7 @@ impl VisitRequest {
     }
 
     pub(crate) fn who(cluster: ClusterId) -> Self {
-        Self::Who(number(cluster.0))
+        Self::FindNodes(number(cluster.0))
     }
 
     pub(crate) fn encode(&self) -> Bytes {
@@ -125,30 +126,30 @@ impl VisitRequest {
     }
 }
 
-/// The answer to a [`VisitRequest`].
+/// The answer to a [`VisitRequest`]. The names of the variants are part of the encoding.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum VisitAnswer {
-    /// The sender is a member, with this id.
+    /// The requesting node is a member now.
     Welcome(Welcome),
     /// The leader may be at these addresses.
     Redirect { addresses: Vec<String> },
-    /// The sender should ask again after so many milliseconds.
+    /// The requesting node should ask again after `ms` milliseconds.
     Wait { ms: u64, why: String },
-    /// The node has this data folder.
-    Here(Number),
-    /// Another node is at this address.
+    /// The answering node is the requested one, and has this data folder.
+    Here(EncodedId),
+    /// The answering node is not the requested one, or does not accept the invitation.
     NotHere,
-    /// The node belongs to another cluster. Its id is not revealed.
+    /// The answering node belongs to another cluster, whose id is not revealed.
     Other,
-    /// The nodes of the cluster.
+    /// The ids and addresses of the cluster's nodes.
     Nodes(Vec<(u64, String)>),
 }
 
-/// What a new member must know.
+/// The id that the leader has assigned to a new member, its cluster, and the encoded configuration.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Welcome {
     id: u64,
-    cluster: Number,
+    cluster: EncodedId,
     #[serde(with = "serde_bytes")]
     configuration: Vec<u8>,
 }
@@ -207,22 +208,22 @@ impl VisitAnswer {
     }
 }
 
-pub(crate) fn incarnation(number: &Number) -> Incarnation {
+pub(crate) fn incarnation(number: &EncodedId) -> Incarnation {
     Incarnation(u128::from_be_bytes(**number))
 }
 
-pub(crate) fn cluster(number: &Number) -> ClusterId {
+pub(crate) fn cluster(number: &EncodedId) -> ClusterId {
     ClusterId(u128::from_be_bytes(**number))
 }
 
 /// Refuses a request that this version does not know.
-pub(crate) fn not_understood() -> Refusal {
+pub(crate) fn unknown_request_refusal() -> Refusal {
     Refusal::Malformed {
         what: "a request from another version of this library".to_owned(),
     }
 }
 
-pub(crate) fn number(number: u128) -> Number {
+pub(crate) fn number(number: u128) -> EncodedId {
     ByteArray::new(number.to_be_bytes())
 }
 

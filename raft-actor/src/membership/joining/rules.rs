@@ -1,4 +1,4 @@
-//! Which nodes a leader admits.
+//! The rules that decide whether a leader admits a node, and which member the node replaces.
 
 use std::time::Instant;
 
@@ -11,40 +11,40 @@ use super::message::JoinRequest;
 use crate::MembershipError;
 use crate::view::{GroupView, Link};
 
-/// The answer to a valid request to join.
-pub(super) enum Judged {
+/// The result of checking a valid request to join.
+pub(super) enum JoinCheck {
     /// The node is a member already.
-    In(NodeId),
+    AlreadyMember(NodeId),
     /// The node may join, and replaces this member.
     Admit { old: Option<NodeId> },
 }
 
 /// Why a node cannot join at the moment.
-pub(super) enum Unfit {
-    /// Something else must happen first. The node asks again.
+pub(super) enum JoinObstacle {
+    /// The node cannot be admitted yet, for this reason, and must ask again.
     Wait(&'static str),
     Refused(Refusal),
 }
 
-impl From<Unfit> for MembershipError {
-    fn from(unfit: Unfit) -> Self {
+impl From<JoinObstacle> for MembershipError {
+    fn from(unfit: JoinObstacle) -> Self {
         match unfit {
-            Unfit::Wait(_) => Self::Busy,
-            Unfit::Refused(refusal) => Self::Refused(Box::new(refusal)),
+            JoinObstacle::Wait(_) => Self::Busy,
+            JoinObstacle::Refused(refusal) => Self::Refused(Box::new(refusal)),
         }
     }
 }
 
 impl Admissions {
     /// Checks a request against the current state of the cluster. It is checked again when the change begins.
-    pub(super) fn judge<L: Link>(
+    pub(super) fn check_request<L: Link>(
         &self,
         request: &JoinRequest,
-        shown: Option<&PeerCertificate>,
+        certificate: Option<&PeerCertificate>,
         view: &GroupView<L>,
-    ) -> Result<Judged, Unfit> {
+    ) -> Result<JoinCheck, JoinObstacle> {
         let Some(raft) = view.leading() else {
-            return Err(Unfit::Wait("it is no longer the leader"));
+            return Err(JoinObstacle::Wait("it is no longer the leader"));
         };
         let of_folder = |configuration: &Configuration| {
             let folders = configuration.folders();
@@ -54,45 +54,45 @@ impl Admissions {
             found.map(|(id, _)| id)
         };
         if let Some(id) = of_folder(raft.committed_configuration()) {
-            return Ok(Judged::In(id));
+            return Ok(JoinCheck::AlreadyMember(id));
         }
         let configuration = raft.configuration();
         if of_folder(configuration).is_some() {
-            return Err(Unfit::Wait(
+            return Err(JoinObstacle::Wait(
                 "the admission of this node is not committed yet",
             ));
         }
-        if !self.joins {
-            return Err(Unfit::Refused(Refusal::NoJoins));
+        if !self.accept_joins {
+            return Err(JoinObstacle::Refused(Refusal::NoJoins));
         }
-        let old = self.replaced(raft, request, view)?;
+        let old = self.replaced_member(raft, request, view)?;
         if configuration.members().len() - usize::from(old.is_some()) >= MEMBERS_MAX {
-            return Err(Unfit::Refused(Refusal::TooManyMembers));
+            return Err(JoinObstacle::Refused(Refusal::TooManyMembers));
         }
-        self.judge_name(configuration, request, shown, old, view)?;
+        self.check_tls_name(configuration, request, certificate, old, view)?;
         let member = request.member();
         if !member.is_valid() || member.address.is_empty() {
             let address = request.address.chars().filter(char::is_ascii_graphic);
             let address = address.take(80).collect();
-            return Err(Unfit::Refused(Refusal::Unreachable { address }));
+            return Err(JoinObstacle::Refused(Refusal::Unreachable { address }));
         }
-        Ok(Judged::Admit { old })
+        Ok(JoinCheck::Admit { old })
     }
 
     /// The member that the new node replaces: the one that it names, or one that is offline and had the same address or
     /// name.
-    fn replaced<L: Link>(
+    fn replaced_member<L: Link>(
         &self,
         raft: &Raft,
         request: &JoinRequest,
         view: &GroupView<L>,
-    ) -> Result<Option<NodeId>, Unfit> {
+    ) -> Result<Option<NodeId>, JoinObstacle> {
         let configuration = raft.configuration();
         let old = match request.replacing() {
             // That member was removed already, so none is replaced.
             Some(old) if configuration.has_departed(old) => return Ok(None),
             Some(old) if !configuration.contains(old) => {
-                return Err(Unfit::Refused(Refusal::UnknownNode { node: old }));
+                return Err(JoinObstacle::Refused(Refusal::UnknownNode { node: old }));
             }
             Some(old) => Some(old),
             None => configuration.members().into_iter().find(|id| {
@@ -112,33 +112,35 @@ impl Admissions {
         let peer = view.peers.get(&old).filter(|peer| peer.connected);
         let is_recent = |at: &Instant| view.now.instant < *at + view.silence_max();
         match (is_active, request.replacing()) {
-            (true, Some(_)) => Err(Unfit::Refused(Refusal::Alive { node: old })),
+            (true, Some(_)) => Err(JoinObstacle::Refused(Refusal::Alive { node: old })),
             (true, None) if peer.is_some_and(|peer| peer.link.address() != request.address) => {
                 Ok(None)
             }
-            (true, None) => Err(Unfit::Wait(
+            (true, None) => Err(JoinObstacle::Wait(
                 "another member was connected at this address until a moment ago",
             )),
-            (false, _) if !view.knows_its_peers() => Err(Unfit::Wait(
+            (false, _) if !view.knows_peer_health() => Err(JoinObstacle::Wait(
                 "the leader was elected a moment ago and does not know yet which members are offline",
             )),
             // A node that was just admitted has not had the time to connect.
-            (false, _) if self.admitted.get(&old).is_some_and(is_recent) => Err(Unfit::Wait(
-                "another node with this address or name was admitted a moment ago",
-            )),
+            (false, _) if self.admitted.get(&old).is_some_and(is_recent) => {
+                Err(JoinObstacle::Wait(
+                    "another node with this address or name was admitted a moment ago",
+                ))
+            }
             (false, _) => Ok(Some(old)),
         }
     }
 
-    /// With TLS, the node must have shown a certificate with a name that no other node has.
-    fn judge_name<L>(
+    /// With TLS, the node must have presented a certificate with a name that no other node has.
+    fn check_tls_name<L>(
         &self,
         configuration: &Configuration,
         request: &JoinRequest,
-        shown: Option<&PeerCertificate>,
+        certificate: Option<&PeerCertificate>,
         old: Option<NodeId>,
         view: &GroupView<L>,
-    ) -> Result<(), Unfit> {
+    ) -> Result<(), JoinObstacle> {
         if !self.uses_tls {
             return Ok(());
         }
@@ -150,9 +152,9 @@ impl Admissions {
             ),
             text => (TlsName::new(text.to_owned()), text.to_owned()),
         };
-        let refusal = || Unfit::Refused(Refusal::TlsName { name: text.clone() });
+        let refusal = || JoinObstacle::Refused(Refusal::TlsName { name: text.clone() });
         let name = name.map_err(|_| refusal())?;
-        if !shown.is_some_and(|shown| shown.holds(&name)) {
+        if !certificate.is_some_and(|certificate| certificate.holds(&name)) {
             return Err(refusal());
         }
         let members = configuration.members().into_iter();

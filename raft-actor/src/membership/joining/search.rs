@@ -8,23 +8,23 @@ use std::time::{Duration, Instant};
 
 use raft_core::{ClusterId, NodeId};
 
-use super::message::{ADDRESSES_MAX, VisitAnswer};
+use super::message::{MAX_ADDRESSES, VisitAnswer};
 use crate::Config;
 use crate::group::Group;
 use crate::group::ports::{Ports, Task};
 use crate::view::{GroupView, Lifecycle};
 
-/// How often it asks.
-const PAUSE: Duration = Duration::from_secs(2);
-/// The most peers that are asked at the same time, and the most unknown nodes that are dialled.
-const ASKED_MAX: usize = 16;
+/// How often a node asks for addresses while it cannot reach all members.
+const SEARCH_INTERVAL: Duration = Duration::from_secs(2);
+/// The maximum number of peers that are asked at the same time, and of unknown nodes that are dialled.
+const MAX_SEARCHED_NODES: usize = 16;
 
 /// The state of the search for members.
 pub(crate) struct Search {
     join_addresses: Vec<String>,
-    asked: Option<Instant>,
-    /// The nodes that are dialled because a peer has named them.
-    found: Vec<NodeId>,
+    last_search: Option<Instant>,
+    /// The unknown nodes that are dialled because a peer has reported their addresses.
+    dialled: Vec<NodeId>,
 }
 
 impl<P: Ports> Group<P> {
@@ -41,7 +41,7 @@ impl<P: Ports> Group<P> {
     pub(super) fn member_addresses(&self, cluster: ClusterId) -> VisitAnswer {
         match self.view.cluster {
             Some(own_cluster) if own_cluster == cluster => {
-                let peers = self.view.peers.keys().take(ADDRESSES_MAX);
+                let peers = self.view.peers.keys().take(MAX_ADDRESSES);
                 let peers = peers.filter_map(|id| Some((id.0, self.address_of(*id)?)));
                 let own = (self.view.id.0, self.view.own_address.clone());
                 VisitAnswer::Nodes(peers.chain([own]).collect())
@@ -56,21 +56,21 @@ impl<P: Ports> Group<P> {
         let (Lifecycle::Running(_), Some(cluster)) = (&self.view.life, self.view.cluster) else {
             return;
         };
-        for id in self.search.take_useless(&self.view) {
+        for id in self.search.take_unreached(&self.view) {
             self.disconnect_from(id);
         }
         let where_is = |id| self.view.where_is(id, self.ports.local().addresses(id));
         let address_of = |id| where_is(id).into_iter().next();
-        for address in self.search.due(&self.view, address_of) {
+        for address in self.search.addresses_to_ask(&self.view, address_of) {
             self.ports.start(Task::FindNodes { address, cluster });
         }
     }
 
-    /// A peer has reported the addresses of the cluster's nodes.
+    /// Dials the nodes and addresses that a peer has reported, if they are new.
     pub(crate) fn nodes_found(&mut self, nodes: Vec<(u64, String)>) {
-        for (id, address) in nodes.into_iter().take(ADDRESSES_MAX) {
+        for (id, address) in nodes.into_iter().take(MAX_ADDRESSES) {
             let id = NodeId(id);
-            let Some(is_new) = self.search.found(id, &address, &self.view) else {
+            let Some(is_new) = self.search.check_reported_address(id, &address, &self.view) else {
                 continue;
             };
             if !self.ports.local().addresses(id).contains(&address) {
@@ -86,55 +86,55 @@ impl<P: Ports> Group<P> {
 
 impl Search {
     pub(crate) fn new(config: &Config) -> Self {
-        let join_addresses = config.join_addresses.iter().take(ADDRESSES_MAX);
+        let join_addresses = config.join_addresses.iter().take(MAX_ADDRESSES);
         Self {
             join_addresses: join_addresses.cloned().collect(),
-            asked: None,
-            found: Vec::new(),
+            last_search: None,
+            dialled: Vec::new(),
         }
     }
 
-    /// Once there is a leader, returns the nodes that were dialled in vain to find it.
-    pub(crate) fn take_useless<L>(&mut self, view: &GroupView<L>) -> Vec<NodeId> {
+    /// Once the leader is reachable, returns the nodes that were dialled during the search and are not connected.
+    pub(crate) fn take_unreached<L>(&mut self, view: &GroupView<L>) -> Vec<NodeId> {
         if !reaches_leader(view) {
             return Vec::new();
         }
-        let mut useless = std::mem::take(&mut self.found);
-        useless.retain(|id| {
+        let mut unreached = std::mem::take(&mut self.dialled);
+        unreached.retain(|id| {
             let peer = view.peers.get(id);
             peer.is_some_and(|peer| peer.is_provisional && !peer.connected)
         });
-        useless
+        unreached
     }
 
     /// Returns the addresses to ask now.
-    pub(crate) fn due<L>(
+    pub(crate) fn addresses_to_ask<L>(
         &mut self,
         view: &GroupView<L>,
         address_of: impl Fn(NodeId) -> Option<String>,
     ) -> Vec<String> {
         if reaches_leader(view) && view.peers.values().all(|peer| peer.connected) {
-            self.asked = None;
+            self.last_search = None;
             return Vec::new();
         }
         // An election usually takes less time than this.
         let now = view.now.instant;
-        let asked = self.asked.get_or_insert(now);
-        if now - *asked < PAUSE {
+        let last_search = self.last_search.get_or_insert(now);
+        if now - *last_search < SEARCH_INTERVAL {
             return Vec::new();
         }
-        *asked = now;
+        *last_search = now;
         let mut addresses = self.join_addresses.clone();
         if !reaches_leader(view) {
-            let peers = view.peers.keys().copied().take(ASKED_MAX);
+            let peers = view.peers.keys().copied().take(MAX_SEARCHED_NODES);
             addresses.extend(peers.filter_map(address_of));
         }
         addresses
     }
 
-    /// A peer has reported the address of a node. Returns `None` if the address is of no use, and otherwise whether the
-    /// node was unknown.
-    pub(crate) fn found<L>(
+    /// Checks the address of a node that a peer has reported. Returns `None` if the address is not needed, and
+    /// otherwise whether the node was unknown.
+    pub(crate) fn check_reported_address<L>(
         &mut self,
         id: NodeId,
         address: &str,
@@ -149,10 +149,10 @@ impl Search {
             return (!peer.connected).then_some(false);
         }
         let highest = raft.committed_configuration().highest_id();
-        if reaches_leader(view) || id <= highest || self.found.len() >= ASKED_MAX {
+        if reaches_leader(view) || id <= highest || self.dialled.len() >= MAX_SEARCHED_NODES {
             return None;
         }
-        self.found.push(id);
+        self.dialled.push(id);
         Some(true)
     }
 }

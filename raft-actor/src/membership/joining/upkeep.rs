@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use raft_core::membership::{Member, MemberChange};
 use raft_core::{Raft, Role};
 
-use super::admission::{Admissions, COMMIT};
+use super::admission::{ADMISSION_QUEUE_TIMEOUT, Admissions};
 use crate::config::step::Step;
 use crate::group::Group;
 use crate::group::ports::Ports;
@@ -14,29 +14,29 @@ use crate::membership::changes::{Goal, Origin};
 use crate::view::{GroupView, Lifecycle, Link};
 
 /// How often a leader checks the members.
-const LOOK: Duration = Duration::from_secs(1);
-/// The shortest pause between two changes that record new addresses.
-const DESCRIBE: Duration = Duration::from_secs(10);
-/// A node that does not catch up is reported each time after this many rounds of entries.
-const ROUNDS_REPORTED: u32 = 10;
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+/// The minimum interval between two changes that record new addresses.
+const ADDRESS_UPDATE_INTERVAL: Duration = Duration::from_secs(10);
+/// The number of catch-up rounds between two warnings about a node that is too slow.
+const ROUNDS_PER_WARNING: u32 = 10;
 /// The number of silent learners that are kept, because each may come back with its data. Without this limit, nodes
 /// that are repeatedly started with empty folders would accumulate.
-const SILENT_MAX: usize = 8;
+const MAX_SILENT_LEARNERS: usize = 8;
 
 impl<P: Ports> Group<P> {
     /// Once a second, searches for unreachable members, and queues the leader's own changes. If such a change fails,
     /// the next check repeats it.
     pub(crate) fn check_members(&mut self) {
-        if self.view.now.instant - self.admissions.looked < LOOK {
+        if self.view.now.instant - self.admissions.last_check < CHECK_INTERVAL {
             return;
         }
-        self.admissions.looked = self.view.now.instant;
+        self.admissions.last_check = self.view.now.instant;
         self.search_members();
-        for (what, steps) in self.admissions.upkeep(&self.view) {
+        for (what, steps) in self.admissions.maintenance_changes(&self.view) {
             self.changes.enqueue(
-                Origin::Upkeep(what),
-                Goal::Upkeep(steps),
-                COMMIT,
+                Origin::Maintenance(what),
+                Goal::Maintenance(steps),
+                ADMISSION_QUEUE_TIMEOUT,
                 &self.view,
             );
         }
@@ -45,7 +45,7 @@ impl<P: Ports> Group<P> {
 
 impl Admissions {
     /// Returns the changes that the leader makes without a request, each with a description for the log.
-    pub(crate) fn upkeep<L: Link>(
+    pub(crate) fn maintenance_changes<L: Link>(
         &mut self,
         view: &GroupView<L>,
     ) -> Vec<(&'static str, Vec<MemberChange>)> {
@@ -53,27 +53,30 @@ impl Admissions {
             return Vec::new();
         };
         if raft.role() != Role::Leader {
-            self.unheard.clear();
-            self.awaited.clear();
+            self.silent_since.clear();
+            self.never_connected.clear();
             return Vec::new();
         }
         if raft.change_is_under_way() {
             return Vec::new();
         }
-        let moved = self.describe_moved(raft, view);
-        let gone = self.watch_joining(raft, view.now.instant);
+        let moved = self.address_updates(raft, view);
+        let removals = self.check_joining_nodes(raft, view.now.instant);
         let mut changes = vec![
             ("record the new addresses of members", moved),
-            ("remove silent members", gone),
+            ("remove silent members", removals),
         ];
         changes.retain(|(_, steps)| !steps.is_empty());
         changes
     }
 
     /// Returns the steps that record the new addresses of members that this leader has reached.
-    fn describe_moved<L: Link>(&mut self, raft: &Raft, view: &GroupView<L>) -> Vec<MemberChange> {
+    fn address_updates<L: Link>(&mut self, raft: &Raft, view: &GroupView<L>) -> Vec<MemberChange> {
         let now = view.now.instant;
-        if self.described.is_some_and(|at| now - at < DESCRIBE) {
+        if self
+            .last_address_update
+            .is_some_and(|at| now - at < ADDRESS_UPDATE_INTERVAL)
+        {
             return Vec::new();
         }
         let mut steps = Vec::new();
@@ -89,7 +92,7 @@ impl Admissions {
                 tracing::info!(peer = %id, "node {id} has moved to {address}");
                 let about = about.clone();
                 steps.push(MemberChange::Describe(*id, Member { address, ..about }));
-                self.described = Some(now);
+                self.last_address_update = Some(now);
             }
         }
         steps
@@ -97,52 +100,52 @@ impl Admissions {
 
     /// Reports nodes that do not catch up, and removes those that have never connected, and silent ones if there are
     /// too many.
-    fn watch_joining(&mut self, raft: &Raft, now: Instant) -> Vec<MemberChange> {
+    fn check_joining_nodes(&mut self, raft: &Raft, now: Instant) -> Vec<MemberChange> {
         let joining = raft.configuration().joining.clone();
-        self.awaited.retain(|id| joining.contains(id));
-        self.unheard.retain(|id, _| joining.contains(id));
-        self.rounds.retain(|id, _| joining.contains(id));
+        self.never_connected.retain(|id| joining.contains(id));
+        self.silent_since.retain(|id, _| joining.contains(id));
+        self.rounds_at_warning.retain(|id, _| joining.contains(id));
         if joining.is_empty() {
             return Vec::new();
         }
-        let patience = self.joiner_timeout;
-        let (mut phantoms, mut silent) = (Vec::new(), Vec::new());
+        let timeout = self.pending_member_timeout;
+        let (mut to_remove, mut silent) = (Vec::new(), Vec::new());
         let peers = raft.status().peers;
         for peer in peers.iter().filter(|peer| joining.contains(&peer.id)) {
             let id = peer.id;
             if peer.active {
-                self.unheard.remove(&id);
-                self.awaited.remove(&id);
-            } else if now - *self.unheard.entry(id).or_insert(now) >= patience {
-                match self.awaited.contains(&id) {
-                    true => phantoms.push(id),
+                self.silent_since.remove(&id);
+                self.never_connected.remove(&id);
+            } else if now - *self.silent_since.entry(id).or_insert(now) >= timeout {
+                match self.never_connected.contains(&id) {
+                    true => to_remove.push(id),
                     false => silent.push(id),
                 }
             }
-            let reported = self.rounds.entry(id).or_default();
+            let reported = self.rounds_at_warning.entry(id).or_default();
             let rounds = peer.rounds;
             if raft.has_caught_up(id) {
                 *reported = rounds;
-            } else if rounds >= reported.saturating_add(ROUNDS_REPORTED) {
+            } else if rounds >= reported.saturating_add(ROUNDS_PER_WARNING) {
                 *reported = rounds;
                 tracing::warn!(peer = %id, rounds, "node {id} is too slow to catch up, and cannot vote yet");
             }
         }
-        for id in &phantoms {
-            tracing::warn!(peer = %id, "removing node {id}: it was admitted {patience:?} ago and has never connected");
+        for id in &to_remove {
+            tracing::warn!(peer = %id, "removing node {id}: it was admitted {timeout:?} ago and has never connected");
         }
         // Those with the highest ids are removed. The others are older, and more likely former voters with data.
-        for id in silent.into_iter().skip(SILENT_MAX) {
+        for id in silent.into_iter().skip(MAX_SILENT_LEARNERS) {
             tracing::warn!(
                 peer = %id,
-                "removing learner {id}: it has been silent for {patience:?}, and so have {SILENT_MAX} other learners"
+                "removing learner {id}: it has been silent for {timeout:?}, and so have {MAX_SILENT_LEARNERS} other learners"
             );
-            phantoms.push(id);
+            to_remove.push(id);
         }
-        phantoms.into_iter().map(MemberChange::Remove).collect()
+        to_remove.into_iter().map(MemberChange::Remove).collect()
     }
 
-    /// For tests: reports the steps that can be seen in the configuration.
+    /// Calls the test hook for the steps of a join that show as changes of the configuration.
     pub(crate) fn report_steps<L>(&mut self, view: &GroupView<L>) {
         if view.steps.0.is_none() {
             return;
@@ -152,7 +155,7 @@ impl Admissions {
         };
         let now = raft.configuration();
         let leads = raft.role() == Role::Leader;
-        let (before, named) = &self.seen;
+        let (before, named) = &self.last_configuration;
         if now == before {
             return;
         }
@@ -163,7 +166,7 @@ impl Admissions {
             now.voters.difference(&before.voters).next().is_some(),
         );
         let (named, first) = (*named, before.members().is_empty());
-        self.seen = (now.clone(), names);
+        self.last_configuration = (now.clone(), names);
         if names && !named && !now.voters.contains(&view.id) {
             steps.at(Step::Joined);
         }

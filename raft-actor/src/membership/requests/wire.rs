@@ -19,7 +19,7 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use serde_bytes::ByteBuf;
 
-use super::{Done, LeaderAnswer, Op};
+use super::{LeaderAnswer, LeaderResponse, Op};
 use crate::membership::tolerance::{FailureTolerance, UnhealthyReason};
 use crate::{
     CodecError, MemberRole, MemberStatus, Members, MembershipChanged, MembershipError,
@@ -28,8 +28,8 @@ use crate::{
 
 const VERSION: u8 = 1;
 
-/// The most steps in one change: each kind once for each member.
-pub(crate) const STEPS_MAX: usize = 4 * MEMBERS_MAX;
+/// The maximum number of steps in one change: each kind once for each member.
+pub(crate) const MAX_STEPS: usize = 4 * MEMBERS_MAX;
 
 const CHANGE: u8 = 1;
 const TRANSFER: u8 = 2;
@@ -55,10 +55,10 @@ macro_rules! numbered {
             }
         }
 
-        fn $decode(number: u8, $fields: $types) -> Result<$enum, Unreadable> {
+        fn $decode(number: u8, $fields: $types) -> Result<$enum, Undecodable> {
             match number {
                 $($number => Ok($($variant)+),)*
-                _ => Err(Unreadable),
+                _ => Err(Undecodable),
             }
         }
     };
@@ -100,17 +100,17 @@ numbered! {
 
 /// The bytes cannot be decoded. They come from another version, or are damaged.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Unreadable;
+pub(crate) struct Undecodable;
 
-fn encoded<T: Serialize>(kind: u8, body: &T) -> Result<Bytes, CodecError> {
+fn encode_body<T: Serialize>(kind: u8, body: &T) -> Result<Bytes, CodecError> {
     let mut bytes = vec![VERSION, kind];
     rmp_serde::encode::write(&mut bytes, body)
         .map_err(|error| CodecError::Encode(error.to_string()))?;
     Ok(bytes.into())
 }
 
-fn decoded<T: DeserializeOwned>(body: &[u8]) -> Result<T, Unreadable> {
-    CodecError::decode(body).map_err(|_| Unreadable)
+fn decode_body<T: DeserializeOwned>(body: &[u8]) -> Result<T, Undecodable> {
+    CodecError::decode(body).map_err(|_| Undecodable)
 }
 
 /// For each step: its number, the node, and the priority.
@@ -122,27 +122,27 @@ impl Op {
             Self::Change { steps, forced } => {
                 let steps = steps.iter().cloned().filter_map(encode_step);
                 let steps = steps.map(|(number, (id, priority))| (number, id, priority));
-                encoded(CHANGE, &(steps.collect::<WireSteps>(), forced))
+                encode_body(CHANGE, &(steps.collect::<WireSteps>(), forced))
             }
-            Self::Transfer { to } => encoded(TRANSFER, to),
-            Self::Members => encoded(MEMBERS, &()),
+            Self::Transfer { to } => encode_body(TRANSFER, to),
+            Self::Members => encode_body(MEMBERS, &()),
         }
     }
 
-    pub(crate) fn decode(data: &[u8]) -> Result<Self, Unreadable> {
+    pub(crate) fn decode(data: &[u8]) -> Result<Self, Undecodable> {
         match data {
             [VERSION, CHANGE, body @ ..] => {
-                let (steps, forced): (WireSteps, bool) = decoded(body)?;
-                if steps.len() > STEPS_MAX {
-                    return Err(Unreadable);
+                let (steps, forced): (WireSteps, bool) = decode_body(body)?;
+                if steps.len() > MAX_STEPS {
+                    return Err(Undecodable);
                 }
                 let step = |(number, id, priority)| decode_step(number, (id, priority));
                 let steps = steps.into_iter().map(step).collect::<Result<_, _>>()?;
                 Ok(Self::Change { steps, forced })
             }
-            [VERSION, TRANSFER, body @ ..] => decoded(body).map(|to| Self::Transfer { to }),
-            [VERSION, MEMBERS, body @ ..] => decoded(body).map(|()| Self::Members),
-            _ => Err(Unreadable),
+            [VERSION, TRANSFER, body @ ..] => decode_body(body).map(|to| Self::Transfer { to }),
+            [VERSION, MEMBERS, body @ ..] => decode_body(body).map(|()| Self::Members),
+            _ => Err(Undecodable),
         }
     }
 }
@@ -151,34 +151,40 @@ impl LeaderAnswer {
     /// Returns `None` for an error that is not sent to other nodes.
     pub(crate) fn encode(&self) -> Option<Result<Bytes, CodecError>> {
         Some(match self {
-            Self::Done(Done::Changed(done)) => {
+            Self::Success(LeaderResponse::Changed(done)) => {
                 let configuration = ByteBuf::from(done.configuration.encode());
-                encoded(CHANGE, &(done.index, configuration, &done.catching_up))
+                encode_body(CHANGE, &(done.index, configuration, &done.catching_up))
             }
-            Self::Done(Done::Transferred(to)) => encoded(TRANSFER, to),
-            Self::Done(Done::Members(members)) => encoded(MEMBERS, &WireMembers::of(members)),
-            Self::NotLeader => encoded(NOT_LEADER, &()),
-            Self::Error(error) => encoded(ERROR, &encode_error(error)?),
+            Self::Success(LeaderResponse::Transferred(to)) => encode_body(TRANSFER, to),
+            Self::Success(LeaderResponse::Members(members)) => {
+                encode_body(MEMBERS, &WireMembers::encode(members))
+            }
+            Self::NotLeader => encode_body(NOT_LEADER, &()),
+            Self::Error(error) => encode_body(ERROR, &encode_error(error)?),
         })
     }
 
-    pub(crate) fn decode(data: &[u8]) -> Result<Self, Unreadable> {
+    pub(crate) fn decode(data: &[u8]) -> Result<Self, Undecodable> {
         let done = match data {
             [VERSION, CHANGE, body @ ..] => {
-                let (index, bytes, catching_up): (_, ByteBuf, _) = decoded(body)?;
-                Done::Changed(MembershipChanged {
+                let (index, bytes, catching_up): (_, ByteBuf, _) = decode_body(body)?;
+                LeaderResponse::Changed(MembershipChanged {
                     index,
-                    configuration: Configuration::decode(&bytes).map_err(|_| Unreadable)?,
+                    configuration: Configuration::decode(&bytes).map_err(|_| Undecodable)?,
                     catching_up,
                 })
             }
-            [VERSION, TRANSFER, body @ ..] => Done::Transferred(decoded(body)?),
-            [VERSION, MEMBERS, body @ ..] => Done::Members(WireMembers::read(decoded(body)?)?),
-            [VERSION, NOT_LEADER, body @ ..] => return decoded(body).map(|()| Self::NotLeader),
-            [VERSION, ERROR, body @ ..] => return decode_error(decoded(body)?).map(Self::Error),
-            _ => return Err(Unreadable),
+            [VERSION, TRANSFER, body @ ..] => LeaderResponse::Transferred(decode_body(body)?),
+            [VERSION, MEMBERS, body @ ..] => {
+                LeaderResponse::Members(WireMembers::decode(decode_body(body)?)?)
+            }
+            [VERSION, NOT_LEADER, body @ ..] => return decode_body(body).map(|()| Self::NotLeader),
+            [VERSION, ERROR, body @ ..] => {
+                return decode_error(decode_body(body)?).map(Self::Error);
+            }
+            _ => return Err(Undecodable),
         };
-        Ok(Self::Done(done))
+        Ok(Self::Success(done))
     }
 }
 
@@ -221,11 +227,11 @@ fn encode_error(error: &MembershipError) -> Option<WireError> {
     })
 }
 
-fn decode_error((number, ids, more): WireError) -> Result<MembershipError, Unreadable> {
+fn decode_error((number, ids, more): WireError) -> Result<MembershipError, Undecodable> {
     use MembershipError as E;
     let id = || match ids[..] {
         [id] => Ok(id),
-        _ => Err(Unreadable),
+        _ => Err(Undecodable),
     };
     Ok(match number {
         1 => E::NotAMember(id()?),
@@ -244,7 +250,7 @@ fn decode_error((number, ids, more): WireError) -> Result<MembershipError, Unrea
         11 => E::Change(ChangeError::TooManyMembers(id()?.0 as usize)),
         12 => E::Change(ChangeError::BadAddress(id()?)),
         13 => E::Change(ChangeError::OtherFolder(id()?)),
-        _ => return Err(Unreadable),
+        _ => return Err(Undecodable),
     })
 }
 
@@ -283,20 +289,20 @@ struct WireTolerance {
 }
 
 impl WireMembers {
-    fn of(members: &Members) -> Self {
+    fn encode(members: &Members) -> Self {
         Self {
             leader: members.leader,
             term: members.term,
             index: members.index,
             committed: members.committed,
             joint: members.joint,
-            members: members.members.iter().map(WireMember::of).collect(),
-            tolerance: members.tolerance.as_ref().map(WireTolerance::of),
+            members: members.members.iter().map(WireMember::encode).collect(),
+            tolerance: members.tolerance.as_ref().map(WireTolerance::encode),
         }
     }
 
-    fn read(self) -> Result<Members, Unreadable> {
-        let members = self.members.into_iter().map(WireMember::read);
+    fn decode(self) -> Result<Members, Undecodable> {
+        let members = self.members.into_iter().map(WireMember::decode);
         Ok(Members {
             leader: self.leader,
             term: self.term,
@@ -304,13 +310,13 @@ impl WireMembers {
             committed: self.committed,
             joint: self.joint,
             members: members.collect::<Result<_, _>>()?,
-            tolerance: self.tolerance.map(WireTolerance::read).transpose()?,
+            tolerance: self.tolerance.map(WireTolerance::decode).transpose()?,
         })
     }
 }
 
 impl WireMember {
-    fn of(member: &MemberStatus) -> Self {
+    fn encode(member: &MemberStatus) -> Self {
         let (role, rounds) = member.role.and_then(encode_role).unzip();
         let progress = member.progress.as_ref().and_then(|peer| {
             let (state, ()) = encode_state(peer.state)?;
@@ -329,7 +335,7 @@ impl WireMember {
         }
     }
 
-    fn read(self) -> Result<MemberStatus, Unreadable> {
+    fn decode(self) -> Result<MemberStatus, Undecodable> {
         let role = self.role.map(|role| decode_role(role, self.rounds));
         let progress = |(state, matched, next, inflight, active)| {
             Ok(ReplicationProgress {
@@ -355,7 +361,7 @@ impl WireMember {
 }
 
 impl WireTolerance {
-    fn of(tolerance: &FailureTolerance) -> Self {
+    fn encode(tolerance: &FailureTolerance) -> Self {
         let why = |(id, reason)| {
             let (number, (text, entries)) = encode_reason(reason)?;
             Some((id, number, text, entries))
@@ -368,7 +374,7 @@ impl WireTolerance {
         }
     }
 
-    fn read(self) -> Result<FailureTolerance, Unreadable> {
+    fn decode(self) -> Result<FailureTolerance, Undecodable> {
         let why = |(id, number, text, entries)| Ok((id, decode_reason(number, (text, entries))?));
         Ok(FailureTolerance {
             now: self.now,

@@ -11,35 +11,35 @@ use raft_net::{
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep, sleep_until};
 
-use super::resolved;
+use super::resolve_addresses;
 use crate::config::step::{Step, Steps};
 use crate::error::join::{JOINING, LEAD, LEADER_AT, nobody_leads};
 use crate::membership::joining::message::{
-    ADDRESSES_MAX, JoinRequest, VisitAnswer, VisitRequest, Welcome, incarnation as incarnation_of,
-    not_understood,
+    JoinRequest, MAX_ADDRESSES, VisitAnswer, VisitRequest, Welcome, incarnation as incarnation_of,
+    unknown_request_refusal,
 };
 use crate::node::spawn::Prepared;
 use crate::{JoinError, StartError};
 
-/// The most requests and connection attempts of other nodes that wait.
-const WAITING_MAX: usize = 16;
+/// The maximum number of queued requests from other nodes, and of their queued connection attempts.
+const MAX_QUEUED_INQUIRIES: usize = 16;
 /// The pause after all addresses were tried.
-const PAUSE: Duration = Duration::from_millis(200);
-/// How long a request is repeated after a temporary refusal. For example, the member that this node replaces has just
-/// stopped.
-const MAY_PASS_MIN: Duration = Duration::from_secs(5);
-const NAME_MAY_PASS: Duration = Duration::from_secs(1);
+const RETRY_PAUSE: Duration = Duration::from_millis(200);
+/// The minimum time for which a request is repeated after a refusal that may be temporary, for example because the
+/// member that this node replaces has only just stopped.
+const MIN_RETRY_PERIOD: Duration = Duration::from_secs(5);
+const TLS_NAME_RETRY_PERIOD: Duration = Duration::from_secs(1);
 /// After this time without a leader, a warning says that one node must call `lead`.
-const LEADS_SOON: Duration = Duration::from_secs(5);
+const NO_LEADER_WARNING_DELAY: Duration = Duration::from_secs(5);
 
 /// Answers a request while this node has no id. If it `waits` for an invitation, returns one that has arrived.
-pub(super) fn answer(
-    visit: Inquiry,
+pub(super) fn answer_inquiry(
+    inquiry: Inquiry,
     incarnation: Incarnation,
     waits: bool,
     state: &str,
-) -> Option<Invited> {
-    let (answer, invited) = match VisitRequest::decode(&visit.data) {
+) -> Option<ReceivedInvitation> {
+    let (answer, invited) = match VisitRequest::decode(&inquiry.data) {
         Some(VisitRequest::Reach(wanted) | VisitRequest::ReachUpgraded(wanted))
             if incarnation_of(&wanted) == incarnation =>
         {
@@ -51,7 +51,7 @@ pub(super) fn answer(
             learner,
             replacing,
         }) if waits => {
-            let invited = Invited {
+            let invited = ReceivedInvitation {
                 addresses,
                 learner,
                 replacing,
@@ -61,19 +61,19 @@ pub(super) fn answer(
         Some(
             VisitRequest::Reach(_) | VisitRequest::ReachUpgraded(_) | VisitRequest::Invite { .. },
         ) => (Ok(VisitAnswer::NotHere), None),
-        Some(VisitRequest::Join(_) | VisitRequest::Who(_)) => {
+        Some(VisitRequest::Join(_) | VisitRequest::FindNodes(_)) => {
             (Ok(VisitAnswer::wait(500, state)), None)
         }
-        None => (Err(not_understood()), None),
+        None => (Err(unknown_request_refusal()), None),
     };
     // If this fails, the other node does not wait any more.
-    let _ = visit.reply.send(answer.map(|answer| answer.encode()));
+    let _ = inquiry.reply.send(answer.map(|answer| answer.encode()));
     invited
 }
 
-/// What a member that invites this node has sent.
+/// The content of an invitation from a member.
 #[derive(Debug)]
-pub(super) struct Invited {
+pub(super) struct ReceivedInvitation {
     addresses: Vec<String>,
     learner: bool,
     /// The id of the member that this node replaces, or 0.
@@ -83,49 +83,49 @@ pub(super) struct Invited {
 /// The listener of a node that has no id yet.
 pub(super) struct JoinListener {
     pub(super) listener: JoiningListener,
-    pub(super) visits: mpsc::Receiver<Inquiry>,
-    pub(super) dialled: mpsc::Receiver<ConnectionAttempt>,
+    pub(super) inquiries: mpsc::Receiver<Inquiry>,
+    pub(super) connection_attempts: mpsc::Receiver<ConnectionAttempt>,
 }
 
 impl JoinListener {
     pub(super) fn open(prepared: &mut Prepared) -> Result<Self, StartError> {
-        let (visits, visited) = mpsc::channel(WAITING_MAX);
-        let (dials, dialled) = mpsc::channel(WAITING_MAX);
+        let (sender, inquiries) = mpsc::channel(MAX_QUEUED_INQUIRIES);
+        let (dials, connection_attempts) = mpsc::channel(MAX_QUEUED_INQUIRIES);
         let Some(bound) = prepared.bound.take() else {
             unreachable!("a node that is prepared listens")
         };
         let listener =
-            bound.start_joining(prepared.tls.clone(), Limits::default(), visits, dials)?;
+            bound.start_joining(prepared.tls.clone(), Limits::default(), sender, dials)?;
         Ok(Self {
             listener,
-            visits: visited,
-            dialled,
+            inquiries,
+            connection_attempts,
         })
     }
 }
 
-/// A node that asks to join.
+/// The state of a node that asks the members of a cluster to admit it.
 pub(super) struct Joining {
     request: JoinRequest,
     seeds: Vec<String>,
     tls: Option<Tls>,
     steps: Steps,
-    began: Instant,
+    started_at: Instant,
     timeout: Duration,
     /// How long a request is repeated after a temporary refusal.
-    may_pass: Duration,
+    retry_period: Duration,
     /// The addresses that were tried, each with the last result.
-    said: Vec<(String, String)>,
-    /// Since when there has been a temporary refusal.
+    results: Vec<(String, String)>,
+    /// When the current series of temporary refusals began.
     refused_since: Option<Instant>,
     /// Whether the warning that no node leads was logged.
-    told_to_lead: bool,
+    warned_of_no_leader: bool,
 }
 
-/// What follows from the answer to one request.
-enum Answered {
+/// What the joining node does after one request.
+enum NextStep {
     Welcome(Welcome),
-    Next(Vec<String>),
+    Redirect(Vec<String>),
     Pause(Duration),
 }
 
@@ -138,12 +138,12 @@ impl Joining {
             seeds,
             tls: prepared.tls.clone(),
             steps: config.steps,
-            began: Instant::now(),
+            started_at: Instant::now(),
             timeout: config.join_timeout,
-            may_pass: MAY_PASS_MIN.max(4 * config.election_timeout_max),
-            said: Vec::new(),
+            retry_period: MIN_RETRY_PERIOD.max(4 * config.election_timeout_max),
+            results: Vec::new(),
             refused_since: None,
-            told_to_lead: false,
+            warned_of_no_leader: false,
         }
     }
 
@@ -153,47 +153,47 @@ impl Joining {
         mut self,
         mut listening: JoinListener,
     ) -> Result<(Welcome, String, BoundListener), JoinError> {
-        let until = self.began + self.timeout;
+        let until = self.started_at + self.timeout;
         let (incarnation, waits) = (self.request.incarnation(), self.seeds.is_empty());
         let (invitations, mut invited) = mpsc::channel(1);
-        let mut visits = listening.visits;
+        let mut inquiries = listening.inquiries;
         // The leader admits only nodes that it can reach, so the listener must answer during the request.
-        let host = actix_rt::spawn(async move {
+        let responder = actix_rt::spawn(async move {
             loop {
                 tokio::select! {
-                    visit = visits.recv() => match visit {
-                        Some(visit) => {
-                            if let Some(said) = answer(visit, incarnation, waits, JOINING) {
+                    inquiry = inquiries.recv() => match inquiry {
+                        Some(inquiry) => {
+                            if let Some(invitation) = answer_inquiry(inquiry, incarnation, waits, JOINING) {
                                 // One invitation is enough.
-                                let _ = invitations.try_send(said);
+                                let _ = invitations.try_send(invitation);
                             }
                         }
                         None => return,
                     },
-                    dialled = listening.dialled.recv() => if dialled.is_none() {
+                    connection_attempts = listening.connection_attempts.recv() => if connection_attempts.is_none() {
                         return;
                     },
                 }
             }
         });
         let result = tokio::select! {
-            result = self.ask(&mut invited) => result,
+            result = self.ask_until_admitted(&mut invited) => result,
             () = sleep_until(until) => Ok(None),
         };
-        host.abort();
+        responder.abort();
         let bound = listening.listener.stop().await;
         let (welcome, address) = result?.ok_or(JoinError::TimedOut {
             waited: self.timeout,
-            asked: self.said,
+            asked: self.results,
         })?;
         Ok((welcome, address, bound))
     }
 
     /// Tries all addresses repeatedly, until this node is a member or is refused permanently. Returns `None` if
     /// there are no addresses, and no invitation can arrive any more.
-    async fn ask(
+    async fn ask_until_admitted(
         &mut self,
-        invited: &mut mpsc::Receiver<Invited>,
+        invited: &mut mpsc::Receiver<ReceivedInvitation>,
     ) -> Result<Option<(Welcome, String)>, JoinError> {
         loop {
             if self.seeds.is_empty() {
@@ -201,31 +201,31 @@ impl Joining {
                     return Ok(None);
                 };
                 self.seeds = invitation.addresses;
-                self.seeds.truncate(ADDRESSES_MAX);
+                self.seeds.truncate(MAX_ADDRESSES);
                 self.request.learner = invitation.learner;
                 self.request.replacing = invitation.replacing;
             }
-            let mut next: VecDeque<_> = resolved(&self.seeds).await.into();
+            let mut next: VecDeque<_> = resolve_addresses(&self.seeds).await.into();
             // Each address is tried at most once in a round, even that of the leader, to which all others may refer.
             let mut asked = BTreeSet::new();
-            let mut pause = PAUSE;
+            let mut pause = RETRY_PAUSE;
             while let Some(address) = next.pop_front() {
-                if !asked.insert(address.clone()) || asked.len() > ADDRESSES_MAX {
+                if !asked.insert(address.clone()) || asked.len() > MAX_ADDRESSES {
                     continue;
                 }
                 match self.ask_at(&address).await? {
-                    Answered::Welcome(welcome) => return Ok(Some((welcome, address))),
-                    Answered::Next(addresses) => {
-                        for address in addresses.into_iter().take(ADDRESSES_MAX).rev() {
+                    NextStep::Welcome(welcome) => return Ok(Some((welcome, address))),
+                    NextStep::Redirect(addresses) => {
+                        for address in addresses.into_iter().take(MAX_ADDRESSES).rev() {
                             next.push_front(address);
                         }
                     }
-                    Answered::Pause(said) => pause = said,
+                    NextStep::Pause(requested) => pause = requested,
                 }
             }
-            if self.began.elapsed() >= LEADS_SOON
-                && nobody_leads(&self.said)
-                && !std::mem::replace(&mut self.told_to_lead, true)
+            if self.started_at.elapsed() >= NO_LEADER_WARNING_DELAY
+                && nobody_leads(&self.results)
+                && !std::mem::replace(&mut self.warned_of_no_leader, true)
             {
                 tracing::warn!("{LEAD}");
             }
@@ -233,33 +233,33 @@ impl Joining {
         }
     }
 
-    /// Tries one address.
-    async fn ask_at(&mut self, address: &str) -> Result<Answered, JoinError> {
+    /// Sends the request to join to one address.
+    async fn ask_at(&mut self, address: &str) -> Result<NextStep, JoinError> {
         self.steps.at(Step::JoinAsked);
         let question = VisitRequest::Join(self.request.clone()).encode();
         let answer = inquire(address, question, self.tls.as_ref(), &Limits::default()).await;
         let answer = match answer {
             Ok(bytes) => VisitAnswer::decode(&bytes),
             Err(InquiryError::Refused { refusal, .. }) => {
-                self.say(address, refusal.to_string());
-                self.refused(address, refusal)?;
-                return Ok(Answered::Pause(PAUSE));
+                self.record_result(address, refusal.to_string());
+                self.check_refusal(address, refusal)?;
+                return Ok(NextStep::Pause(RETRY_PAUSE));
             }
             Err(error) => {
-                self.say(address, error.to_string());
-                return Ok(Answered::Pause(PAUSE));
+                self.record_result(address, error.to_string());
+                return Ok(NextStep::Pause(RETRY_PAUSE));
             }
         };
         match answer {
-            Some(VisitAnswer::Welcome(welcome)) => Ok(Answered::Welcome(welcome)),
+            Some(VisitAnswer::Welcome(welcome)) => Ok(NextStep::Welcome(welcome)),
             Some(VisitAnswer::Redirect { addresses }) => {
-                self.say(address, format!("{LEADER_AT}{}", addresses.join(" or ")));
-                Ok(Answered::Next(addresses))
+                self.record_result(address, format!("{LEADER_AT}{}", addresses.join(" or ")));
+                Ok(NextStep::Redirect(addresses))
             }
             Some(VisitAnswer::Wait { ms, why }) => {
                 self.refused_since = None;
-                self.say(address, why);
-                Ok(Answered::Pause(Duration::from_millis(ms.clamp(10, 1000))))
+                self.record_result(address, why);
+                Ok(NextStep::Pause(Duration::from_millis(ms.clamp(10, 1000))))
             }
             _ => Err(JoinError::Malformed {
                 address: address.to_owned(),
@@ -268,17 +268,18 @@ impl Joining {
         }
     }
 
-    /// A refusal is final, unless it is temporary, or only says that the other node is not a member itself.
-    fn refused(&mut self, address: &str, refusal: Refusal) -> Result<(), JoinError> {
-        let may_pass = match &refusal {
+    /// Returns an error if the refusal is final. It is not if it may be temporary, or if the other node is busy or is
+    /// not a member itself.
+    fn check_refusal(&mut self, address: &str, refusal: Refusal) -> Result<(), JoinError> {
+        let retry_period = match &refusal {
             Refusal::Joining | Refusal::TooManyConnections | Refusal::Slow { .. } => return Ok(()),
-            Refusal::Unreachable { .. } | Refusal::Alive { .. } => self.may_pass,
-            // The certificate of this node is for the next id, which another node is just getting.
-            Refusal::TlsName { .. } if self.request.tls_name.is_empty() => NAME_MAY_PASS,
+            Refusal::Unreachable { .. } | Refusal::Alive { .. } => self.retry_period,
+            // This node's certificate is for a later id, and another node is still being admitted with the next one.
+            Refusal::TlsName { .. } if self.request.tls_name.is_empty() => TLS_NAME_RETRY_PERIOD,
             _ => Duration::ZERO,
         };
         let since = *self.refused_since.get_or_insert_with(Instant::now);
-        if since.elapsed() < may_pass {
+        if since.elapsed() < retry_period {
             return Ok(());
         }
         Err(JoinError::Refused {
@@ -287,16 +288,18 @@ impl Joining {
         })
     }
 
-    /// Notes the result of a request, and logs it if it has changed.
-    fn say(&mut self, address: &str, what: String) {
-        let found = self.said.iter().position(|(who, _)| who == address);
-        if found.is_some_and(|at| self.said[at].1 == what) {
+    /// Records the result of a request, and logs it if it has changed.
+    fn record_result(&mut self, address: &str, what: String) {
+        let found = self.results.iter().position(|(tried, _)| tried == address);
+        if found.is_some_and(|at| self.results[at].1 == what) {
             return;
         }
         tracing::info!("asked {address} to join: {what}");
         match found {
-            Some(at) => self.said[at].1 = what,
-            None if self.said.len() < ADDRESSES_MAX => self.said.push((address.to_owned(), what)),
+            Some(at) => self.results[at].1 = what,
+            None if self.results.len() < MAX_ADDRESSES => {
+                self.results.push((address.to_owned(), what))
+            }
             None => {}
         }
     }

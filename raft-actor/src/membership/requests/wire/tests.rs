@@ -14,12 +14,12 @@ fn assert_round_trip(outcome: &LeaderAnswer) {
     for len in 0..bytes.len() {
         assert_eq!(
             LeaderAnswer::decode(&bytes[..len]),
-            Err(Unreadable),
+            Err(Undecodable),
             "{outcome:?} {len}"
         );
     }
     let longer = [&bytes[..], &[0]].concat();
-    assert_eq!(LeaderAnswer::decode(&longer), Err(Unreadable));
+    assert_eq!(LeaderAnswer::decode(&longer), Err(Undecodable));
 }
 
 #[test]
@@ -36,7 +36,7 @@ fn requests_to_the_leader_are_decoded_as_they_were_encoded() {
         change(steps, true),
         change(Vec::new(), false),
         change(
-            vec![MemberChange::SetPriority(id, u32::MAX); STEPS_MAX],
+            vec![MemberChange::SetPriority(id, u32::MAX); MAX_STEPS],
             false,
         ),
         Op::Transfer { to: None },
@@ -48,10 +48,10 @@ fn requests_to_the_leader_are_decoded_as_they_were_encoded() {
         assert_eq!(Op::decode(&bytes).as_ref(), Ok(&op));
         assert_eq!(
             Op::decode(&bytes[..bytes.len() - 1]),
-            Err(Unreadable),
+            Err(Undecodable),
             "{op:?}"
         );
-        assert_eq!(Op::decode(&[&bytes[..], &[0]].concat()), Err(Unreadable));
+        assert_eq!(Op::decode(&[&bytes[..], &[0]].concat()), Err(Undecodable));
     }
 }
 
@@ -74,15 +74,15 @@ fn peers_cannot_add_members_or_voters() {
     assert_eq!(Op::decode(&op.encode().unwrap()), Ok(none));
     for kind in [0, 5, 255] {
         let steps: WireSteps = vec![(kind, NodeId(9), 0)];
-        let bytes = encoded(CHANGE, &(steps, false)).unwrap();
-        assert_eq!(Op::decode(&bytes), Err(Unreadable));
+        let bytes = encode_body(CHANGE, &(steps, false)).unwrap();
+        assert_eq!(Op::decode(&bytes), Err(Undecodable));
     }
-    let many: WireSteps = vec![(1, NodeId(1), 0); STEPS_MAX + 1];
-    let bytes = encoded(CHANGE, &(many, false)).unwrap();
-    assert_eq!(Op::decode(&bytes), Err(Unreadable));
+    let many: WireSteps = vec![(1, NodeId(1), 0); MAX_STEPS + 1];
+    let bytes = encode_body(CHANGE, &(many, false)).unwrap();
+    assert_eq!(Op::decode(&bytes), Err(Undecodable));
     // Another version, an unknown request, and nothing at all.
     for bytes in [&[2, 3, 0xc0][..], &[1, 99, 0xc0], &[1], &[]] {
-        assert_eq!(Op::decode(bytes), Err(Unreadable));
+        assert_eq!(Op::decode(bytes), Err(Undecodable));
     }
 }
 
@@ -96,8 +96,10 @@ fn answers_of_the_leader_are_decoded_as_they_were_encoded() {
         configuration,
         catching_up,
     };
-    assert_round_trip(&LeaderAnswer::Done(Done::Changed(changed)));
-    assert_round_trip(&LeaderAnswer::Done(Done::Transferred(NodeId(3))));
+    assert_round_trip(&LeaderAnswer::Success(LeaderResponse::Changed(changed)));
+    assert_round_trip(&LeaderAnswer::Success(LeaderResponse::Transferred(NodeId(
+        3,
+    ))));
     assert_round_trip(&LeaderAnswer::NotLeader);
     let id = NodeId(4);
     for error in [
@@ -162,7 +164,7 @@ fn largest_members() -> Members {
             active: at.is_multiple_of(3),
         }),
     };
-    let text = "\u{1F980}".repeat(crate::membership::census::TROUBLE_LEN_MAX / 4);
+    let text = "\u{1F980}".repeat(crate::membership::census::MAX_REASON_BYTES / 4);
     let whys = [
         UnhealthyReason::NotConnected(text.clone()),
         UnhealthyReason::Refuses(text),
@@ -192,12 +194,12 @@ fn largest_members() -> Members {
 
 #[test]
 fn the_description_of_the_largest_cluster_fits() {
-    let outcome = LeaderAnswer::Done(Done::Members(largest_members()));
+    let outcome = LeaderAnswer::Success(LeaderResponse::Members(largest_members()));
     let bytes = outcome.encode().unwrap().unwrap();
     assert!(bytes.len() <= raft_net::MANAGED_LEN_MAX, "{}", bytes.len());
     assert_eq!(LeaderAnswer::decode(&bytes), Ok(outcome));
     let mut few = largest_members();
     few.members.truncate(6);
     few.tolerance = None;
-    assert_round_trip(&LeaderAnswer::Done(Done::Members(few)));
+    assert_round_trip(&LeaderAnswer::Success(LeaderResponse::Members(few)));
 }

@@ -36,7 +36,7 @@ fn answers() -> Vec<(&'static str, LeaderAnswer)> {
     let mut configuration = Configuration::of(ids([1, 2, 3]));
     configuration.last_id = NodeId(7);
     let changed = |index, catching_up| {
-        LeaderAnswer::Done(Done::Changed(MembershipChanged {
+        LeaderAnswer::Success(LeaderResponse::Changed(MembershipChanged {
             index,
             configuration: configuration.clone(),
             catching_up,
@@ -47,13 +47,16 @@ fn answers() -> Vec<(&'static str, LeaderAnswer)> {
         ("changed_nothing", changed(None, Vec::new())),
         (
             "transferred",
-            LeaderAnswer::Done(Done::Transferred(NodeId(3))),
+            LeaderAnswer::Success(LeaderResponse::Transferred(NodeId(3))),
         ),
         ("not_leader", LeaderAnswer::NotLeader),
-        ("told_members", LeaderAnswer::Done(Done::Members(members()))),
+        (
+            "told_members",
+            LeaderAnswer::Success(LeaderResponse::Members(members())),
+        ),
         (
             "told_members_without_tolerance",
-            LeaderAnswer::Done(Done::Members(Members {
+            LeaderAnswer::Success(LeaderResponse::Members(Members {
                 members: Vec::new(),
                 tolerance: None,
                 ..members()
