@@ -52,7 +52,7 @@ impl Answers {
     }
 
     pub(super) fn superseded(&mut self, proposal: Proposal) {
-        if proposal.is_of_peer() {
+        if proposal.is_from_peer() {
             self.give(proposal, Err(ProposeError::Superseded));
         } else {
             self.returned.push(Returned::Superseded(proposal));

@@ -56,7 +56,7 @@ impl BatchMemory {
     }
 
     /// Prepares a batch for a subscriber that may stall. `last` is its last entry. Returns the permit that it needs.
-    pub(super) fn fit(
+    pub(super) fn prepare_batch(
         &mut self,
         events: &mut Vec<Delivered>,
         last: &mut LogIndex,

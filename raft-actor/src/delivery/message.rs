@@ -61,7 +61,7 @@ pub(crate) struct PeerDigest {
     pub(crate) index: LogIndex,
     pub(crate) digest: u128,
     pub(crate) announced: bool,
-    /// One of the [`DIGESTS_MAX`](crate::group::DIGESTS_MAX) permits of the peer.
+    /// Limits how many digests of this peer can wait in the mailbox.
     pub(crate) _permit: OwnedSemaphorePermit,
 }
 

@@ -5,10 +5,10 @@ use std::sync::{Arc, Mutex, Weak};
 use std::time::{Duration, Instant};
 
 use raft_core::LogIndex;
+use raft_net::lock;
 
 use super::Replica;
 use super::applier::MAX_TURN_TIME;
-use super::waiting::lock;
 use crate::ReadError;
 use crate::error::ReadTimeoutReason;
 use crate::message::Consistency;

@@ -402,7 +402,9 @@ impl Subscription {
         let (mut last, mut permit) = (last?, None);
         if self.log.has_many_subscriptions() {
             let mut memory = self.log.memory.borrow_mut();
-            permit = memory.fit(&mut events, &mut last, reserved).map(Rc::new);
+            permit = memory
+                .prepare_batch(&mut events, &mut last, reserved)
+                .map(Rc::new);
         }
         let (from, events) = (self.next, Arc::new(events));
         Some(Batch {

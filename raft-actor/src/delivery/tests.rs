@@ -70,12 +70,12 @@ impl Handler<GetOutcome> for Caller {
     }
 }
 
-fn delivery_of(node: &FakeNode) -> Addr<Delivery> {
-    delivery_with(node, MemoryDisk::new().open(Some(NodeId(1))).unwrap())
+fn delivery_with_node(node: &FakeNode) -> Addr<Delivery> {
+    delivery_with_store(node, MemoryDisk::new().open(Some(NodeId(1))).unwrap())
 }
 
-fn delivery_with(node: &FakeNode, opened: raft_storage::OpenedStore) -> Addr<Delivery> {
-    delivery_for(node, opened, Replica::new(None))
+fn delivery_with_store(node: &FakeNode, opened: raft_storage::OpenedStore) -> Addr<Delivery> {
+    delivery_with_replica(node, opened, Replica::new(None))
 }
 
 thread_local! {
@@ -83,7 +83,7 @@ thread_local! {
     static LAG: Arc<Lag> = Arc::new(Lag::new(1 << 20));
 }
 
-fn delivery_for(
+fn delivery_with_replica(
     node: &FakeNode,
     opened: raft_storage::OpenedStore,
     replica: Replica,
@@ -115,7 +115,7 @@ fn delivery_for(
 }
 
 fn delivery() -> Addr<Delivery> {
-    delivery_of(&FakeNode::default())
+    delivery_with_node(&FakeNode::default())
 }
 
 /// A proposal without an id, and a request that returns the answer to it.
@@ -172,12 +172,12 @@ fn index(outcome: Outcome) -> u64 {
     outcome.unwrap().index.0
 }
 
-const LONG: Duration = Duration::from_secs(60);
+const LONG_TIMEOUT: Duration = Duration::from_secs(60);
 
 #[actix::test]
 async fn each_proposal_gets_its_own_index() {
     let (delivery, budget) = (delivery(), Budget::new(9, 99));
-    let [first, second, third] = [LONG; 3].map(|timeout| waiter(&budget, timeout));
+    let [first, second, third] = [LONG_TIMEOUT; 3].map(|timeout| waiter(&budget, timeout));
     add_appended(1, 2, vec![first.0, second.0]);
     add_appended(1, 4, vec![third.0]);
     delivery
@@ -193,8 +193,8 @@ async fn each_proposal_gets_its_own_index() {
 #[actix::test]
 async fn an_entry_of_another_term_supersedes_a_proposal_and_all_later_ones() {
     let node = FakeNode::default();
-    let (delivery, budget) = (delivery_of(&node), Budget::new(9, 99));
-    let [first, second, third] = [LONG; 3].map(|timeout| waiter(&budget, timeout));
+    let (delivery, budget) = (delivery_with_node(&node), Budget::new(9, 99));
+    let [first, second, third] = [LONG_TIMEOUT; 3].map(|timeout| waiter(&budget, timeout));
     add_appended(1, 2, vec![first.0, second.0]);
     add_appended(3, 3, vec![third.0]);
     delivery
@@ -216,10 +216,10 @@ async fn an_expired_proposal_does_not_move_the_others() {
     let (delivery, budget) = (delivery(), Budget::new(9, 99));
     let (first, second) = (
         waiter(&budget, Duration::from_millis(1)),
-        waiter(&budget, LONG),
+        waiter(&budget, LONG_TIMEOUT),
     );
     add_appended(1, 1, vec![first.0, second.0]);
-    let later = Instant::now() + LONG / 2;
+    let later = Instant::now() + LONG_TIMEOUT / 2;
     let expired = LAG.with(|lag| lag.proposals.lock().expired(later));
     assert_eq!(expired.len(), 1);
     delivery.do_send(apply([commit(1, 1, 2)]));
@@ -229,7 +229,7 @@ async fn an_expired_proposal_does_not_move_the_others() {
 #[actix::test]
 async fn all_callers_are_answered_at_the_end() {
     let (delivery, budget) = (delivery(), Budget::new(9, 99));
-    let (proposal, answer) = waiter(&budget, LONG);
+    let (proposal, answer) = waiter(&budget, LONG_TIMEOUT);
     add_appended(1, 1, vec![proposal]);
     delivery.send(Finish).await.unwrap();
     assert_eq!(answer.await.unwrap(), unknown(UnknownCause::NodeEnded));
@@ -244,7 +244,7 @@ async fn a_refused_copy_has_no_outcome_while_another_may_be_applied() {
         (2, Settlement::BeyondWindow { low: 1 }, false),
         (2, Settlement::Cancelled { at: LogId::ZERO }, true),
     ] {
-        let (mut proposal, answer) = waiter(&budget, LONG);
+        let (mut proposal, answer) = waiter(&budget, LONG_TIMEOUT);
         proposal.copies = copies;
         let at = LogId::ZERO;
         proposal.answer(Ok(Settled { at, settlement }), Instant::now());
@@ -294,9 +294,9 @@ fn count_yields() -> Rc<Cell<usize>> {
 async fn a_slow_state_machine_yields_to_other_tasks() {
     let opened = MemoryDisk::new().open(Some(NodeId(1))).unwrap();
     let replica = Replica::new(Some(Box::new(SlowMachine { panics: false })));
-    let delivery = delivery_for(&FakeNode::default(), opened, replica);
+    let delivery = delivery_with_replica(&FakeNode::default(), opened, replica);
     let (budget, count_yields) = (Budget::new(1, 99), count_yields());
-    let (last, answer) = waiter(&budget, LONG);
+    let (last, answer) = waiter(&budget, LONG_TIMEOUT);
     add_appended(1, 100, vec![last]);
     delivery.do_send(apply([commit(1, 1, 100)]));
     assert_eq!(index(answer.await.unwrap()), 100);
@@ -316,7 +316,7 @@ fn slow_reads(
             timeout_starts_after_formation: false,
             consistency: crate::Consistency::Linearizable,
             since: now,
-            deadline: now + LONG,
+            deadline: now + LONG_TIMEOUT,
             timeout_reason: crate::error::ReadTimeoutReason::NoLeader,
             run: Box::new(move |replica| {
                 replica.unwrap();
@@ -349,7 +349,7 @@ async fn a_failed_state_cannot_be_read() {
     const READS: usize = 100;
     let opened = MemoryDisk::new().open(Some(NodeId(1))).unwrap();
     let replica = Replica::new(Some(Box::new(SlowMachine { panics: true })));
-    let delivery = delivery_for(&FakeNode::default(), opened, replica);
+    let delivery = delivery_with_replica(&FakeNode::default(), opened, replica);
     let budget = Budget::new(READS, usize::MAX);
     let done = Arc::new(Mutex::new(0));
     delivery.do_send(slow_reads(READS, &budget, &done));

@@ -1,10 +1,11 @@
 //! Proposals that this node has appended as the leader, and whose entries are not applied yet.
 
 use std::collections::VecDeque;
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Mutex, MutexGuard};
 use std::time::Instant;
 
 use raft_core::{LogId, LogIndex, Term};
+use raft_net::lock;
 
 use super::AppendedProposals;
 use crate::proposals::Proposal;
@@ -16,10 +17,6 @@ pub(crate) struct SharedProposals {
     /// New proposals have a lock of their own, so that the node does not wait while the applier answers callers.
     added: Mutex<Vec<AppendedProposals>>,
     waiting: Mutex<WaitingProposals>,
-}
-
-pub(super) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 impl SharedProposals {

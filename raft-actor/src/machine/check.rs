@@ -9,7 +9,7 @@ use std::any::type_name;
 use std::cell::Cell;
 use std::collections::BTreeMap;
 use std::io::{self, Read, Write};
-use std::sync::{Mutex, PoisonError};
+use std::sync::Mutex;
 
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -135,7 +135,7 @@ type Reader = fn(&mut dyn Read) -> io::Result<()>;
 /// Registers the type of a value that is about to be read.
 pub(super) fn register_reader<T: DeserializeOwned>() {
     let reader: Reader = |from| codec::read::<T>(from).map(drop);
-    let mut readers = READERS.lock().unwrap_or_else(PoisonError::into_inner);
+    let mut readers = raft_net::lock(&READERS);
     readers.entry(type_name::<T>()).or_insert(reader);
 }
 
@@ -182,7 +182,7 @@ pub(crate) fn write_and_check<E>(
     Ok(match (check.0, values) {
         (Check::Custom(check), _) => Some(check),
         (Check::ByType, Some(WrittenValues::One { of, bytes })) if bytes == len => {
-            let readers = READERS.lock().unwrap_or_else(PoisonError::into_inner);
+            let readers = raft_net::lock(&READERS);
             readers.get(of).map(|reader| Box::new(*reader) as VerifyFn)
         }
         (Check::ByType | Check::Nothing, _) => None,

@@ -45,9 +45,9 @@ const FIX_EXT_1: u8 = 0xd4;
 /// The type number of the MessagePack extension that encodes a `Some` around nil.
 const NESTED_NIL: i8 = 0x6e;
 /// How many bytes of a snapshot stay in memory, in case it must be [decoded again](retry).
-const MAX_KEPT_BYTES: usize = 16 << 20;
+const MAX_RETAINED_BYTES: usize = 16 << 20;
 
-/// Set when a snapshot has needed more than [`MAX_KEPT_BYTES`]. From then on, all bytes stay in memory until decoded.
+/// Set when a snapshot has needed more than [`MAX_RETAINED_BYTES`]. From then on, all bytes stay in memory until decoded.
 static KEEP_SNAPSHOTS: AtomicBool = AtomicBool::new(false);
 
 thread_local! {
@@ -58,13 +58,13 @@ thread_local! {
 /// Runs `call`, in which values are encoded and decoded by the rules of this version of the library. Outside of such
 /// calls, for example in a program's own tests, the newest version applies.
 pub(crate) fn as_of<R>(library: u32, call: impl FnOnce() -> R) -> R {
-    struct Before(Option<u32>);
-    impl Drop for Before {
+    struct RestoreVersion(Option<u32>);
+    impl Drop for RestoreVersion {
         fn drop(&mut self) {
             LIBRARY.set(self.0);
         }
     }
-    let _before = Before(LIBRARY.replace(Some(library)));
+    let _before = RestoreVersion(LIBRARY.replace(Some(library)));
     call()
 }
 
@@ -198,7 +198,7 @@ pub(crate) fn read<T: DeserializeOwned>(from: &mut dyn Read) -> io::Result<T> {
     let (somes, max_kept) = match library() {
         ..NESTED => (SomeRule::Ignored, 0),
         _ if keeps_snapshots() => (SomeRule::Lenient, usize::MAX),
-        _ => (SomeRule::Lenient, MAX_KEPT_BYTES),
+        _ => (SomeRule::Lenient, MAX_RETAINED_BYTES),
     };
     let limit = LIBRARY.get().map_or(max_nesting(), |_| MAX_OLD_NESTING);
     let source = Source::stream(from, max_kept);

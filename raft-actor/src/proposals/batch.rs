@@ -1,6 +1,6 @@
 //! The reply to a batch of proposals, which is sent when all outcomes are known.
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 
 use crate::message::reply::Reply;
 use crate::{Committed, ProposeError};
@@ -46,7 +46,7 @@ impl BatchSlot {
 
     fn put(&mut self, outcome: ProposeResult) {
         self.given = true;
-        let mut batch = self.batch.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut batch = raft_net::lock(&self.batch);
         batch.outcomes[self.at] = Some(outcome);
         batch.left -= 1;
         if batch.left == 0

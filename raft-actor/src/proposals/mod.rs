@@ -158,10 +158,10 @@ impl Proposal {
 
     /// Whether sending another copy is harmless. If a session is opened twice, the unused one expires.
     pub(crate) fn may_be_sent_again(&self) -> bool {
-        !self.is_of_peer() && (self.copies == 0 || !matches!(self.request, Request::Plain { .. }))
+        !self.is_from_peer() && (self.copies == 0 || !matches!(self.request, Request::Plain { .. }))
     }
 
-    pub(crate) fn is_of_peer(&self) -> bool {
+    pub(crate) fn is_from_peer(&self) -> bool {
         matches!(self.waiter.to, ReplyTo::Peer { .. })
     }
 

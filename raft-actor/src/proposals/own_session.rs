@@ -11,7 +11,7 @@
 
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::{Duration, Instant};
 
 use crate::ledger::WINDOW;
@@ -194,7 +194,7 @@ impl OwnSession {
 
 impl Outstanding {
     fn done(&self) -> MutexGuard<'_, VecDeque<bool>> {
-        self.done.lock().unwrap_or_else(PoisonError::into_inner)
+        raft_net::lock(&self.done)
     }
 
     pub(crate) fn low(&self) -> u64 {

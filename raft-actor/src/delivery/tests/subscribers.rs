@@ -174,7 +174,7 @@ async fn entries_that_a_snapshot_has_replaced_are_not_delivered() {
     let captured = theirs.capture().unwrap();
     captured.write(snapshots.as_ref(), &meta).unwrap();
 
-    let delivery = delivery_with(&FakeNode::default(), opened);
+    let delivery = delivery_with_store(&FakeNode::default(), opened);
     delivery.send(apply([copies(1, 9)])).await.unwrap();
     let restore = ToDelivery::Apply(Apply::Restore(meta));
     delivery.send(restore).await.unwrap();

@@ -25,7 +25,7 @@ enum Op {
     Propose {
         session: usize,
         ahead: u64,
-        low: Low,
+        low: StatedLow,
         cancel: bool,
         answer: Reply,
     },
@@ -45,7 +45,7 @@ enum Op {
 
 /// The lowest unconfirmed sequence number that a proposal states, relative to its own number.
 #[derive(Clone, Copy, Debug)]
-enum Low {
+enum StatedLow {
     Unset,
     Below(u64),
     Above,
@@ -61,9 +61,9 @@ enum Reply {
 
 fn op(big: bool) -> impl Strategy<Value = Op> {
     let low = prop_oneof![
-        4 => Just(Low::Unset),
-        4 => (0..6_u64).prop_map(Low::Below),
-        1 => Just(Low::Above),
+        4 => Just(StatedLow::Unset),
+        4 => (0..6_u64).prop_map(StatedLow::Below),
+        1 => Just(StatedLow::Above),
     ];
     let ahead = prop_oneof![30 => 0..10_u64, 1 => WINDOW - 2..WINDOW + 6];
     let answer = match big {
@@ -153,7 +153,7 @@ impl Model {
     }
 
     /// The outcome of a proposal in an open session, according to the log.
-    fn known(&self, id: ProposalId) -> Option<Settlement> {
+    fn recorded_outcome(&self, id: ProposalId) -> Option<Settlement> {
         let first = self.done.iter().find(|done| {
             let named = done.request.as_ref().and_then(id_and_low);
             let cancelled = Settlement::Cancelled { at: done.at };
@@ -194,8 +194,8 @@ impl Model {
                     Some(Settlement::Acknowledged)
                 } else if id.sequence >= low + WINDOW {
                     Some(Settlement::BeyondWindow { low })
-                } else if let Some(known) = self.known(*id) {
-                    Some(known)
+                } else if let Some(recorded_outcome) = self.recorded_outcome(*id) {
+                    Some(recorded_outcome)
                 } else if matches!(request, Request::Cancel { .. }) {
                     Some(Settlement::Cancelled { at })
                 } else {
@@ -218,7 +218,8 @@ impl Model {
         if id.sequence < session_state.low {
             return Lookup::Settled(Settlement::Acknowledged);
         }
-        self.known(id).map_or(Lookup::NotYet, Lookup::Settled)
+        self.recorded_outcome(id)
+            .map_or(Lookup::NotYet, Lookup::Settled)
     }
 
     /// Adds the entry, and updates the kept responses.
@@ -320,12 +321,12 @@ impl Run {
                 answer,
             } => {
                 let session = self.session(session);
-                let known = self.model.session_state(SessionId(session), 0).low;
-                let sequence = 1.max(known.saturating_sub(3) + ahead);
+                let recorded_outcome = self.model.session_state(SessionId(session), 0).low;
+                let sequence = 1.max(recorded_outcome.saturating_sub(3) + ahead);
                 let low = match low {
-                    Low::Unset => 0,
-                    Low::Below(below) => sequence.saturating_sub(below),
-                    Low::Above => sequence + 5,
+                    StatedLow::Unset => 0,
+                    StatedLow::Below(below) => sequence.saturating_sub(below),
+                    StatedLow::Above => sequence + 5,
                 };
                 let request = match cancel {
                     true => super::cancel(session, sequence, low),

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use super::*;
 
 const ENTRIES: u64 = 200_000;
-const RUN: usize = 2_000;
+const ENTRIES_PER_RUN: usize = 2_000;
 
 fn measure(
     what: &str,
@@ -27,7 +27,7 @@ fn measure(
     let entries: Vec<_> = (0..ENTRIES).map(entry).collect();
     // The fastest run counts, because other programs may slow down the others.
     let mut each = Duration::MAX;
-    for run in entries.chunks(RUN) {
+    for run in entries.chunks(ENTRIES_PER_RUN) {
         let start = Instant::now();
         for entry in run {
             if let ApplyStep::Run { command } = log.ledger.begin(entry).unwrap() {
@@ -35,7 +35,7 @@ fn measure(
                 std::hint::black_box(log.ledger.record_response(answer.clone()).unwrap());
             }
         }
-        each = each.min(start.elapsed() / RUN as u32);
+        each = each.min(start.elapsed() / ENTRIES_PER_RUN as u32);
     }
     let start = Instant::now();
     let copy = log.ledger.clone();
@@ -50,7 +50,7 @@ fn measure(
     each
 }
 
-fn of_256_bytes(sessions: u64, outstanding: u64) -> impl Fn(u64) -> Request {
+fn requests_of_256_bytes(sessions: u64, outstanding: u64) -> impl Fn(u64) -> Request {
     move |i| {
         let sequence = 1 + i / sessions;
         Request::InSession {
@@ -71,26 +71,31 @@ fn an_entry_takes_less_than_a_microsecond() {
         measure(
             "1 session, no answer",
             1,
-            of_256_bytes(1, 16),
+            requests_of_256_bytes(1, 16),
             &empty_response(),
         ),
-        measure("1 session, 16 outstanding", 1, of_256_bytes(1, 16), &some),
+        measure(
+            "1 session, 16 outstanding",
+            1,
+            requests_of_256_bytes(1, 16),
+            &some,
+        ),
         measure(
             "1 session, 10000 outstanding",
             1,
-            of_256_bytes(1, 10_000),
+            requests_of_256_bytes(1, 10_000),
             &some,
         ),
         measure(
             "100 sessions, 16 outstanding",
             100,
-            of_256_bytes(100, 16),
+            requests_of_256_bytes(100, 16),
             &some,
         ),
         measure(
             "10000 sessions, 16 outstanding",
             10_000,
-            of_256_bytes(10_000, 16),
+            requests_of_256_bytes(10_000, 16),
             &some,
         ),
     ];

@@ -52,7 +52,7 @@ pub(super) fn deserialize<T: DeserializeOwned>(
             at: Position::Start,
             newtype_at: Position::Extension,
         };
-        Typed(root.wrap(PhantomData)).deserialize(&mut rmp_serde::Deserializer::new(source))
+        TypedSeed(root.wrap(PhantomData)).deserialize(&mut rmp_serde::Deserializer::new(source))
     };
     attempt().or_else(|error| {
         let input = source.0.borrow();
@@ -271,9 +271,9 @@ impl<'de, T: DeserializeSeed<'de>> DeserializeSeed<'de> for Nested<'_, '_, T> {
 }
 
 /// Decodes a part whose type is known. Unlike a serde seed, a type can be tried with several numbers of `Some`s.
-struct Typed<'c, 's, T>(Nested<'c, 's, PhantomData<T>>);
+struct TypedSeed<'c, 's, T>(Nested<'c, 's, PhantomData<T>>);
 
-impl<'de, T: Deserialize<'de>> DeserializeSeed<'de> for Typed<'_, '_, T> {
+impl<'de, T: Deserialize<'de>> DeserializeSeed<'de> for TypedSeed<'_, '_, T> {
     type Value = T;
 
     fn deserialize<D: Deserializer<'de>>(self, value: D) -> Result<T, D::Error> {
@@ -301,7 +301,8 @@ impl<'de, A: SeqAccess<'de>> SeqAccess<'de> for Nested<'_, '_, A> {
     }
 
     fn next_element<T: Deserialize<'de>>(&mut self) -> Result<Option<T>, A::Error> {
-        self.inner.next_element_seed(Typed(self.wrap(PhantomData)))
+        self.inner
+            .next_element_seed(TypedSeed(self.wrap(PhantomData)))
     }
 
     fn size_hint(&self) -> Option<usize> {
@@ -325,7 +326,8 @@ impl<'de, A: MapAccess<'de>> MapAccess<'de> for Nested<'_, '_, A> {
     }
 
     fn next_value<T: Deserialize<'de>>(&mut self) -> Result<T, A::Error> {
-        self.inner.next_value_seed(Typed(self.wrap(PhantomData)))
+        self.inner
+            .next_value_seed(TypedSeed(self.wrap(PhantomData)))
     }
 
     fn next_entry<K: Deserialize<'de>, V: Deserialize<'de>>(
@@ -368,7 +370,7 @@ impl<'de, A: VariantAccess<'de>> VariantAccess<'de> for Nested<'_, '_, A> {
     }
 
     fn newtype_variant<T: Deserialize<'de>>(self) -> Result<T, A::Error> {
-        let seed = Typed(self.wrap(PhantomData));
+        let seed = TypedSeed(self.wrap(PhantomData));
         self.inner.newtype_variant_seed(seed)
     }
 

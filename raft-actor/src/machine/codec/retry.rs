@@ -11,7 +11,7 @@ use super::source::{BufferedNil, Source};
 /// The maximum number of decoding attempts to find the fields that add a `Some`.
 const MAX_ATTEMPTS: usize = 256;
 /// The limit for the bytes that are decoded again to distinguish fields with the same name.
-const MAX_SINGLE_BYTES: usize = 4 << 20;
+const MAX_RETRY_BYTES: usize = 4 << 20;
 
 /// Returns the value with as many `Some`s as its type accepts. The first call of `decode` has failed.
 pub(super) fn with_fewer_somes<T>(source: &Source, decode: impl Fn() -> Option<T>) -> Option<T> {
@@ -45,7 +45,7 @@ pub(super) fn with_fewer_somes<T>(source: &Source, decode: impl Fn() -> Option<T
             Some(fields) => untried.extend(fields.chunks(fields.len().div_ceil(2))),
         }
     }
-    if refused.len() <= MAX_SINGLE_BYTES / source.0.borrow().read.max(1) {
+    if refused.len() <= MAX_RETRY_BYTES / source.0.borrow().read.max(1) {
         for nil in refused {
             try_unchanged(&[nil]);
         }

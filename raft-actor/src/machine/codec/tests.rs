@@ -325,7 +325,7 @@ fn version_1_refuses_such_commands_but_opens_such_snapshots() {
 #[test]
 fn a_long_snapshot_is_kept_in_memory_only_if_necessary() {
     let value = (
-        "x".repeat(2 * MAX_KEPT_BYTES),
+        "x".repeat(2 * MAX_RETAINED_BYTES),
         Buffered::Value(mixed([Some(None); 3])),
     );
     let bytes = encode(&value).unwrap();

@@ -198,7 +198,7 @@ mod tests {
     use super::*;
 
     const PEER: NodeId = NodeId(2);
-    const FRAME_MAX: usize = 1 << 20;
+    const MAX_FRAME_LEN: usize = 1 << 20;
 
     fn committed(request: u64, len: usize) -> PeerAnswer {
         let outcome = ForwardOutcome::Committed {
@@ -214,7 +214,7 @@ mod tests {
         let mut received = Vec::new();
         sender.send([(PEER, answers)].into(), |_, frame| {
             if let Frame::Answers(answers) = frame {
-                if answers.iter().map(response_len).sum::<usize>() > FRAME_MAX {
+                if answers.iter().map(response_len).sum::<usize>() > MAX_FRAME_LEN {
                     return Err(NotSent::TooLarge);
                 }
                 received.extend(answers);
@@ -228,7 +228,7 @@ mod tests {
     fn a_response_that_fits_no_frame_is_the_only_one_left_out() {
         let mut answers = vec![
             committed(1, 1),
-            committed(2, FRAME_MAX + 1),
+            committed(2, MAX_FRAME_LEN + 1),
             committed(3, 1),
         ];
         let received = received(&mut AnswerSender::default(), answers.clone());
