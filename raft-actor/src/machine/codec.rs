@@ -47,7 +47,7 @@ const NESTED_NIL: i8 = 0x6e;
 /// How many bytes of a snapshot stay in memory, in case it must be [decoded again](retry).
 const MAX_RETAINED_BYTES: usize = 16 << 20;
 
-/// Set when a snapshot has needed more than [`MAX_RETAINED_BYTES`]. From then on, all bytes stay in memory until decoded.
+/// Set when a snapshot has exceeded [`MAX_RETAINED_BYTES`]. From then on, all bytes stay in memory until decoded.
 static KEEP_SNAPSHOTS: AtomicBool = AtomicBool::new(false);
 
 thread_local! {
