@@ -24,7 +24,7 @@ use crate::config::step::Step;
 use crate::group::Group;
 use crate::group::ports::Ports;
 use crate::membership::joining::JoinRequest;
-use crate::membership::requests::LeaderResponse;
+use crate::membership::requests::Response;
 use crate::metrics::ChangeOutcome;
 use crate::view::GroupView;
 use crate::{MembershipChanged, MembershipError};
@@ -75,6 +75,8 @@ pub(crate) enum RequestFailure {
     Error(MembershipError),
 }
 
+pub(crate) type RequestResult = Result<Response, RequestFailure>;
+
 impl From<MembershipError> for RequestFailure {
     fn from(error: MembershipError) -> Self {
         Self::Error(error)
@@ -90,7 +92,7 @@ pub(crate) struct Changes {
     /// The target of a transfer that has ended in this turn, and whether this node is still the leader.
     ended_transfer: Option<(NodeId, bool)>,
     /// The requests that have ended, until the end of the turn reports their results.
-    pub(super) ended: VecDeque<(Origin, RequestKind, Result<LeaderResponse, RequestFailure>)>,
+    pub(super) ended: VecDeque<(Origin, RequestKind, RequestResult)>,
 }
 
 /// The metrics count membership changes, but not transfers.
@@ -258,11 +260,7 @@ impl Changes {
                 let result = if is_same_term && raft.commit() >= first && !configuration.is_joint()
                 {
                     tracing::debug!(at = first.0, "the membership is committed: {configuration}");
-                    Ok(LeaderResponse::Changed(change_response(
-                        Some(first),
-                        configuration,
-                        raft,
-                    )))
+                    Ok(change_response(Some(first), configuration, raft))
                 } else if is_same_term && leads {
                     return false;
                 } else {
@@ -296,17 +294,13 @@ impl Changes {
         true
     }
 
-    fn end_first_request(&mut self, result: Result<LeaderResponse, RequestFailure>) {
+    fn end_first_request(&mut self, result: RequestResult) {
         if let Some(first) = self.queue.pop_front() {
             self.end_request(first, result);
         }
     }
 
-    fn end_request(
-        &mut self,
-        pending: QueuedRequest,
-        result: Result<LeaderResponse, RequestFailure>,
-    ) {
+    fn end_request(&mut self, pending: QueuedRequest, result: RequestResult) {
         let kind = match pending.goal {
             Goal::Transfer { .. } => RequestKind::Transfer,
             _ => RequestKind::Change,
@@ -316,11 +310,9 @@ impl Changes {
 }
 
 /// The outcome for the metrics. `None` if this node did not lead.
-fn outcome_of(result: &Result<LeaderResponse, RequestFailure>) -> Option<ChangeOutcome> {
+fn outcome_of(result: &RequestResult) -> Option<ChangeOutcome> {
     Some(match result {
-        Ok(LeaderResponse::Changed(MembershipChanged { index: None, .. })) => {
-            ChangeOutcome::Unneeded
-        }
+        Ok(Response::Changed(MembershipChanged { index: None, .. })) => ChangeOutcome::Unneeded,
         Ok(_) => ChangeOutcome::Committed,
         Err(RequestFailure::NotLeader) => return None,
         Err(RequestFailure::Deposed) => ChangeOutcome::Deposed,
@@ -335,14 +327,14 @@ fn change_response(
     index: Option<LogIndex>,
     configuration: &Configuration,
     raft: &Raft,
-) -> MembershipChanged {
+) -> Response {
     let joining = configuration.joining.iter().copied();
     let will_vote = |id: &NodeId| raft.is_promotion_pending(*id) || raft.configuration().votes(*id);
-    MembershipChanged {
+    Response::Changed(MembershipChanged {
         index,
         configuration: configuration.clone(),
         catching_up: joining.filter(will_vote).collect(),
-    }
+    })
 }
 
 #[cfg(test)]

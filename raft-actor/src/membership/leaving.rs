@@ -24,7 +24,7 @@ use raft_storage::MetadataUpdate;
 use crate::config::step::Step;
 use crate::group::Group;
 use crate::group::ports::{AfterRecord, Ports, Task};
-use crate::membership::requests::{LeaderResponse, Op, Requester};
+use crate::membership::requests::{Op, Requester, Response};
 use crate::message::change::DEFAULT_TIMEOUT;
 use crate::message::reply::Reply;
 use crate::proposals::queue::TIMEOUT_MAX;
@@ -73,18 +73,11 @@ impl Leaving {
 impl<P: Ports> Group<P> {
     /// Starts to leave the cluster, at a caller's request.
     pub(crate) fn leave(&mut self, message: &Leave, reply: Reply<LeaveResult>) {
-        match &self.view.life {
-            Lifecycle::Running(_) => self.leaving.callers.push(reply),
-            Lifecycle::Forming { .. } => {
-                return reply.give(Err(MembershipError::NotAMember(self.view.id)));
-            }
-            Lifecycle::Draining { .. } | Lifecycle::Closing => {
-                return reply.give(Err(MembershipError::NodeEnded));
-            }
-            Lifecycle::Failed { why, .. } => {
-                return reply.give(Err(MembershipError::Failed(why.clone())));
-            }
+        if self.view.life.running().is_none() {
+            let while_forming = Err(MembershipError::NotAMember(self.view.id));
+            return reply.give(self.check_not_stopping().and(while_forming));
         }
+        self.leaving.callers.push(reply);
         if self.leaving.stage != Stage::NotLeaving {
             return; // All callers receive the same result.
         }
@@ -122,19 +115,14 @@ impl<P: Ports> Group<P> {
     }
 
     /// Handles the result of this node's request to be removed.
-    pub(super) fn handle_removal_result(
-        &mut self,
-        result: Result<LeaderResponse, MembershipError>,
-    ) {
+    pub(super) fn handle_removal_result(&mut self, result: Result<Response, MembershipError>) {
         if self.leaving.stage != Stage::RemovalRequested
             || !matches!(self.view.life, Lifecycle::Running(_))
         {
             return; // The log or the peers have reported the removal first, or the node is stopping for another reason.
         }
         let error = match result {
-            Ok(LeaderResponse::Changed(changed))
-                if changed.configuration.has_departed(self.view.id) =>
-            {
+            Ok(Response::Changed(changed)) if changed.configuration.has_departed(self.view.id) => {
                 return self.depart(changed.configuration);
             }
             Ok(_) => MembershipError::Malformed,

@@ -2,7 +2,7 @@
 //! its peers while it is the leader.
 //!
 //! To add a request, define its message in `message/change.rs` and export it in `lib.rs`, add variants to [`Op`] and
-//! [`LeaderResponse`] and an arm to `execute_request` in this file, and give it a number in `wire.rs`.
+//! [`Response`] and an arm to `execute_request` in this file, and give it a number in `wire.rs`.
 //!
 //! Invariants:
 //! - At most [`MAX_PENDING_REQUESTS`] of this node's requests wait, and each has a deadline.
@@ -20,7 +20,7 @@ use raft_core::NodeId;
 use raft_core::membership::{ChangeError, MemberChange};
 use raft_net::Frame;
 
-use super::changes::{Goal, Origin, QUEUE_TIMEOUT, RequestFailure};
+use super::changes::{Goal, Origin, QUEUE_TIMEOUT, RequestFailure, RequestResult};
 use crate::config::step::Step;
 use crate::group::Group;
 use crate::group::ports::Ports;
@@ -53,7 +53,7 @@ pub(crate) enum Op {
 
 /// The result of a successful request.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum LeaderResponse {
+pub(crate) enum Response {
     Changed(MembershipChanged),
     Transferred(NodeId),
     Members(Members),
@@ -62,7 +62,7 @@ pub(crate) enum LeaderResponse {
 /// The answer to an [`Op`] from the node that was assumed to be the leader.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum LeaderAnswer {
-    Success(LeaderResponse),
+    Success(Response),
     /// The node is not the leader, and has not executed the request.
     NotLeader,
     Error(MembershipError),
@@ -71,7 +71,7 @@ pub(crate) enum LeaderAnswer {
 /// The receiver of a request's result.
 pub(crate) enum Requester {
     /// A function that answers the caller. If it is dropped, the caller receives the error that the node has ended.
-    Caller(Box<dyn FnOnce(Result<LeaderResponse, MembershipError>) + Send>),
+    Caller(Box<dyn FnOnce(Result<Response, MembershipError>) + Send>),
     /// This node itself, which is leaving the cluster.
     Leaving,
 }
@@ -107,6 +107,16 @@ impl Requests {
         }
     }
 
+    fn check_limits(&self, op: &Op) -> Result<(), MembershipError> {
+        match op {
+            Op::Change { steps, .. } if steps.len() > wire::MAX_STEPS => {
+                Err(ChangeError::TooManyMembers(steps.len()).into())
+            }
+            _ if self.pending.len() >= MAX_PENDING_REQUESTS => Err(MembershipError::Busy),
+            _ => Ok(()),
+        }
+    }
+
     pub(super) fn mark_sent(&mut self, request: u64, leader: NodeId, now: Instant) {
         if let Some(request) = self.pending.get_mut(&request) {
             request.sent_before |= request.sent;
@@ -128,20 +138,13 @@ impl Requests {
 impl<P: Ports> Group<P> {
     /// Sends a request to the leader, whichever node that is, until there is an answer or `timeout` has passed.
     pub(crate) fn ask_leader(&mut self, op: Op, timeout: Duration, requester: Requester) {
-        let requests = &mut self.requests;
-        let refused = match (&self.view.life, &op) {
-            (Lifecycle::Failed { why, .. }, _) => Some(MembershipError::Failed(why.clone())),
-            (Lifecycle::Draining { .. } | Lifecycle::Closing, _) => {
-                Some(MembershipError::NodeEnded)
-            }
-            (_, Op::Change { steps, .. }) if steps.len() > wire::MAX_STEPS => {
-                Some(ChangeError::TooManyMembers(steps.len()).into())
-            }
-            _ => (requests.pending.len() >= MAX_PENDING_REQUESTS).then_some(MembershipError::Busy),
-        };
-        if let Some(error) = refused {
+        if let Err(error) = self
+            .check_not_stopping()
+            .and_then(|()| self.requests.check_limits(&op))
+        {
             return self.finish_request(requester, Err(error));
         }
+        let requests = &mut self.requests;
         let now = self.view.now.instant;
         let request = Request {
             op,
@@ -155,6 +158,15 @@ impl<P: Ports> Group<P> {
         };
         requests.last_request += 1;
         requests.pending.insert(requests.last_request, request);
+    }
+
+    /// Returns the error for new requests if this node is stopping or has failed.
+    pub(super) fn check_not_stopping(&self) -> Result<(), MembershipError> {
+        match &self.view.life {
+            Lifecycle::Forming { .. } | Lifecycle::Running(_) => Ok(()),
+            Lifecycle::Draining { .. } | Lifecycle::Closing => Err(MembershipError::NodeEnded),
+            Lifecycle::Failed { why, .. } => Err(MembershipError::Failed(why.clone())),
+        }
     }
 
     /// Sends the requests that are due, and then finishes those that have timed out or that a new leader fulfils.
@@ -171,7 +183,7 @@ impl<P: Ports> Group<P> {
                     ended.push((*number, Err(request.timeout_error(now))))
                 }
                 Some(leader) if request.is_fulfilled_by(leader) => {
-                    ended.push((*number, Ok(LeaderResponse::Transferred(leader))));
+                    ended.push((*number, Ok(Response::Transferred(leader))));
                 }
                 Some(leader) if request.to != Some(leader) || now >= request.resend_at => {
                     due.push((*number, leader, request.op.clone()));
@@ -245,21 +257,13 @@ impl<P: Ports> Group<P> {
         }
     }
 
-    fn finish_pending_request(
-        &mut self,
-        number: u64,
-        result: Result<LeaderResponse, MembershipError>,
-    ) {
+    fn finish_pending_request(&mut self, number: u64, result: Result<Response, MembershipError>) {
         if let Some(request) = self.requests.pending.remove(&number) {
             self.finish_request(request.requester, result);
         }
     }
 
-    fn finish_request(
-        &mut self,
-        requester: Requester,
-        result: Result<LeaderResponse, MembershipError>,
-    ) {
+    fn finish_request(&mut self, requester: Requester, result: Result<Response, MembershipError>) {
         match requester {
             Requester::Caller(answer) => answer(result),
             Requester::Leaving => self.handle_removal_result(result),
@@ -281,7 +285,7 @@ impl<P: Ports> Group<P> {
             Op::Change { steps, forced } => Goal::Change { steps, forced },
             Op::Transfer { to } => Goal::Transfer { to },
             Op::Members => {
-                let members = self.view.members_as_leader().map(LeaderResponse::Members);
+                let members = self.view.members_as_leader().map(Response::Members);
                 return self.report_result(origin, members.ok_or(RequestFailure::NotLeader));
             }
         };
@@ -290,11 +294,7 @@ impl<P: Ports> Group<P> {
     }
 
     /// Reports the result of a request to its origin.
-    pub(super) fn report_result(
-        &mut self,
-        origin: Origin,
-        result: Result<LeaderResponse, RequestFailure>,
-    ) {
+    pub(super) fn report_result(&mut self, origin: Origin, result: RequestResult) {
         let answer = match (origin, result) {
             (Origin::JoiningNode(folder), result) => {
                 return self

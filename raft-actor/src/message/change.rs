@@ -9,7 +9,7 @@ use raft_core::membership::{Configuration, MemberChange};
 use raft_core::{LogIndex, NodeId};
 
 use crate::group::event::Event;
-use crate::membership::requests::{LeaderResponse, Op, Requester};
+use crate::membership::requests::{Op, Requester, Response};
 use crate::message::reply::Reply;
 use crate::{Members, MembershipError, Raft, RaftActor};
 
@@ -232,7 +232,7 @@ pub(crate) trait LeaderRequest: Message {
 }
 
 /// Implements [`LeaderRequest`] and the handler of [`RaftActor`] for each row. A row has the message, the variant of
-/// [`LeaderResponse`] that contains its response, and a function that returns its [`Op`] and its timeout.
+/// [`Response`] that contains its response, and a function that returns its [`Op`] and its timeout.
 macro_rules! leader_requests {
     ($($message:ty => $done:path, $request:expr;)*) => {$(
         impl LeaderRequest for $message {
@@ -253,10 +253,10 @@ macro_rules! leader_requests {
 }
 
 leader_requests! {
-    ChangeMembership => LeaderResponse::Changed,
+    ChangeMembership => Response::Changed,
         |Self { steps, forced, timeout }| (Op::Change { steps, forced }, timeout.unwrap_or(DEFAULT_TIMEOUT));
-    TransferLeadership => LeaderResponse::Transferred, |Self { to }| (Op::Transfer { to }, DEFAULT_TIMEOUT);
-    GetMembers => LeaderResponse::Members, |_| (Op::Members, DEFAULT_TIMEOUT);
+    TransferLeadership => Response::Transferred, |Self { to }| (Op::Transfer { to }, DEFAULT_TIMEOUT);
+    GetMembers => Response::Members, |_| (Op::Members, DEFAULT_TIMEOUT);
 }
 
 impl Raft {

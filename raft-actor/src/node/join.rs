@@ -59,7 +59,7 @@ impl RaftActor {
         lead(config, Some(Box::new(machine))).await
     }
 
-    /// Joins the cluster of the members at `addresses` (`responder:port`), or continues with the cluster in the data folder.
+    /// Joins the cluster of the members at `addresses` (`host:port`), or continues with the cluster in the data folder.
     /// One reachable member is enough. A host name can resolve to several members. The node runs until
     /// [`Shutdown`](crate::Shutdown), as after [`spawn`](Self::spawn).
     ///

@@ -342,8 +342,13 @@ impl Node {
 
     /// Passes in a change of a connection's state.
     pub fn peer_event(&mut self, now: Duration, event: PeerEvent) {
+        self.track_connection(&event);
+        self.handle(now, Event::ConnectionChanged(event));
+    }
+
+    fn track_connection(&mut self, event: &PeerEvent) {
         let world = &mut self.group.ports;
-        match &event {
+        match event {
             PeerEvent::Connected { peer, .. } => {
                 world.connected.insert(*peer);
             }
@@ -352,7 +357,6 @@ impl Node {
             }
             _ => {}
         }
-        self.handle(now, Event::ConnectionChanged(event));
     }
 
     /// Passes in a snapshot from a peer. Returns whether the node uses it.

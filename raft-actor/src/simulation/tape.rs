@@ -7,14 +7,14 @@
 use std::cell::RefCell;
 use std::collections::VecDeque;
 use std::mem::{Discriminant, discriminant};
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use raft_core::NodeId;
-use raft_net::{DialError, DisconnectReason, Frame, Inbound, PeerEvent, PeerHello};
+use raft_net::{DialError, DisconnectReason, Frame, Inbound, PeerEvent};
 
 use super::{Node, Output, Work};
 use crate::group::event::Event;
-use crate::membership::requests::{Op, Requester};
+use crate::membership::requests::Requester;
 use crate::view::Now;
 use crate::{BytesStateMachine, Config, MemoryDisk, Propose};
 
@@ -38,21 +38,10 @@ pub(crate) enum Entry {
     Sent(NodeId, Frame),
 }
 
-/// A copy of an event of the group, with what is needed to replay it.
+/// What is needed to replay an event of the group.
 pub(crate) enum RecordedEvent {
-    /// An event without content.
-    Plain(fn() -> Event),
-    Received {
-        from: NodeId,
-        starts: u64,
-        frames: Vec<Frame>,
-    },
-    Connected(NodeId, PeerHello),
-    Accepted(NodeId, PeerHello),
-    Lost(NodeId, bool),
-    Unreachable(NodeId, bool),
-    Closed(NodeId),
-    LeaderRequest(Op, Duration),
+    /// An event from outside the node.
+    External(Box<Event>),
     /// An event from another part of the node. In the replay, the same part creates it again.
     Internal(Discriminant<Event>),
     /// An event that changes nothing.
@@ -142,50 +131,13 @@ impl Tape {
 impl Node {
     fn replay_event(&mut self, now: Now, event: RecordedEvent) -> Result<(), String> {
         let event = match event {
-            RecordedEvent::Plain(event) => event(),
-            RecordedEvent::Received {
-                from,
-                starts,
-                frames,
-            } => Event::FramesReceived(Inbound {
-                from,
-                starts,
-                frames,
-            }),
-            RecordedEvent::Connected(peer, hello) => {
-                self.group.ports.connected.insert(peer);
-                Event::ConnectionChanged(PeerEvent::Connected { peer, hello })
-            }
-            RecordedEvent::Accepted(peer, hello) => {
-                Event::ConnectionChanged(PeerEvent::Accepted { peer, hello })
-            }
-            RecordedEvent::Lost(peer, reset) => {
-                self.group.ports.connected.remove(&peer);
-                let reason = DisconnectReason::Reset;
-                Event::ConnectionChanged(PeerEvent::Lost {
-                    peer,
-                    reset,
-                    reason,
-                })
-            }
-            RecordedEvent::Unreachable(peer, refused) => {
-                let reason = DialError::NoAddress;
-                Event::ConnectionChanged(PeerEvent::Unreachable {
-                    peer,
-                    refused,
-                    reason,
-                })
-            }
-            RecordedEvent::Closed(peer) => {
-                let reason = DisconnectReason::Closed;
-                Event::ConnectionChanged(PeerEvent::Closed { peer, reason })
-            }
-            RecordedEvent::LeaderRequest(op, timeout) => {
-                Event::LeaderRequest(op, timeout, Requester::Caller(Box::new(drop)))
-            }
+            RecordedEvent::External(event) => *event,
             RecordedEvent::Internal(kind) => self.take_internal_event(kind)?,
             RecordedEvent::Ignored => return Ok(()),
         };
+        if let Event::ConnectionChanged(change) = &event {
+            self.track_connection(change);
+        }
         self.group.handle(now, event);
         Ok(())
     }
@@ -211,31 +163,57 @@ impl Node {
 
 impl RecordedEvent {
     fn of(event: &Event) -> Self {
-        match event {
-            Event::Started => Self::Plain(|| Event::Started),
-            Event::Tick => Self::Plain(|| Event::Tick),
-            Event::ProposalsQueued => Self::Plain(|| Event::ProposalsQueued),
-            Event::Gathered => Self::Plain(|| Event::Gathered),
-            Event::ReadsGathered => Self::Plain(|| Event::ReadsGathered),
-            Event::DiskProgress => Self::Plain(|| Event::DiskProgress),
-            Event::FramesReceived(inbound) => Self::Received {
-                from: inbound.from,
-                starts: inbound.starts,
+        Self::External(Box::new(match event {
+            Event::Started => Event::Started,
+            Event::Tick => Event::Tick,
+            Event::ProposalsQueued => Event::ProposalsQueued,
+            Event::Gathered => Event::Gathered,
+            Event::ReadsGathered => Event::ReadsGathered,
+            Event::DiskProgress | Event::ListenerStats(_) => Event::DiskProgress,
+            Event::FramesReceived(inbound) => Event::FramesReceived(Inbound {
                 frames: inbound.frames.clone(),
+                ..*inbound
+            }),
+            Event::ConnectionChanged(change) => match copy_without_reason(change) {
+                Some(change) => Event::ConnectionChanged(change),
+                None => return Self::Ignored,
             },
-            Event::ConnectionChanged(event) => match event {
-                PeerEvent::Connected { peer, hello } => Self::Connected(*peer, hello.clone()),
-                PeerEvent::Accepted { peer, hello } => Self::Accepted(*peer, hello.clone()),
-                PeerEvent::Lost { peer, reset, .. } => Self::Lost(*peer, *reset),
-                PeerEvent::Unreachable { peer, refused, .. } => Self::Unreachable(*peer, *refused),
-                PeerEvent::Closed { peer, .. } => Self::Closed(*peer),
-                _ => Self::Ignored,
-            },
-            Event::ListenerStats(_) => Self::Plain(|| Event::DiskProgress),
-            Event::LeaderRequest(op, timeout, _) => Self::LeaderRequest(op.clone(), *timeout),
-            other => Self::Internal(discriminant(other)),
-        }
+            Event::LeaderRequest(op, timeout, _) => {
+                Event::LeaderRequest(op.clone(), *timeout, Requester::Caller(Box::new(drop)))
+            }
+            other => return Self::Internal(discriminant(other)),
+        }))
     }
+}
+
+/// Copies the changes of a connection that affect the replay. A fixed reason replaces the real one, which can contain
+/// an I/O error.
+fn copy_without_reason(change: &PeerEvent) -> Option<PeerEvent> {
+    Some(match *change {
+        PeerEvent::Connected { peer, ref hello } => PeerEvent::Connected {
+            peer,
+            hello: hello.clone(),
+        },
+        PeerEvent::Accepted { peer, ref hello } => PeerEvent::Accepted {
+            peer,
+            hello: hello.clone(),
+        },
+        PeerEvent::Lost { peer, reset, .. } => PeerEvent::Lost {
+            peer,
+            reset,
+            reason: DisconnectReason::Reset,
+        },
+        PeerEvent::Unreachable { peer, refused, .. } => PeerEvent::Unreachable {
+            peer,
+            refused,
+            reason: DialError::NoAddress,
+        },
+        PeerEvent::Closed { peer, .. } => PeerEvent::Closed {
+            peer,
+            reason: DisconnectReason::Closed,
+        },
+        _ => return None,
+    })
 }
 
 /// Adds an entry if this node is being recorded.

@@ -11,7 +11,7 @@ use crate::MembershipError;
 use crate::config::step::Step;
 use crate::group::Group;
 use crate::group::ports::Ports;
-use crate::membership::requests::LeaderResponse;
+use crate::membership::requests::Response;
 use crate::proposals::Proposed;
 use crate::view::{GroupView, Link};
 
@@ -85,9 +85,7 @@ impl<P: Ports> Group<P> {
                 return Ok(false);
             };
             self.changes
-                .end_first_request(Ok(LeaderResponse::Changed(change_response(
-                    None, &target, raft,
-                ))));
+                .end_first_request(Ok(change_response(None, &target, raft)));
             return Ok(true);
         }
         if !forced && let Some(error) = missing_healthy_majority(view, raft, &target) {
@@ -152,7 +150,7 @@ impl<P: Ports> Group<P> {
         };
         if to == view.id {
             self.changes
-                .end_first_request(Ok(LeaderResponse::Transferred(to)));
+                .end_first_request(Ok(Response::Transferred(to)));
             return Ok(true);
         }
         let is_connected = view.peers.get(&to).is_some_and(|peer| peer.connected);

@@ -280,11 +280,9 @@ impl Admissions {
         let answer = match result {
             Ok(_) => {
                 view.steps.at(Step::HostCommitted);
-                let raft = view.raft();
-                let folders = raft.map(|raft| raft.committed_configuration().folders());
-                let mut folders = folders.into_iter().flatten();
-                match folders.find(|(_, folder)| *folder == incarnation) {
-                    Some((id, _)) => {
+                let committed = view.raft().map(|raft| raft.committed_configuration());
+                match committed.and_then(|members| super::member_with(incarnation, members)) {
+                    Some(id) => {
                         tracing::info!(peer = %id, "admitted node {id}");
                         let (now, timeout) = (view.now.instant, view.silence_max());
                         let admitted = &mut self.admitted;

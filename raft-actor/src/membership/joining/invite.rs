@@ -102,18 +102,12 @@ impl Invitations {
 
     /// Answers the callers whose nodes have become members, or whose invitations have timed out.
     pub(crate) fn check<L>(&mut self, view: &GroupView<L>) {
-        if self.0.is_empty() {
-            return;
-        }
-        let raft = view.raft();
-        let folders = raft.map(|raft| raft.committed_configuration().folders());
-        let folders = folders.unwrap_or_default();
+        let committed = view.raft().map(|raft| raft.committed_configuration());
         let now = view.now.instant;
         for invitation in std::mem::take(&mut self.0) {
-            let mut members = folders.iter();
-            let found = members.find(|(_, folder)| **folder == invitation.incarnation);
-            if let Some((id, _)) = found {
-                invitation.reply.give(Ok(*id));
+            let folder = invitation.incarnation;
+            if let Some(id) = committed.and_then(|members| super::member_with(folder, members)) {
+                invitation.reply.give(Ok(id));
             } else if now >= invitation.until {
                 let waited = now - invitation.since;
                 let error = MembershipError::TimedOut { waited };

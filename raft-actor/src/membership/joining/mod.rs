@@ -19,7 +19,16 @@ mod rules;
 mod search;
 mod upkeep;
 
+use raft_core::membership::Configuration;
+use raft_core::{Incarnation, NodeId};
+
 pub(crate) use admission::{Admissions, Reachability};
 pub(crate) use invite::{Invitation, Invitations};
 pub(crate) use message::{JoinRequest, VisitAnswer, VisitRequest};
 pub(crate) use search::Search;
+
+/// The member that has this data folder.
+fn member_with(folder: Incarnation, configuration: &Configuration) -> Option<NodeId> {
+    let mut folders = configuration.folders().into_iter();
+    folders.find_map(|(id, other)| (other == folder).then_some(id))
+}

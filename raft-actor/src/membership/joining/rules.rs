@@ -46,13 +46,7 @@ impl Admissions {
         let Some(raft) = view.leading() else {
             return Err(JoinObstacle::Wait("it is no longer the leader"));
         };
-        let of_folder = |configuration: &Configuration| {
-            let folders = configuration.folders();
-            let found = folders
-                .into_iter()
-                .find(|(_, folder)| *folder == request.incarnation());
-            found.map(|(id, _)| id)
-        };
+        let of_folder = |configuration| super::member_with(request.incarnation(), configuration);
         if let Some(id) = of_folder(raft.committed_configuration()) {
             return Ok(JoinCheck::AlreadyMember(id));
         }

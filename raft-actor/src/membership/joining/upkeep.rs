@@ -138,7 +138,8 @@ impl Admissions {
         for id in silent.into_iter().skip(MAX_SILENT_LEARNERS) {
             tracing::warn!(
                 peer = %id,
-                "removing learner {id}: it has been silent for {timeout:?}, and so have {MAX_SILENT_LEARNERS} other learners"
+                "removing learner {id}: it has been silent for {timeout:?}, and so have {MAX_SILENT_LEARNERS} \
+                 other learners"
             );
             to_remove.push(id);
         }

@@ -19,7 +19,7 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use serde_bytes::ByteBuf;
 
-use super::{LeaderAnswer, LeaderResponse, Op};
+use super::{LeaderAnswer, Op, Response};
 use crate::membership::tolerance::{FailureTolerance, UnhealthyReason};
 use crate::{
     CodecError, MemberRole, MemberStatus, Members, MembershipChanged, MembershipError,
@@ -151,12 +151,12 @@ impl LeaderAnswer {
     /// Returns `None` for an error that is not sent to other nodes.
     pub(crate) fn encode(&self) -> Option<Result<Bytes, CodecError>> {
         Some(match self {
-            Self::Success(LeaderResponse::Changed(done)) => {
+            Self::Success(Response::Changed(done)) => {
                 let configuration = ByteBuf::from(done.configuration.encode());
                 encode_body(CHANGE, &(done.index, configuration, &done.catching_up))
             }
-            Self::Success(LeaderResponse::Transferred(to)) => encode_body(TRANSFER, to),
-            Self::Success(LeaderResponse::Members(members)) => {
+            Self::Success(Response::Transferred(to)) => encode_body(TRANSFER, to),
+            Self::Success(Response::Members(members)) => {
                 encode_body(MEMBERS, &WireMembers::encode(members))
             }
             Self::NotLeader => encode_body(NOT_LEADER, &()),
@@ -168,15 +168,15 @@ impl LeaderAnswer {
         let done = match data {
             [VERSION, CHANGE, body @ ..] => {
                 let (index, bytes, catching_up): (_, ByteBuf, _) = decode_body(body)?;
-                LeaderResponse::Changed(MembershipChanged {
+                Response::Changed(MembershipChanged {
                     index,
                     configuration: Configuration::decode(&bytes).map_err(|_| Undecodable)?,
                     catching_up,
                 })
             }
-            [VERSION, TRANSFER, body @ ..] => LeaderResponse::Transferred(decode_body(body)?),
+            [VERSION, TRANSFER, body @ ..] => Response::Transferred(decode_body(body)?),
             [VERSION, MEMBERS, body @ ..] => {
-                LeaderResponse::Members(WireMembers::decode(decode_body(body)?)?)
+                Response::Members(WireMembers::decode(decode_body(body)?)?)
             }
             [VERSION, NOT_LEADER, body @ ..] => return decode_body(body).map(|()| Self::NotLeader),
             [VERSION, ERROR, body @ ..] => {

@@ -7,7 +7,7 @@ use tokio::sync::oneshot::{self, Receiver};
 
 use super::{commit, lead_for_a_while};
 use crate::membership::changes::{Goal, Origin, QUEUE_TIMEOUT, RequestFailure};
-use crate::membership::requests::{LeaderAnswer, LeaderResponse, Op, Requester};
+use crate::membership::requests::{LeaderAnswer, Op, Requester, Response};
 use crate::message::reply::Reply;
 use crate::simulation::Node;
 use crate::view::tests::{VOTERS, cluster, run, view};
@@ -122,7 +122,7 @@ fn leave_with_answer(voters: &[NodeId]) -> (Node, Receiver<Result<(), Membership
     let group = node.group();
     group.leave(&Leave::default(), reply);
     group.continue_leaving();
-    group.handle_removal_result(Ok(LeaderResponse::Changed(changed)));
+    group.handle_removal_result(Ok(Response::Changed(changed)));
     (node, result)
 }
 
@@ -175,7 +175,7 @@ fn sent_request(
     node: &mut Node,
     op: Op,
     to: &[NodeId],
-) -> (u64, Receiver<Result<LeaderResponse, MembershipError>>) {
+) -> (u64, Receiver<Result<Response, MembershipError>>) {
     let (group, (caller, result)) = (node.group(), oneshot::channel());
     let requester = Requester::Caller(Box::new(|result| drop(caller.send(result))));
     group.ask_leader(op, QUEUE_TIMEOUT, requester);
@@ -253,7 +253,7 @@ async fn a_new_leader_fulfils_only_a_transfer_to_any_node() {
         };
         let (_, mut result) = sent_request(&mut node, op, &[asked]);
         node.group().continue_requests();
-        let expected = is_fulfilled.then_some(Ok(LeaderResponse::Transferred(leader.id)));
+        let expected = is_fulfilled.then_some(Ok(Response::Transferred(leader.id)));
         assert_eq!(result.try_recv().ok(), expected);
         assert_eq!(!node.outputs().is_empty(), is_repeated);
     }

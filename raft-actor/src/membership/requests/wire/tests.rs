@@ -96,10 +96,8 @@ fn answers_of_the_leader_are_decoded_as_they_were_encoded() {
         configuration,
         catching_up,
     };
-    assert_round_trip(&LeaderAnswer::Success(LeaderResponse::Changed(changed)));
-    assert_round_trip(&LeaderAnswer::Success(LeaderResponse::Transferred(NodeId(
-        3,
-    ))));
+    assert_round_trip(&LeaderAnswer::Success(Response::Changed(changed)));
+    assert_round_trip(&LeaderAnswer::Success(Response::Transferred(NodeId(3))));
     assert_round_trip(&LeaderAnswer::NotLeader);
     let id = NodeId(4);
     for error in [
@@ -194,12 +192,12 @@ fn largest_members() -> Members {
 
 #[test]
 fn the_description_of_the_largest_cluster_fits() {
-    let outcome = LeaderAnswer::Success(LeaderResponse::Members(largest_members()));
+    let outcome = LeaderAnswer::Success(Response::Members(largest_members()));
     let bytes = outcome.encode().unwrap().unwrap();
     assert!(bytes.len() <= raft_net::MANAGED_LEN_MAX, "{}", bytes.len());
     assert_eq!(LeaderAnswer::decode(&bytes), Ok(outcome));
     let mut few = largest_members();
     few.members.truncate(6);
     few.tolerance = None;
-    assert_round_trip(&LeaderAnswer::Success(LeaderResponse::Members(few)));
+    assert_round_trip(&LeaderAnswer::Success(Response::Members(few)));
 }

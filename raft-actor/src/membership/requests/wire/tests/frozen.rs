@@ -36,7 +36,7 @@ fn answers() -> Vec<(&'static str, LeaderAnswer)> {
     let mut configuration = Configuration::of(ids([1, 2, 3]));
     configuration.last_id = NodeId(7);
     let changed = |index, catching_up| {
-        LeaderAnswer::Success(LeaderResponse::Changed(MembershipChanged {
+        LeaderAnswer::Success(Response::Changed(MembershipChanged {
             index,
             configuration: configuration.clone(),
             catching_up,
@@ -47,16 +47,16 @@ fn answers() -> Vec<(&'static str, LeaderAnswer)> {
         ("changed_nothing", changed(None, Vec::new())),
         (
             "transferred",
-            LeaderAnswer::Success(LeaderResponse::Transferred(NodeId(3))),
+            LeaderAnswer::Success(Response::Transferred(NodeId(3))),
         ),
         ("not_leader", LeaderAnswer::NotLeader),
         (
             "told_members",
-            LeaderAnswer::Success(LeaderResponse::Members(members())),
+            LeaderAnswer::Success(Response::Members(members())),
         ),
         (
             "told_members_without_tolerance",
-            LeaderAnswer::Success(LeaderResponse::Members(Members {
+            LeaderAnswer::Success(Response::Members(Members {
                 members: Vec::new(),
                 tolerance: None,
                 ..members()
