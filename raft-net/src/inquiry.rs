@@ -27,7 +27,7 @@ use crate::frame::RawFrame;
 use crate::frame::field::take_body;
 use crate::handshake::{HandshakeError, read_frame, write_frame};
 use crate::limits::FRAME_OVERHEAD_LEN;
-use crate::transport::socket::wait_until_read;
+use crate::transport::socket::close_gracefully;
 use crate::transport::stream::Stream;
 use crate::{
     DecodeError, DialError, DisconnectReason, EncodeError, EncodedFrame, FrameDecoder,
@@ -258,7 +258,7 @@ impl Response {
         timeout(limit, write_frame(&mut stream, Ok(self.frame)))
             .await
             .map_err(|_| DisconnectReason::Stalled(limit))??;
-        wait_until_read(&mut stream).await;
+        close_gracefully(&mut stream).await;
         Ok(())
     }
 }

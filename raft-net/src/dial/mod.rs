@@ -25,7 +25,7 @@ use crate::transport::in_process::{self, is_within_process};
 use crate::transport::socket::configure;
 use crate::transport::stream::Stream;
 use crate::{DialError, DisconnectReason, FrameDecoder, Limits, LocalNode, PeerHello, Refusal};
-use names::{Names, PendingLookup};
+use names::{PendingLookup, Resolver};
 use race::{connect, record_handshake};
 
 pub use address::AddressProblem;
@@ -39,10 +39,10 @@ pub use names::LookupError;
 /// # Errors
 /// `address` is invalid, or its name cannot be looked up, or there is no result in time.
 pub async fn look_up(address: &str, limit: Duration) -> Result<Vec<SocketAddr>, LookupError> {
-    let mut search = search(address);
-    let found = timeout(limit, search.result()).await;
+    let mut lookup = start_lookup(address);
+    let found = timeout(limit, lookup.result()).await;
     match found.unwrap_or_else(|_| Err(LookupError::slow(address, limit))) {
-        Err(_) if !search.last.is_empty() => Ok(search.last),
+        Err(_) if !lookup.last.is_empty() => Ok(lookup.last),
         found => found,
     }
 }
@@ -75,17 +75,17 @@ pub(crate) async fn dial(address: &str, limits: &Limits) -> Result<Stream, DialE
         })?;
         Stream::Process(pipe.map_err(failed)?)
     } else {
-        Stream::Plain(connect(address, search(address), limit).await?)
+        Stream::Plain(connect(address, start_lookup(address), limit).await?)
     };
     configure(&stream, limits).map_err(failed)?;
     Ok(stream)
 }
 
 /// Starts the lookup of `address`.
-fn search(address: &str) -> PendingLookup {
+fn start_lookup(address: &str) -> PendingLookup {
     #[cfg(test)]
     let address = &crate::tests::address_of(address);
-    Names::system().search(address)
+    Resolver::system().start_lookup(address)
 }
 
 /// Why an attempt to connect has failed, or an established connection has ended.

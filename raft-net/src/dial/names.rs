@@ -80,7 +80,7 @@ type Lookup = dyn Fn(&str) -> io::Result<Vec<SocketAddr>> + Send + Sync;
 
 /// A resolver with a cache of the names that it has looked up. Clones share the cache.
 #[derive(Clone)]
-pub(crate) struct Names {
+pub(crate) struct Resolver {
     lookup: Arc<Lookup>,
     names: Arc<Mutex<BTreeMap<String, NameState>>>,
 }
@@ -116,7 +116,7 @@ impl PendingLookup {
     }
 }
 
-impl Names {
+impl Resolver {
     pub(crate) fn new(
         lookup: impl Fn(&str) -> io::Result<Vec<SocketAddr>> + Send + Sync + 'static,
     ) -> Self {
@@ -128,8 +128,8 @@ impl Names {
 
     /// Returns the resolver of this process, which asks the operating system.
     pub(crate) fn system() -> Self {
-        static SYSTEM: LazyLock<Names> =
-            LazyLock::new(|| Names::new(|name| Ok(name.to_socket_addrs()?.collect())));
+        static SYSTEM: LazyLock<Resolver> =
+            LazyLock::new(|| Resolver::new(|name| Ok(name.to_socket_addrs()?.collect())));
         #[cfg(test)]
         if let Some(names) = TEST_RESOLVER.with_borrow(Clone::clone) {
             return names;
@@ -138,7 +138,7 @@ impl Names {
     }
 
     /// Starts the lookup of `name` (`host:port`), unless it is running already.
-    pub(crate) fn search(&self, name: &str) -> PendingLookup {
+    pub(crate) fn start_lookup(&self, name: &str) -> PendingLookup {
         if let Some(found) = Self::without_lookup(name) {
             return PendingLookup {
                 last: Vec::new(),
@@ -243,7 +243,7 @@ impl Names {
 #[cfg(test)]
 thread_local! {
     /// Replaces the resolver of the operating system in this test.
-    static TEST_RESOLVER: std::cell::RefCell<Option<Names>> = const { std::cell::RefCell::new(None) };
+    static TEST_RESOLVER: std::cell::RefCell<Option<Resolver>> = const { std::cell::RefCell::new(None) };
 }
 
 /// Replaces the resolver of the operating system in this test.
@@ -251,7 +251,7 @@ thread_local! {
 pub(crate) fn set_resolver(
     lookup: impl Fn(&str) -> io::Result<Vec<SocketAddr>> + Send + Sync + 'static,
 ) {
-    TEST_RESOLVER.set(Some(Names::new(lookup)));
+    TEST_RESOLVER.set(Some(Resolver::new(lookup)));
 }
 
 /// The host of `host:port`.
@@ -267,14 +267,14 @@ mod tests {
 
     /// A resolver that waits for the result that the test sends.
     fn controlled_resolver() -> (
-        Names,
+        Resolver,
         mpsc::Sender<io::Result<Vec<SocketAddr>>>,
         mpsc::Receiver<()>,
     ) {
         let (answers, answered) = mpsc::channel();
         let (asked, asks) = mpsc::channel();
         let answered = Mutex::new(answered);
-        let names = Names::new(move |_| {
+        let names = Resolver::new(move |_| {
             asked.send(()).unwrap();
             answered.lock().unwrap().recv().unwrap()
         });
@@ -286,7 +286,7 @@ mod tests {
     }
 
     /// Waits until no lookup of `name` is running.
-    async fn wait_until_idle(names: &Names, name: &str) {
+    async fn wait_until_idle(names: &Resolver, name: &str) {
         while names.names()[name].running.is_some() {
             tokio::time::sleep(Duration::from_millis(1)).await;
         }
@@ -295,7 +295,7 @@ mod tests {
     #[actix_rt::test]
     async fn callers_share_a_lookup() {
         let (names, answers, asks) = controlled_resolver();
-        let (mut one, mut two) = (names.search("a:1"), names.search("a:1"));
+        let (mut one, mut two) = (names.start_lookup("a:1"), names.start_lookup("a:1"));
         answers.send(Ok(loopback(1))).unwrap();
         assert_eq!(
             (one.result().await, two.result().await),
@@ -308,31 +308,38 @@ mod tests {
     #[actix_rt::test]
     async fn a_late_result_is_used_once_and_the_last_addresses_stay_known() {
         let (names, answers, asks) = controlled_resolver();
-        drop(names.search("a:1"));
+        drop(names.start_lookup("a:1"));
         answers.send(Ok(loopback(1))).unwrap();
         wait_until_idle(&names, "a:1").await;
-        assert_eq!(names.search("a:1").result().await, Ok(loopback(1)));
+        assert_eq!(names.start_lookup("a:1").result().await, Ok(loopback(1)));
         assert_eq!(asks.iter().take(1).count(), 1);
         // The next caller starts a new lookup.
-        let mut search = names.search("a:1");
-        assert_eq!(search.last, loopback(1));
+        let mut lookup = names.start_lookup("a:1");
+        assert_eq!(lookup.last, loopback(1));
         answers.send(Err(io::ErrorKind::TimedOut.into())).unwrap();
         assert!(matches!(
-            search.result().await,
+            lookup.result().await,
             Err(LookupError::Unknown { host, .. }) if host == "a"
         ));
         assert_eq!(asks.iter().take(1).count(), 1);
         wait_until_idle(&names, "a:1").await;
-        let search = names.search("a:1");
-        assert_eq!(search.last, loopback(1), "a failure removes no address");
+        let lookup = names.start_lookup("a:1");
+        assert_eq!(lookup.last, loopback(1), "a failure removes no address");
         answers.send(Ok(loopback(2))).unwrap();
     }
 
     #[actix_rt::test]
     async fn addresses_and_urls_are_not_looked_up() {
-        let names = Names::new(|name| panic!("{name} is looked up"));
-        assert_eq!(names.search("127.0.0.1:1").result().await, Ok(loopback(1)));
-        let url = names.search("http://host:1").result().await.unwrap_err();
+        let names = Resolver::new(|name| panic!("{name} is looked up"));
+        assert_eq!(
+            names.start_lookup("127.0.0.1:1").result().await,
+            Ok(loopback(1))
+        );
+        let url = names
+            .start_lookup("http://host:1")
+            .result()
+            .await
+            .unwrap_err();
         assert_eq!(url.to_string(), "it is a URL: write host:1");
     }
 }

@@ -61,10 +61,10 @@ struct ConnectAttempts {
 /// take `limit`.
 pub(crate) async fn connect(
     target: &str,
-    mut search: PendingLookup,
+    mut lookup: PendingLookup,
     limit: Duration,
 ) -> Result<TcpStream, DialError> {
-    let last = std::mem::take(&mut search.last);
+    let last = std::mem::take(&mut lookup.last);
     let mut race = ConnectAttempts {
         limit,
         waiting: VecDeque::new(),
@@ -91,7 +91,7 @@ pub(crate) async fn connect(
                     next_at = Instant::now();
                 }
             },
-            result = search.result(), if found.is_none() => {
+            result = lookup.result(), if found.is_none() => {
                 match &result {
                     Ok(addresses) => race.set_addresses(addresses),
                     Err(_) if race.tried.is_empty() => race.set_addresses(&last),

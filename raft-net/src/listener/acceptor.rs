@@ -78,7 +78,7 @@ impl Acceptor {
     }
 
     /// Counts and logs a refusal. Returns the event for it, unless there were too many.
-    pub(super) fn refused(
+    pub(super) fn record_refusal(
         &self,
         peer: Option<NodeId>,
         remote: SocketAddr,
@@ -147,7 +147,7 @@ impl ConnectionHandler for Acceptor {
         if let Some(stream) = stream {
             refuse_at_once(stream, &refusal, &self.limits);
         }
-        if let Some(event) = self.refused(None, remote, refusal) {
+        if let Some(event) = self.record_refusal(None, remote, refusal) {
             self.events.do_send(event);
         }
     }

@@ -138,7 +138,7 @@ impl Connection<'_> {
             }
         };
         let frame = refusal.without_secrets().encode(&acceptor.limits);
-        let event = acceptor.refused(failure.peer, self.remote, refusal.clone());
+        let event = acceptor.record_refusal(failure.peer, self.remote, refusal.clone());
         let refuse = async {
             if let Some(mut stream) = stream {
                 write_final_frame(&mut stream, frame, MAX_DRAIN_LEN).await;

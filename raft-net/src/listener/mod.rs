@@ -29,7 +29,7 @@ use futures_util::FutureExt;
 use tokio_util::sync::CancellationToken;
 use tracing::Instrument;
 
-use crate::dial::names::Names;
+use crate::dial::names::Resolver;
 use crate::transport::in_process::{IN_PROCESS_ADDRESS, InProcessListener, is_within_process};
 use crate::{
     DisconnectReason, Inbound, Inquiry, Limits, LocalNode, PeerEvent, ReceptionStats,
@@ -145,7 +145,7 @@ impl Listener {
                 let local_addr = IN_PROCESS_ADDRESS;
                 return Ok(BoundListener { socket, local_addr });
             }
-            let sockets = Sockets::bind(&address, &Names::system())?;
+            let sockets = Sockets::bind(&address, &Resolver::system())?;
             let local_addr = sockets.local_addr()?;
             let socket = Socket::Tcp(sockets);
             Ok(BoundListener { socket, local_addr })

@@ -13,7 +13,7 @@ use std::task::Poll;
 use tokio::net::TcpStream;
 
 use crate::AddressProblem;
-use crate::dial::names::Names;
+use crate::dial::names::Resolver;
 
 /// The most attempts to find a free port. With port 0, the operating system chooses one for the first address. If it is
 /// in use at another address, it must choose again.
@@ -35,7 +35,7 @@ struct UnusableAddress {
 
 impl Sockets {
     /// Listens on `address` (`host:port`). If it contains a name, this looks it up and blocks.
-    pub(crate) fn bind(address: &str, names: &Names) -> io::Result<Self> {
+    pub(crate) fn bind(address: &str, names: &Resolver) -> io::Result<Self> {
         let is_name = address.parse::<SocketAddr>().is_err();
         let addresses = names.look_up(address)?;
         let unusable = |address: &SocketAddr| {
@@ -152,9 +152,9 @@ mod tests {
 
     use super::*;
 
-    fn resolving_to(addresses: &[&str]) -> Names {
+    fn resolving_to(addresses: &[&str]) -> Resolver {
         let addresses: Vec<_> = addresses.iter().map(|at| at.parse().unwrap()).collect();
-        Names::new(move |_| Ok(addresses.clone()))
+        Resolver::new(move |_| Ok(addresses.clone()))
     }
 
     #[actix_rt::test]

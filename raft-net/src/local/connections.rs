@@ -104,7 +104,7 @@ impl State {
         }
         // Once one of the two nodes belongs to a cluster, the lists need not be equal any more.
         if self.cluster.is_none() && hello.cluster.is_none() {
-            self.check_list(&connection.members)?;
+            self.check_same_members(&connection.members)?;
         }
         Ok(())
     }

@@ -71,9 +71,9 @@ struct State {
     /// Notified when the peer has connected to this node.
     peer_connected: BTreeMap<NodeId, Arc<Notify>>,
     /// The address that this node sends to its peers.
-    advertised: String,
+    advertised_address: String,
     /// The addresses in the node's own list of peers.
-    listed: BTreeMap<NodeId, String>,
+    listed_addresses: BTreeMap<NodeId, String>,
     /// What this node supports. It is sent to peers in the handshake.
     abilities: Abilities,
 }
@@ -162,12 +162,12 @@ impl LocalNode {
     /// Sets the address that this node sends to its peers: `host:port` with at most
     /// [`ADDRESS_LEN_MAX`](crate::ADDRESS_LEN_MAX) bytes, or an empty string.
     pub fn advertise(&self, address: impl Into<String>) {
-        self.state().advertised = address.into();
+        self.state().advertised_address = address.into();
     }
 
     /// Sets the address (`host:port`) of `peer` in the node's own list. It is tried first.
     pub fn list(&self, peer: NodeId, address: impl Into<String>) {
-        self.state().listed.insert(peer, address.into());
+        self.state().listed_addresses.insert(peer, address.into());
     }
 
     /// Sets what this node supports, which it sends to its peers in the handshake. Call this before the first
@@ -190,12 +190,16 @@ impl LocalNode {
     #[must_use]
     pub fn addresses(&self, peer: NodeId) -> Vec<String> {
         let state = self.state();
-        let advertised = state.peers.get(&peer).map(|peer| &peer.address);
+        let advertised_address = state.peers.get(&peer).map(|peer| &peer.address);
         let configured = state.members.get(&peer).map(|member| &member.address);
         let mut addresses: Vec<String> = Vec::new();
-        for address in [state.listed.get(&peer), advertised, configured]
-            .into_iter()
-            .flatten()
+        for address in [
+            state.listed_addresses.get(&peer),
+            advertised_address,
+            configured,
+        ]
+        .into_iter()
+        .flatten()
         {
             if !address.is_empty() && !addresses.contains(address) {
                 addresses.push(address.clone());
@@ -306,7 +310,7 @@ impl LocalNode {
             known: known.and_then(|member| member.incarnation),
             held: self.0.disk,
             members: state.introduced_members(),
-            address: Address(state.advertised.clone()),
+            address: Address(state.advertised_address.clone()),
             extra: Extra {
                 nonce: 0,
                 abilities: state.abilities,

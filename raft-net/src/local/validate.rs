@@ -113,7 +113,7 @@ impl LocalNode {
         }
         state.check_duplicate(theirs)?;
         if state.must_list_same_members(theirs) {
-            state.check_list(&theirs.members)?;
+            state.check_same_members(&theirs.members)?;
         }
         state.check_provisional_limit(theirs.from)
     }
@@ -281,7 +281,7 @@ impl State {
         }
     }
 
-    pub(super) fn check_list(&self, theirs: &[NodeId]) -> Result<(), Refusal> {
+    pub(super) fn check_same_members(&self, theirs: &[NodeId]) -> Result<(), Refusal> {
         if theirs.iter().eq(self.members.keys()) {
             return Ok(());
         }

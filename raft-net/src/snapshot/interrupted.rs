@@ -61,7 +61,7 @@ struct InterruptedTransfer {
     from: NodeId,
     offer: SnapshotOffer,
     received: PartialSnapshot,
-    until: Instant,
+    expires_at: Instant,
 }
 
 #[derive(Default)]
@@ -95,7 +95,7 @@ impl InterruptedTransfers {
             from,
             offer,
             received,
-            until: Instant::now() + self.timeout,
+            expires_at: Instant::now() + self.timeout,
         };
         let mut state = self.state();
         if state.closed || self.max == 0 {
@@ -128,17 +128,17 @@ impl InterruptedTransfers {
     /// Discards transfers when they have been kept long enough.
     pub(crate) async fn expire(&self) -> Infallible {
         loop {
-            let until = self
+            let expires_at = self
                 .state()
                 .transfers
                 .first()
-                .map(|transfer| transfer.until);
-            let Some(until) = until else {
+                .map(|transfer| transfer.expires_at);
+            let Some(expires_at) = expires_at else {
                 self.added.notified().await;
                 continue;
             };
-            sleep_until(until).await;
-            if let Some(expired) = self.take_expired(until) {
+            sleep_until(expires_at).await;
+            if let Some(expired) = self.take_expired(expires_at) {
                 tracing::info!(
                     peer = %expired.from,
                     "discarded a partly received snapshot, because its transfer was not resumed"
@@ -148,13 +148,13 @@ impl InterruptedTransfers {
         }
     }
 
-    /// Removes the oldest transfer if it is kept until `until` at the latest.
-    fn take_expired(&self, until: Instant) -> Option<InterruptedTransfer> {
+    /// Removes the oldest transfer if it is kept until `expires_at` at the latest.
+    fn take_expired(&self, expires_at: Instant) -> Option<InterruptedTransfer> {
         let mut state = self.state();
         let expired = state
             .transfers
             .first()
-            .is_some_and(|transfer| transfer.until <= until);
+            .is_some_and(|transfer| transfer.expires_at <= expires_at);
         expired.then(|| state.transfers.remove(0))
     }
 

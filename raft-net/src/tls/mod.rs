@@ -36,7 +36,7 @@ pub(crate) use problem::{attach_refusal, from_unix_seconds, unix_seconds};
 
 use crate::handshake::{HandshakeError, read_frame};
 use crate::refusal::printable;
-use crate::transport::socket::wait_until_read;
+use crate::transport::socket::close_gracefully;
 use crate::transport::stream::{HandshakeSocket, HandshakeTooLong, NotTls, Stream};
 use crate::util::{lock, unpoisoned};
 use crate::{DisconnectReason, FrameDecoder, FrameKind, Refusal};
@@ -167,7 +167,7 @@ impl Tls {
                 what: printable(&format!("TLS: {error}")),
             };
             let error = HandshakeError::from(attach_refusal(error, own));
-            wait_until_read(&mut socket).await;
+            close_gracefully(&mut socket).await;
             return TlsHandshakeError::Failed(match error {
                 HandshakeError::Ended(DisconnectReason::Io(_)) => {
                     HandshakeError::Refused(malformed)

@@ -23,7 +23,7 @@ use crate::util::unpoisoned;
 const CHECK_INTERVAL: Duration = Duration::from_secs(3);
 const DAY: Duration = Duration::from_secs(24 * 60 * 60);
 /// How long before its expiry a certificate causes a daily warning.
-const WARN_BEFORE: Duration = Duration::from_secs(30 * 24 * 60 * 60);
+const EXPIRY_WARNING_PERIOD: Duration = Duration::from_secs(30 * 24 * 60 * 60);
 
 /// The results of the periodic checks of the TLS files.
 #[derive(Debug, Default)]
@@ -31,7 +31,7 @@ pub(super) struct WatchState {
     pub(super) reloads: u64,
     pub(super) reloads_failed: u64,
     /// The error of the last check, and whether it was reported.
-    failing: Option<(String, bool)>,
+    last_error: Option<(String, bool)>,
     warned_at: Option<Instant>,
 }
 
@@ -66,7 +66,7 @@ impl Tls {
     pub(crate) fn check_files(&self) {
         match self.load_if_changed() {
             Ok(changed) => {
-                self.watch_state().failing = None;
+                self.watch_state().last_error = None;
                 if let Some(loaded) = changed {
                     self.replace_files(loaded);
                 }
@@ -74,11 +74,11 @@ impl Tls {
             Err(error) => {
                 let text = error.to_string();
                 let mut watch_state = self.watch_state();
-                let reported = match watch_state.failing.take() {
+                let reported = match watch_state.last_error.take() {
                     Some((last, reported)) if last == text => Some(reported),
                     _ => None,
                 };
-                watch_state.failing = Some((text, reported.is_some()));
+                watch_state.last_error = Some((text, reported.is_some()));
                 drop(watch_state);
                 if reported == Some(false) {
                     self.report_failure(&error);
@@ -126,7 +126,7 @@ impl Tls {
             .duration_since(SystemTime::now())
             .unwrap_or_default();
         let mut watch_state = self.watch_state();
-        if left > WARN_BEFORE
+        if left > EXPIRY_WARNING_PERIOD
             || watch_state
                 .warned_at
                 .is_some_and(|last| last.elapsed() < DAY)

@@ -44,7 +44,7 @@ pub(crate) const DRAIN_TIMEOUT: Duration = Duration::from_millis(500);
 pub(crate) const MAX_DRAIN_LEN: usize = 64 << 10;
 
 /// Closes this side of the connection, and waits until the other side has read everything.
-pub(crate) async fn wait_until_read(stream: &mut (impl AsyncRead + AsyncWrite + Unpin)) {
+pub(crate) async fn close_gracefully(stream: &mut (impl AsyncRead + AsyncWrite + Unpin)) {
     let _ = timeout(DRAIN_TIMEOUT, shutdown_and_read(stream, MAX_DRAIN_LEN)).await;
 }
 

@@ -130,14 +130,14 @@ struct Flush;
 struct PendingWrites {
     batch: Batch,
     through: Option<WriteId>,
-    then: Vec<WithheldMessages>,
+    withheld: Vec<WithheldMessages>,
     bytes: usize,
 }
 
 impl PendingWrites {
     fn push(&mut self, persist: Persist) {
         if let Some(from) = persist.removes_log_from() {
-            for withheld in &mut self.then {
+            for withheld in &mut self.withheld {
                 withheld.drop_claims_from(from);
             }
         }
@@ -152,7 +152,7 @@ impl PendingWrites {
         self.batch
             .push(persist.hard_state, persist.truncate_from, persist.append);
         self.through = Some(persist.write);
-        self.then.push(persist.then);
+        self.withheld.push(persist.then);
     }
 }
 
@@ -232,7 +232,7 @@ impl LogStorage {
                 );
             }
         }
-        let withheld = pending.then.into_iter();
+        let withheld = pending.withheld.into_iter();
         let messages = withheld.flat_map(WithheldMessages::release).collect();
         self.report(Ok(DurableWrites { through, messages }));
         self.end_if_unneeded(ctx);

@@ -12,18 +12,19 @@ use raft_core::{Entry, LogIndex};
 
 #[derive(Default)]
 pub(super) struct EntryRuns {
-    runs: VecDeque<Run>,
-    cut: VecDeque<Run>,
+    runs: VecDeque<EntrySlice>,
+    /// Slices that were removed from the start of the log, and are not freed yet.
+    removed: VecDeque<EntrySlice>,
 }
 
 /// The entries `all[from..to]`.
-struct Run {
+struct EntrySlice {
     all: Arc<[Entry]>,
     from: usize,
     to: usize,
 }
 
-impl Run {
+impl EntrySlice {
     fn entries(&self) -> &[Entry] {
         &self.all[self.from..self.to]
     }
@@ -47,7 +48,7 @@ impl EntryRuns {
     pub(super) fn push(&mut self, all: &Arc<[Entry]>, count: usize) {
         if count > 0 {
             let all = Arc::clone(all);
-            self.runs.push_back(Run {
+            self.runs.push_back(EntrySlice {
                 all,
                 from: 0,
                 to: count,
@@ -56,7 +57,7 @@ impl EntryRuns {
     }
 
     pub(super) fn iter(&self) -> impl Iterator<Item = &Entry> {
-        self.runs.iter().flat_map(Run::entries)
+        self.runs.iter().flat_map(EntrySlice::entries)
     }
 
     /// Returns the entries from `from` on.
@@ -79,7 +80,7 @@ impl EntryRuns {
     /// Removes all entries up to and including `through`.
     pub(super) fn cut(&mut self, through: LogIndex) {
         let whole = self.runs.partition_point(|run| run.last() <= through);
-        self.cut.extend(self.runs.drain(..whole));
+        self.removed.extend(self.runs.drain(..whole));
         if let Some(run) = self.runs.front_mut() {
             run.from = run.position_of(through.next());
         }
@@ -87,14 +88,14 @@ impl EntryRuns {
 
     /// Removes all entries.
     pub(super) fn clear(&mut self) {
-        self.cut.append(&mut self.runs);
+        self.removed.append(&mut self.runs);
     }
 
     /// Frees removed entries, slice by slice, until there were at least `count`.
     pub(super) fn free(&mut self, count: usize) {
         let mut gone = 0;
         while gone < count
-            && let Some(run) = self.cut.pop_front()
+            && let Some(run) = self.removed.pop_front()
         {
             gone += run.entries().len();
         }
@@ -164,8 +165,8 @@ mod tests {
         assert_eq!(Arc::strong_count(&first), 2);
         log.free(1);
         assert_eq!(Arc::strong_count(&first), 1);
-        assert_eq!(log.cut.len(), 1);
+        assert_eq!(log.removed.len(), 1);
         log.free(100);
-        assert!(log.cut.is_empty());
+        assert!(log.removed.is_empty());
     }
 }

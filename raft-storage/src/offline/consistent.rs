@@ -48,12 +48,12 @@ pub(super) fn check_is_data_folder(dir: &Path) -> Result<(), OfflineError> {
     Err(OfflineError::NotADataFolder { dir })
 }
 
-/// Repeats `once` until its result shows a single moment and is `good`. If no node uses the folder, a bad result is
-/// returned at once.
+/// Repeats `once` until it has read a consistent state and `is_acceptable` returns true. If no node uses the folder, an
+/// unacceptable result is returned at once.
 pub(super) fn read_consistently<T>(
     dir: &Path,
     mut once: impl FnMut() -> T,
-    good: impl Fn(&T) -> bool,
+    is_acceptable: impl Fn(&T) -> bool,
 ) -> Result<T, OfflineError> {
     let mut wait = FIRST_RETRY_DELAY;
     for tried in 1..=MAX_ATTEMPTS {
@@ -63,7 +63,7 @@ pub(super) fn read_consistently<T>(
         let moved = !logs.iter().all(|log| log.exists());
         let used = used_before || is_in_use(dir);
         // If no node uses a folder, its problems are permanent. Otherwise, the node may just have been writing.
-        if !moved && (good(&result) || !used || tried == MAX_ATTEMPTS) {
+        if !moved && (is_acceptable(&result) || !used || tried == MAX_ATTEMPTS) {
             return Ok(result);
         }
         thread::sleep(wait);

@@ -39,7 +39,7 @@ pub(crate) struct RocksDb {
     db: DB,
     path: PathBuf,
     /// `None` if the database is only read. It then shows the data of the moment when it was opened.
-    synced: Option<WriteOptions>,
+    write_options: Option<WriteOptions>,
     /// The list of files, if a power failure has damaged its end.
     torn: Option<TornManifest>,
 }
@@ -110,12 +110,12 @@ impl RocksDb {
     fn of(
         path: &Path,
         db: Result<DB, rocksdb::Error>,
-        synced: Option<WriteOptions>,
+        write_options: Option<WriteOptions>,
     ) -> Result<Self, StorageError> {
         Ok(Self {
             db: db.map_err(database_error(path, "be opened"))?,
             path: path.to_owned(),
-            synced,
+            write_options,
             torn: None,
         })
     }
@@ -161,7 +161,7 @@ impl Database for RocksDb {
     }
 
     fn into_writable(self: Box<Self>) -> Result<Box<dyn Database>, StorageError> {
-        if self.synced.is_some() {
+        if self.write_options.is_some() {
             return Ok(self);
         }
         if let Some(torn) = &self.torn {
@@ -189,8 +189,8 @@ impl Database for RocksDb {
                 Item::Unknown => unreachable!("a change has no method that adds one"),
             }
         }
-        let synced = self.synced.as_ref().ok_or(StorageError::Closed)?;
-        let written = self.db.write_opt(batch, synced);
+        let write_options = self.write_options.as_ref().ok_or(StorageError::Closed)?;
+        let written = self.db.write_opt(batch, write_options);
         written.map_err(database_error(&self.path, "write"))?;
         Ok(Written::default())
     }

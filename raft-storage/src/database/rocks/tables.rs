@@ -2,8 +2,8 @@
 //!
 //! Each start writes the content of the write-ahead log into a new table file, even if it is small. Because keys only
 //! increase, these files never overlap, and RocksDB moves them down its levels without merging them. So neighbouring
-//! small files are merged here. The log then has at most one table file for each [`SMALL_BYTES`] or [`SMALL_ENTRIES`],
-//! and [`MIN_TABLES_PER_MERGE`] more.
+//! small files are merged here. The log then has at most one table file for each [`SMALL_TABLE_BYTES`] or
+//! [`SMALL_TABLE_ENTRIES`], and [`MIN_TABLES_PER_MERGE`] more.
 //!
 //! Invariant: a file that is not small is not written again.
 
@@ -13,10 +13,10 @@ use super::{RocksDb, database_error, options::LOG};
 use crate::{StorageError, format::run};
 
 /// Smaller files are merged with their neighbours.
-const SMALL_BYTES: usize = 4 << 20;
+const SMALL_TABLE_BYTES: usize = 4 << 20;
 /// Files with more entries are not merged. Commands that compress well fill the memory of the database with many entries,
 /// whose table file is small. Merging such files would cost a node under full load a tenth of its CPU time.
-const SMALL_ENTRIES: u64 = 4096;
+const SMALL_TABLE_ENTRIES: u64 = 4096;
 /// Small files are merged as soon as there are this many.
 const MIN_TABLES_PER_MERGE: usize = 8;
 /// The maximum number of files that are merged at a time, so that closing the database does not take long.
@@ -84,7 +84,8 @@ impl RocksDb {
 
 /// Returns the first and the last key of the next small files to merge.
 fn next_merge(tables: &[Table]) -> Option<(&[u8], &[u8])> {
-    let small = |table: &Table| table.bytes < SMALL_BYTES && table.entries() < SMALL_ENTRIES;
+    let small =
+        |table: &Table| table.bytes < SMALL_TABLE_BYTES && table.entries() < SMALL_TABLE_ENTRIES;
     let groups = tables.chunk_by(|one, next| small(one) && small(next));
     let mut groups = groups.filter(|group| group.len() >= MIN_TABLES_PER_MERGE);
     let group = groups.next()?;
@@ -116,7 +117,7 @@ mod tests {
 
     #[test]
     fn only_neighbouring_small_tables_are_merged() {
-        let large = SMALL_BYTES;
+        let large = SMALL_TABLE_BYTES;
         assert_eq!(merged(&[]), None);
         assert_eq!(merged(&[1; MIN_TABLES_PER_MERGE - 1]), None);
         assert_eq!(merged(&[1; MIN_TABLES_PER_MERGE]), Some((0, 7)));
@@ -131,9 +132,9 @@ mod tests {
 
     #[test]
     fn tables_with_many_compressed_entries_are_not_merged() {
-        assert_eq!(merged_with_entries(SMALL_ENTRIES, &[1; 100]), None);
+        assert_eq!(merged_with_entries(SMALL_TABLE_ENTRIES, &[1; 100]), None);
         assert_eq!(
-            merged_with_entries(SMALL_ENTRIES - 1, &[1; 100]),
+            merged_with_entries(SMALL_TABLE_ENTRIES - 1, &[1; 100]),
             Some((0, 15))
         );
     }
