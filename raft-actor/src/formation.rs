@@ -173,7 +173,7 @@ impl<P: Ports> Group<P> {
         match result {
             Ok(()) => match then {
                 AfterRecord::TakePart => self.start_protocol(),
-                AfterRecord::Depart => self.departed(),
+                AfterRecord::Depart => self.stop_after_removal(),
                 AfterRecord::Nothing => {}
             },
             Err(StorageError::Closed) => {}

@@ -21,7 +21,7 @@ use crate::ledger::Lookup;
 use crate::machine::guarded;
 use crate::message::reply::{DeferredReply, deferred_reply};
 use crate::message::{Consistency, Read, ReadIndex, ReadValue, Resolve};
-use crate::proposals::queue::TIMEOUT_MAX;
+use crate::proposals::queue::MAX_TIMEOUT;
 use crate::proposals::{Budget, Settled, committed, node_ended};
 use crate::view::Lifecycle;
 use crate::{Committed, ProposeError, ReadError, UnknownCause};
@@ -33,12 +33,12 @@ const MAX_READS: usize = 10_000;
 type Accepted<T, E = ReadError> = (DeferredReply<Result<T, E>>, Option<ReadJob>);
 
 /// Turns read requests into jobs, and limits their number.
-pub(crate) struct Reading {
+pub(crate) struct ReadLimiter {
     budget: Arc<Budget>,
     timeout: Duration,
 }
 
-impl Reading {
+impl ReadLimiter {
     pub(crate) fn new(timeout: Duration) -> Self {
         Self {
             budget: Budget::new(MAX_READS, usize::MAX),
@@ -63,7 +63,7 @@ impl Reading {
             timeout_starts_after_formation: timeout.is_none(),
             consistency,
             since,
-            deadline: since + timeout.unwrap_or(self.timeout).min(TIMEOUT_MAX),
+            deadline: since + timeout.unwrap_or(self.timeout).min(MAX_TIMEOUT),
             timeout_reason: ReadTimeoutReason::NoLeader,
             run: Box::new(move |replica| answer.give(run(replica))),
             _permit: permit,
@@ -300,7 +300,7 @@ mod tests {
     fn read(now: Instant) -> (Vec<ReadJob>, Receiver<Option<ReadError>>) {
         let (sender, caller) = channel();
         let run = move |replica: Result<&Replica, ReadError>| sender.send(replica.err());
-        let reading = Reading::new(TIMEOUT);
+        let reading = ReadLimiter::new(TIMEOUT);
         let (_, job) = reading.job(Consistency::Linearizable, None, now, || Ok(()), run);
         (vec![job.unwrap()], caller)
     }

@@ -19,7 +19,7 @@ use raft_net::Abilities;
 use crate::group::Group;
 use crate::group::ports::Ports;
 use crate::ledger::{ApplyProgress, Versions};
-use crate::machine::codec::NESTED;
+use crate::machine::codec::NESTED_OPTIONS_VERSION;
 use crate::proposals::Proposed;
 use crate::view::GroupView;
 
@@ -152,7 +152,7 @@ impl Upgrade {
     ) -> Option<u32> {
         let applied = progress.versions.library;
         // Later versions encode commands in the same way.
-        if applied >= NESTED {
+        if applied >= NESTED_OPTIONS_VERSION {
             return Some(applied);
         }
         let (term, leader) = (view.raft()?.term(), view.leader()?);
@@ -217,16 +217,16 @@ impl<P: Ports> Group<P> {
         let why = "its program is too old for the version that the cluster uses: start it with the newer program";
         tracing::error!(peer = %id, "sending nothing more to node {id}: {why}");
         if let Some(peer) = self.view.peers.get_mut(&id) {
-            (peer.connected, peer.trouble) = (false, Some(why.to_owned()));
+            (peer.connected, peer.disconnect_reason) = (false, Some(why.to_owned()));
         }
-        self.observer.event();
+        self.observer.invalidate_view();
     }
 
     pub(crate) fn version_status(&self) -> VersionStatus {
         let (view, progress) = (&self.view, self.ports.applied());
         let members = view.raft().map(|raft| raft.configuration().members());
         let others = members.into_iter().flatten().filter(|id| *id != view.id);
-        let is_missing = |id: &NodeId| !supported_by(*id, view, false).support(progress.supported);
+        let is_missing = |id: &NodeId| !supported_by(*id, view, false).supports(progress.supported);
         VersionStatus {
             machine: progress.versions.machine,
             library: progress.versions.library,

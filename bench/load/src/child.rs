@@ -112,6 +112,6 @@ impl Child {
 
     /// Returns an error that includes the last lines of the child's log.
     fn error(&self, why: &str) -> anyhow::Error {
-        anyhow!(self.process.complain(why))
+        anyhow!(self.process.error_with_log(why))
     }
 }

@@ -102,7 +102,7 @@ impl Process {
 
     /// Returns an error that includes the last lines of the log.
     pub(crate) fn error(&self, why: &str) -> anyhow::Error {
-        anyhow!(self.process.complain(why))
+        anyhow!(self.process.error_with_log(why))
     }
 }
 

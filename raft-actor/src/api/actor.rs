@@ -18,14 +18,14 @@ use tokio::sync::watch;
 use crate::api::unconfirmed::Unconfirmed;
 use crate::delivery::{Delivery, ReadJob};
 use crate::group::Ending;
-use crate::group::observer::Observed;
+use crate::group::observer::PublishedState;
 use crate::message::Stop;
 use crate::message::reply::DeferredReply;
 use crate::metrics::Registry;
 use crate::node::parts::{Parts, died};
 use crate::node::{LeaveWithChannel, Node, QueueRead};
 use crate::proposals::queue::{ProposalQueue, ProposalsQueued, QueuedReply};
-use crate::reads::Reading;
+use crate::reads::ReadLimiter;
 use crate::{
     AllowUpgrade, Cancel, CloseSession, Committed, ForgetCursor, GetHealth, GetHealthWarnings,
     GetMissingLeader, GetStatus, GetVersions, Invite, Leave, MembershipError, NodeFailure,
@@ -44,12 +44,12 @@ pub struct RaftActor {
     pub(crate) node: Addr<Node>,
     pub(crate) delivery: Addr<Delivery>,
     pub(crate) queue: Rc<ProposalQueue>,
-    pub(crate) reading: Reading,
+    pub(crate) reading: ReadLimiter,
     pub(crate) unconfirmed: Unconfirmed,
     pub(crate) parts: Parts,
     /// The status to report when the node's actor has died.
     pub(crate) last_status: NodeStatus,
-    pub(crate) observed: Rc<Observed>,
+    pub(crate) observed: Rc<PublishedState>,
     pub(crate) metrics: Registry,
     pub(crate) has_own_thread: bool,
 }
@@ -79,7 +79,7 @@ impl RaftActor {
         }
         let failure = NodeFailure::PartStopped("the node's actor");
         tracing::error!(node = %self.last_status.id, "the node has failed: {failure}");
-        self.observed.died(failure.clone());
+        self.observed.publish_failure(failure.clone());
         self.queue.fail(failure);
         drop(self.queue.take());
         let parts = self.parts.clone();

@@ -30,8 +30,8 @@ pub use typed::{TypedEvent, TypedEvents, TypedRaft};
 
 use crate::api::metrics::GetRegistry;
 use crate::api::unconfirmed::{GetUnconfirmed, Unconfirmed};
-use crate::machine::{Known, codec};
-use crate::message::Naming;
+use crate::machine::{MachineKind, codec};
+use crate::message::IdSource;
 use crate::metrics::Registry;
 use crate::node::LeaveWithChannel;
 use crate::{
@@ -82,7 +82,7 @@ pub struct Raft {
     system: Arc<NodeSystem>,
     propose_timeout: Duration,
     max_command_bytes: usize,
-    machine: Known,
+    machine: MachineKind,
     unconfirmed: Unconfirmed,
     /// `None` if the node ended as soon as it was started.
     pub(crate) metrics: Option<Registry>,
@@ -131,7 +131,10 @@ impl Raft {
     /// # Errors
     /// [`StartError`] describes the problem with the configuration, the data folder, the address or the threads.
     pub async fn start(config: Config) -> Result<Self, StartError> {
-        Self::start_system(config, Known::None, async |config| RaftActor::spawn(config)).await
+        Self::start_system(config, MachineKind::None, async |config| {
+            RaftActor::spawn(config)
+        })
+        .await
     }
 
     /// Starts a node with a state machine; see [`RaftActor::spawn_with`].
@@ -143,7 +146,7 @@ impl Raft {
         config: Config,
         machine: impl BytesStateMachine,
     ) -> Result<Self, StartError> {
-        let known = Known::of(&machine);
+        let known = MachineKind::of(&machine);
         Self::start_system(config, known, async |config| {
             RaftActor::spawn_with(config, machine)
         })
@@ -169,7 +172,7 @@ impl Raft {
     /// # Errors
     /// Those of [`RaftActor::lead`].
     pub async fn lead(config: Config) -> Result<Self, StartError> {
-        Self::start_system(config, Known::None, async |config| {
+        Self::start_system(config, MachineKind::None, async |config| {
             RaftActor::lead(config).await
         })
         .await
@@ -184,7 +187,7 @@ impl Raft {
         config: Config,
         machine: impl BytesStateMachine,
     ) -> Result<Self, StartError> {
-        let known = Known::of(&machine);
+        let known = MachineKind::of(&machine);
         Self::start_system(config, known, async |config| {
             RaftActor::lead_with(config, machine).await
         })
@@ -204,7 +207,7 @@ impl Raft {
         addresses: impl IntoIterator<Item = A>,
     ) -> Result<Self, StartError> {
         let addresses: Vec<String> = addresses.into_iter().map(Into::into).collect();
-        Self::start_system(config, Known::None, async |config| {
+        Self::start_system(config, MachineKind::None, async |config| {
             RaftActor::join(config, addresses).await
         })
         .await
@@ -221,14 +224,18 @@ impl Raft {
         machine: impl BytesStateMachine,
     ) -> Result<Self, StartError> {
         let addresses: Vec<String> = addresses.into_iter().map(Into::into).collect();
-        let known = Known::of(&machine);
+        let known = MachineKind::of(&machine);
         Self::start_system(config, known, async |config| {
             RaftActor::join_with(config, addresses, machine).await
         })
         .await
     }
 
-    async fn start_system<S>(config: Config, machine: Known, spawn: S) -> Result<Self, StartError>
+    async fn start_system<S>(
+        config: Config,
+        machine: MachineKind,
+        spawn: S,
+    ) -> Result<Self, StartError>
     where
         S: AsyncFnOnce(Config) -> Result<Addr<RaftActor>, StartError> + Send + 'static,
     {
@@ -261,9 +268,9 @@ impl Raft {
     /// the command certainly has no effect.
     pub async fn propose(&self, command: impl Into<Propose>) -> Result<Committed, ProposeError> {
         let propose = command.into();
-        let id = match propose.naming {
-            Naming::Client { id, .. } => Some(id),
-            Naming::Node | Naming::Nothing => None,
+        let id = match propose.id_source {
+            IdSource::Client { id, .. } => Some(id),
+            IdSource::Node | IdSource::Nothing => None,
         };
         self.send_proposal(id, |node| node.send(propose)).await?
     }
@@ -312,7 +319,7 @@ impl Raft {
         &self,
         command: &M::Command,
     ) -> Result<M::Response, CommandError> {
-        self.machine.takes::<M>()?;
+        self.machine.check_accepts::<M>()?;
         let committed = self.propose(codec::proposal(command)?).await?;
         Ok(committed.response_as()?)
     }

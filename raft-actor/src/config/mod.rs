@@ -14,7 +14,7 @@ use raft_core::NodeId;
 use raft_net::{TlsFiles, TlsName};
 use raft_storage::{MemoryDisk, OpenError, OpenedStore};
 
-use crate::config::step::Steps;
+use crate::config::step::StepHook;
 use crate::{ConfigError, Step};
 
 #[cfg(feature = "cli")]
@@ -312,7 +312,7 @@ impl Config {
     #[doc(hidden)]
     #[must_use]
     pub fn at_step(mut self, called: fn(Step)) -> Self {
-        self.steps = Steps(Some(called));
+        self.steps = StepHook(Some(called));
         self
     }
 

@@ -26,7 +26,7 @@ use raft_storage::StoreKind;
 #[cfg(feature = "cli")]
 use super::args::{SWITCH, Setting, parse_into};
 use super::check::{Range, SettingValue};
-use super::step::Steps;
+use super::step::StepHook;
 #[cfg(feature = "cli")]
 use super::text;
 use super::{SnapshotPolicy, Store, TICK};
@@ -133,7 +133,7 @@ settings! {
         snapshots: SnapshotPolicy = SnapshotPolicy::default(),
         /// The addresses that were passed to `join`.
         join_addresses: Vec<String> = Vec::new(),
-        steps: Steps = Steps::default(),
+        steps: StepHook = StepHook::default(),
     }
 
     // Ranges refer to other settings through `config`. The required settings come first.

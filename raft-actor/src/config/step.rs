@@ -67,9 +67,9 @@ impl Step {
 
 /// The function that is called at each step.
 #[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct Steps(pub(crate) Option<fn(Step)>);
+pub(crate) struct StepHook(pub(crate) Option<fn(Step)>);
 
-impl Steps {
+impl StepHook {
     pub(crate) fn at(self, step: Step) {
         if let Some(hook) = self.0 {
             hook(step);

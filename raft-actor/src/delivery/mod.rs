@@ -67,11 +67,11 @@ struct Resume;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Thread {
     /// The node's thread.
-    Nodes,
+    SharedWithNode,
     /// A thread of its own, which ends with the actor.
     Own,
     /// A thread that the configuration specifies.
-    Given,
+    Configured,
 }
 
 /// The arguments for creating a [`Delivery`].
@@ -200,7 +200,7 @@ impl Delivery {
             deferred: DeferredActions::default(),
         };
         let (lag, snapshots) = (parts.lag, parts.snapshots);
-        let shares_caller_thread = thread == Thread::Nodes;
+        let shares_caller_thread = thread == Thread::SharedWithNode;
         Self {
             applier: Applier::new(
                 parts.id,

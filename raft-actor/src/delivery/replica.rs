@@ -13,7 +13,7 @@ use crate::NodeFailure;
 use crate::ledger::ApplyProgress;
 use crate::ledger::{ApplyStep, LIBRARY_VERSION, Ledger, OutOfOrder, Settlement, Versions};
 use crate::machine::guarded;
-use crate::machine::stack::Deep;
+use crate::machine::stack::DropOnLargeStack;
 use crate::machine::{BytesStateMachine, EntryContext, Machine, codec, snapshot_check_of, stack};
 use crate::snapshots::file::{self, Captured, CapturedMachine};
 
@@ -73,7 +73,7 @@ impl Replica {
                     .map_err(|error| RecoverError::OwnDisk(error.to_string()))?;
                 if snapshot.is_none_or(|last| ledger.applied() >= last) {
                     self.ledger = ledger;
-                    if !self.supported.support(self.ledger.versions()) {
+                    if !self.supported.supports(self.ledger.versions()) {
                         self.wait(Stall::WithoutState, self.ledger.versions());
                         return Ok(());
                     }
@@ -104,7 +104,9 @@ impl Replica {
         let library = self.ledger.versions().library;
         let machine = self.machine.as_mut();
         machine
-            .map(|machine| guarded(|| codec::as_of(library, || call(machine.as_mut()))))
+            .map(|machine| {
+                guarded(|| codec::with_library_version(library, || call(machine.as_mut())))
+            })
             .transpose()
     }
 
@@ -142,7 +144,7 @@ impl Replica {
         self.ledger = opened.ledger;
         self.cluster = opened.cluster.or(self.cluster);
         let versions = self.ledger.versions();
-        if !self.supported.support(versions) {
+        if !self.supported.supports(versions) {
             self.wait(Stall::WithoutState, versions);
             return Ok(());
         }
@@ -191,7 +193,7 @@ impl Replica {
     /// Whether `entry` switches to versions that the program does not support. If so, applying stops before it.
     pub(crate) fn stops_before(&mut self, entry: &Entry) -> bool {
         match Versions::switched_by(entry) {
-            Some((_, versions)) if !self.supported.support(versions) => {
+            Some((_, versions)) if !self.supported.supports(versions) => {
                 self.wait(Stall::BeforeSwitch, versions);
                 true
             }
@@ -285,7 +287,7 @@ impl Replica {
         let version = self.ledger.versions().machine;
         let machine = self.call(|machine| CapturedMachine {
             // Many small commands can build a deeper state than any that was decoded.
-            state: Deep(Some(stack::large(|| machine.snapshot()))),
+            state: DropOnLargeStack(Some(stack::large(|| machine.snapshot()))),
             check: snapshot_check_of(machine, version),
         });
         Ok(Captured {
@@ -304,7 +306,7 @@ impl Replica {
 impl Drop for Replica {
     /// Dropping a deeply nested state is recursive.
     fn drop(&mut self) {
-        drop(Deep(self.machine.take()));
+        drop(DropOnLargeStack(self.machine.take()));
     }
 }
 

@@ -111,7 +111,7 @@ fn delivery_with_replica(
         last: LogIndex::ZERO,
         cursors: BTreeMap::new(),
     };
-    Delivery::new(parts, Thread::Nodes).start()
+    Delivery::new(parts, Thread::SharedWithNode).start()
 }
 
 fn delivery() -> Addr<Delivery> {

@@ -65,19 +65,20 @@ pub enum JoinError {
 
 /// The answer of a node that is itself waiting to join. The text must not change, because nodes of other versions
 /// compare it.
-pub(crate) const JOINING: &str = "this node is joining, and is in no cluster yet";
+pub(crate) const ANSWER_JOINING: &str = "this node is joining, and is in no cluster yet";
 /// The answer of a node that is about to create a cluster.
-pub(crate) const ABOUT_TO_LEAD: &str = "this node is about to lead, and does not yet";
+pub(crate) const ANSWER_ABOUT_TO_LEAD: &str = "this node is about to lead, and does not yet";
 /// The beginning of the answer that names the leader.
-pub(crate) const LEADER_AT: &str = "the leader is at ";
+pub(crate) const ANSWER_LEADER_AT: &str = "the leader is at ";
 /// The advice for the case that all nodes wait to join.
-pub(crate) const LEAD: &str = "nodes that answered are waiting to join as well: if there is no cluster yet, start one of \
+pub(crate) const NO_LEADER_ADVICE: &str = "nodes that answered are waiting to join as well: if there is no cluster yet, start one of \
                                them with `lead` instead of `join`";
 
 /// Whether at least one of the nodes that answered is waiting to join, and none knows a leader.
-pub(crate) fn nobody_leads(asked: &[(String, String)]) -> bool {
-    let knows = |what: &str| what == ABOUT_TO_LEAD || what.starts_with(LEADER_AT);
-    asked.iter().any(|(_, what)| what == JOINING) && !asked.iter().any(|(_, what)| knows(what))
+pub(crate) fn all_wait_to_join(asked: &[(String, String)]) -> bool {
+    let knows = |what: &str| what == ANSWER_ABOUT_TO_LEAD || what.starts_with(ANSWER_LEADER_AT);
+    asked.iter().any(|(_, what)| what == ANSWER_JOINING)
+        && !asked.iter().any(|(_, what)| knows(what))
 }
 
 fn format_answers(asked: &[(String, String)]) -> String {
@@ -86,8 +87,8 @@ fn format_answers(asked: &[(String, String)]) -> String {
     }
     let answers = asked.iter().map(|(node, what)| format!("{node}: {what}"));
     let mut answers: Vec<_> = answers.collect();
-    if nobody_leads(asked) {
-        answers.push(LEAD.to_owned());
+    if all_wait_to_join(asked) {
+        answers.push(NO_LEADER_ADVICE.to_owned());
     }
     answers.join("; ")
 }
@@ -105,16 +106,20 @@ mod tests {
             let (waited, asked) = (Duration::from_secs(1), asked.collect());
             JoinError::TimedOut { waited, asked }.to_string()
         };
-        let leads = format!("{LEADER_AT}b:1");
+        let leads = format!("{ANSWER_LEADER_AT}b:1");
         for (answers, has_advice) in [
-            (&[JOINING, JOINING][..], true),
-            (&[JOINING, "connection refused"], true),
+            (&[ANSWER_JOINING, ANSWER_JOINING][..], true),
+            (&[ANSWER_JOINING, "connection refused"], true),
             (&["connection refused"], false),
-            (&[JOINING, ABOUT_TO_LEAD], false),
-            (&[JOINING, &leads], false),
+            (&[ANSWER_JOINING, ANSWER_ABOUT_TO_LEAD], false),
+            (&[ANSWER_JOINING, &leads], false),
             (&[], false),
         ] {
-            assert_eq!(message(answers).ends_with(LEAD), has_advice, "{answers:?}");
+            assert_eq!(
+                message(answers).ends_with(NO_LEADER_ADVICE),
+                has_advice,
+                "{answers:?}"
+            );
         }
     }
 }

@@ -21,14 +21,14 @@ impl<P: Ports> Group<P> {
         }
         match event {
             PeerEvent::Connected { peer: id, hello } => {
-                self.inquiry.passed_by(id);
+                self.disk_check.passed_by(id);
                 let Some(peer) = self.view.peers.get_mut(&id) else {
                     return;
                 };
-                (peer.connected, peer.trouble) = (true, None);
+                (peer.connected, peer.disconnect_reason) = (true, None);
                 peer.abilities = self.ports.abilities_of(id).unwrap_or_default();
                 peer.is_first_release = !peer.abilities.has(Abilities::VERSION_SWITCH);
-                (peer.refuses, peer.says_removed) = (false, false);
+                (peer.refuses, peer.reports_removal) = (false, false);
                 peer.departure.connected();
                 self.report_to(id);
                 if let Lifecycle::Forming { forming, .. } = &mut self.view.life {
@@ -56,7 +56,7 @@ impl<P: Ports> Group<P> {
                 refused,
                 reason,
             } => {
-                self.inquiry.stop_waiting_for(peer);
+                self.disk_check.stop_waiting_for(peer);
                 self.mark_disconnected(peer, reason.to_string());
                 self.update_departure(peer, |departure| departure.unreachable(refused));
             }
@@ -64,13 +64,13 @@ impl<P: Ports> Group<P> {
                 self.update_departure(peer, Departure::connected);
                 self.mark_disconnected(peer, format!("it refuses this node: {reason}"));
                 self.end_if_disk_lost(peer, &reason);
-                self.inquiry.stop_waiting_for(peer);
+                self.disk_check.stop_waiting_for(peer);
                 self.handle_refusal(peer, reason);
             }
             PeerEvent::Accepted { peer, .. } => {
                 // Answers on its previous connection may be lost.
                 self.router.send_again(|to| to == peer);
-                self.accepted(peer);
+                self.add_if_provisional(peer);
                 // This node may be unable to connect to the peer, but must still understand its reports.
                 if let Some(known) = self.view.peers.get_mut(&peer) {
                     known.abilities = self.ports.abilities_of(peer).unwrap_or_default();
@@ -109,14 +109,14 @@ impl<P: Ports> Group<P> {
     fn mark_disconnected(&mut self, id: NodeId, trouble: String) {
         if let Some(peer) = self.view.peers.get_mut(&id) {
             peer.connected = false;
-            if peer.trouble.as_ref() != Some(&trouble)
+            if peer.disconnect_reason.as_ref() != Some(&trouble)
                 && let Lifecycle::Forming { forming, .. } = &mut self.view.life
             {
                 forming.remove_peer(id);
                 let tried = peer.link.address();
                 tracing::info!(peer = %id, "waiting for node {id} at {tried}: {trouble}");
             }
-            peer.trouble = Some(trouble);
+            peer.disconnect_reason = Some(trouble);
         }
     }
 
@@ -127,7 +127,7 @@ impl<P: Ports> Group<P> {
         let is_permanent = is_permanent_refusal(&refusal, self.view.id);
         if let Some(peer) = self.view.peers.get_mut(&id) {
             peer.refuses = is_permanent;
-            peer.says_removed = refusal == Refusal::Removed { node: self.view.id };
+            peer.reports_removal = refusal == Refusal::Removed { node: self.view.id };
         }
         // After a start, it is not known yet what is committed, and the node dials all nodes that its log has named
         // since the snapshot. Former members do not answer, so they must not count.
@@ -146,7 +146,7 @@ impl<P: Ports> Group<P> {
             return;
         }
         let majority = raft_core::quorum::majority(others + 1).min(others);
-        if self.removed_by_refusal(&refusal) {
+        if self.depart_if_removed(&refusal) {
             return;
         }
         if is_permanent && !self.view.took_part && refusing >= majority {
@@ -163,9 +163,9 @@ impl<P: Ports> Group<P> {
                     self.connect_to(id, false);
                 }
             }
-            _ => self.follow_members(),
+            _ => self.update_peers(),
         }
-        self.inquiry.begin(self.view.peers.keys().copied());
+        self.disk_check.begin(self.view.peers.keys().copied());
     }
 
     /// The nodes to which this node connects. `None` before it takes part.
@@ -180,7 +180,7 @@ impl<P: Ports> Group<P> {
     }
 
     /// Connects and disconnects, if the membership has changed.
-    pub(crate) fn follow_members(&mut self) {
+    pub(crate) fn update_peers(&mut self) {
         let Some(raft) = self.view.life.raft() else {
             return;
         };
@@ -218,7 +218,7 @@ impl<P: Ports> Group<P> {
         };
         let mut all = wanted.clone();
         all.insert(self.view.id);
-        let (mut known, highest) = self.view.known_members.known_of(raft, &all);
+        let (mut known, highest) = self.view.known_members.known_members_of(raft, &all);
         for (id, known) in &mut known {
             // The configuration no longer has the address of a former member.
             if known.address.is_empty()
@@ -262,7 +262,7 @@ impl<P: Ports> Group<P> {
             return;
         };
         self.ports.disconnect(id, &peer.link);
-        self.inquiry.stop_waiting_for(id);
+        self.disk_check.stop_waiting_for(id);
         self.router.remove_peer(id);
         self.router.connection_lost(id, &self.view);
         self.observer.metrics.forget_peer(id);
@@ -281,7 +281,7 @@ impl<P: Ports> Group<P> {
     }
 
     /// A node has connected to this one. If it is not known, it is a provisional peer.
-    pub(crate) fn accepted(&mut self, id: NodeId) {
+    pub(crate) fn add_if_provisional(&mut self, id: NodeId) {
         if self.view.peers.contains_key(&id) || self.view.raft().is_none() {
             return;
         }

@@ -8,7 +8,7 @@
 //!
 //! The refused node ends at once, even if only one peer refuses it, because an acknowledgement is proof. Until then it
 //! has not voted or acknowledged anything, because it first lets all peers that it can reach check its disk
-//! ([`DiskInquiry`]).
+//! ([`DiskCheck`]).
 
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
@@ -28,14 +28,14 @@ use crate::view::Lifecycle;
 /// The handshake does that. The node waits for them no longer than for the shortest election timeout, in which no
 /// election would begin anyway. So a peer that cannot be reached or is slower may notice a loss too late.
 #[derive(Debug)]
-pub(crate) struct DiskInquiry {
+pub(crate) struct DiskCheck {
     pending_peers: BTreeSet<NodeId>,
     until: Instant,
     /// The peers that have found nothing missing. Each checks a process only once, so it cannot find anything later.
     passed_peers: BTreeSet<NodeId>,
 }
 
-impl DiskInquiry {
+impl DiskCheck {
     /// The node waits no longer than `timeout` from `now` on.
     pub(crate) fn new(timeout: Duration, now: Instant) -> Self {
         Self {
@@ -81,7 +81,7 @@ impl<P: Ports> Group<P> {
         if !is_current {
             tracing::debug!(peer = %from, starts, "ignored messages of an earlier process of node {from}");
         }
-        is_current && self.inquiry.is_over(self.view.now.instant)
+        is_current && self.disk_check.is_over(self.view.now.instant)
     }
 
     /// Notes which entries of the peers are committed: they must not be lost in a later term either.
@@ -95,7 +95,7 @@ impl<P: Ports> Group<P> {
 
     /// Acknowledgements of a disk that has lost data no longer count. This comes before anything that could advance the
     /// commit index.
-    pub(crate) fn forget_lost(&mut self) {
+    pub(crate) fn discard_lost_acknowledgements(&mut self) {
         for peer in self.ports.local().take_lost() {
             tracing::error!(%peer, "node {peer} has lost entries that it had acknowledged to this node: do not trust its disk");
             self.step(Input::PeerForgot(peer));
@@ -121,7 +121,7 @@ impl<P: Ports> Group<P> {
             && is_member
             && (*node, *found_term, *found) == (self.view.id, disk.term, disk.last)
         {
-            if self.inquiry.passed_peers.contains(&peer) {
+            if self.disk_check.passed_peers.contains(&peer) {
                 // Otherwise, one member could end every other node at any time.
                 return self.refused.refusal(peer, refusal, self.view.now.instant);
             }

@@ -54,7 +54,7 @@ impl<P: Ports> Group<P> {
                 Effect::Persist(persist) => {
                     self.snapshots
                         .track_write(&persist, self.backlog.applied_bytes());
-                    self.follow_write(&persist);
+                    self.update_view_for_write(&persist);
                     self.turn.writes.push(persist);
                 }
                 // No caller waits for this message.
@@ -142,7 +142,7 @@ impl<P: Ports> Group<P> {
                 };
                 self.step(Input::Received(envelope));
             }
-            Frame::Forward(proposals) => self.forwarded_here(from, proposals),
+            Frame::Forward(proposals) => self.receive_forwarded(from, proposals),
             Frame::Answers(answers) => self.router.answered(from, answers, &self.view),
             Frame::Digest {
                 index,
@@ -151,9 +151,9 @@ impl<P: Ports> Group<P> {
             } => self.forward_digest(from, index, digest, announced),
             Frame::Manage { request, data } => match Report::decode(&data) {
                 Some(report) => self.report_received(from, report),
-                None => self.request_received(from, request, &data),
+                None => self.handle_request_frame(from, request, &data),
             },
-            Frame::Managed { request, data } => self.request_answered(from, request, &data),
+            Frame::Managed { request, data } => self.handle_answer_frame(from, request, &data),
         }
     }
 
@@ -193,7 +193,7 @@ impl<P: Ports> Group<P> {
 
     /// Whether this node leads and is not about to leave.
     pub(crate) fn stays_leader(&self) -> bool {
-        self.view.leads() && !self.leaving.is_wanted()
+        self.view.leads() && !self.leaving.is_requested()
     }
 
     /// Sends a message of the protocol. It may be lost, which the protocol expects.
@@ -233,7 +233,7 @@ impl<P: Ports> Group<P> {
     }
 
     /// Updates what the view knows about the log.
-    fn follow_write(&mut self, write: &Persist) {
+    fn update_view_for_write(&mut self, write: &Persist) {
         let view = &mut self.view;
         let replaced = write.snapshot.as_ref().filter(|new| new.replaces_log);
         let replaced = replaced.map(|new| new.log_start.index.next());

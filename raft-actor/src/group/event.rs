@@ -11,7 +11,7 @@ use raft_storage::{SnapshotInfo, StorageError};
 
 use crate::delivery::FromDelivery;
 use crate::group::ports::AfterRecord;
-use crate::membership::joining::{Invitation, JoinRequest, Reachability, VisitAnswer};
+use crate::membership::joining::{InquiryAnswer, Invitation, JoinRequest, Reachability};
 use crate::membership::leaving::LeaveResult;
 use crate::membership::requests::{Op, Requester};
 use crate::message::reply::Reply;
@@ -42,11 +42,11 @@ pub(crate) enum Event {
 
     // From the disk.
     /// A write has become durable, or has failed.
-    DiskProgress,
+    WriteCompleted,
     /// The result of [`Task::Read`](crate::group::ports::Task::Read).
     EntriesRead(Option<RequestId>, Result<Vec<Entry>, StorageError>),
     /// The result of writing the cluster id or the members to disk, and what to do next.
-    Recorded(AfterRecord, Result<(), StorageError>),
+    MetadataWritten(AfterRecord, Result<(), StorageError>),
     /// The result of writing a snapshot of this node's state to a file.
     SnapshotWritten {
         meta: SnapshotMeta,
@@ -56,7 +56,7 @@ pub(crate) enum Event {
 
     // From the thread that applies commands.
     /// Proposals, reads or a snapshot that the applier hands to the group.
-    Delivery(FromDelivery),
+    FromApplier(FromDelivery),
     /// The result of opening the session for proposals whose callers have none.
     OwnSessionOpened(Result<SessionId, ProposeError>),
 
@@ -64,9 +64,9 @@ pub(crate) enum Event {
     /// Proposals wait in the queue.
     ProposalsQueued,
     /// The time for which proposals were held back to form a larger batch is over.
-    Gathered,
+    BatchTimerExpired,
     /// Reads wait to be confirmed.
-    ReadsGathered,
+    ReadsQueued,
     AllowUpgrade,
     TakeSnapshot(Reply<Result<raft_core::LogId, SnapshotError>>),
     /// A request that the leader must answer within this time.
@@ -78,17 +78,17 @@ pub(crate) enum Event {
 
     // The results of other tasks.
     /// The result of an attempt to reach a node that wants to join at its address.
-    Reached {
+    ReachabilityChecked {
         request: JoinRequest,
-        shown: Option<PeerCertificate>,
+        certificate: Option<PeerCertificate>,
         found: Reachability,
     },
     /// The ids and addresses of the cluster's nodes, as reported by one of them.
     NodesFound(Vec<(u64, String)>),
     /// The answer of a node that was invited to join.
-    Invited {
+    InvitationAnswered {
         address: String,
-        said: Result<VisitAnswer, String>,
+        answer: Result<InquiryAnswer, String>,
         invitation: Invitation,
     },
     /// The numbers of connections and frames that the listener has refused.
@@ -96,5 +96,5 @@ pub(crate) enum Event {
     /// Another part of the node has failed, so the whole node must stop.
     PartFailed(NodeFailure),
     /// All parts of the node have ended.
-    Closed(Result<(), NodeFailure>),
+    PartsClosed(Result<(), NodeFailure>),
 }

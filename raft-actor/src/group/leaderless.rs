@@ -134,7 +134,7 @@ impl Watchdog {
         &mut self,
         view: &GroupView<L>,
         folder: Option<&Path>,
-        where_is: impl Fn(NodeId) -> Vec<String>,
+        peer_addresses: impl Fn(NodeId) -> Vec<String>,
     ) -> Option<MissingLeader> {
         let now = view.now.instant;
         let Lifecycle::Running(raft) = &view.life else {
@@ -143,7 +143,7 @@ impl Watchdog {
         };
         let configuration = raft.configuration();
         let voters = &configuration.voters | &configuration.voters_outgoing;
-        let limit = view.silence_max().max(UNANSWERED_AFTER);
+        let limit = view.offline_timeout().max(UNANSWERED_AFTER);
         let answers = |peer: &Peer<L>| {
             let round_trip = peer.link.stats().round_trip;
             peer.connected && round_trip.is_none_or(|trip| trip.last < limit)
@@ -170,11 +170,11 @@ impl Watchdog {
         let missing = self.missing.iter();
         let missing = missing.map(|(id, since)| MissingVoter {
             id: *id,
-            address: where_is(*id).into_iter().next().unwrap_or_default(),
+            address: peer_addresses(*id).into_iter().next().unwrap_or_default(),
             lasted: now - *since,
             why: match view.peers.get(id) {
                 Some(peer) if peer.connected => "connected, but does not answer pings".to_owned(),
-                _ => view.trouble_with(*id),
+                _ => view.disconnect_reason_of(*id),
             },
         });
         let explained = MissingLeader {

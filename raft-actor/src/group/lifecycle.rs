@@ -34,7 +34,7 @@ fn answer_all(callers: &mut Vec<Reply<NodeEnding>>, result: &NodeEnding) {
 
 impl<P: Ports> Group<P> {
     /// Ends the node if one of its parts has stopped by itself, for example because of a panic.
-    pub(crate) fn watch_parts(&mut self) {
+    pub(crate) fn check_parts(&mut self) {
         self.drain();
         if let Lifecycle::Failed {
             since, told: false, ..
@@ -93,7 +93,8 @@ impl<P: Ports> Group<P> {
         self.end_proposals(&ProposeError::Failed(why.clone()));
         self.pending_reads.end(&ReadError::Failed(why.clone()));
         self.end_requests(&MembershipError::Failed(why.clone()));
-        self.leaving.tell(&Err(MembershipError::Failed(why)));
+        self.leaving
+            .answer_callers(&Err(MembershipError::Failed(why)));
         self.close_parts();
         self.observe();
     }
@@ -113,7 +114,8 @@ impl<P: Ports> Group<P> {
         self.flush_everything();
         self.confirm_reads();
         self.queue.shut();
-        self.leaving.tell(&Err(MembershipError::NodeEnded));
+        self.leaving
+            .answer_callers(&Err(MembershipError::NodeEnded));
         let now = self.view.now.instant;
         if let Lifecycle::Failed {
             why,
@@ -134,7 +136,7 @@ impl<P: Ports> Group<P> {
             other => other,
         };
         self.router.refuse_waiting(now);
-        self.watch_parts();
+        self.check_parts();
     }
 
     pub(crate) fn close(&mut self) {
@@ -157,7 +159,7 @@ impl<P: Ports> Group<P> {
             return self.report_failure();
         }
         self.leaving
-            .tell(&result.clone().map_err(MembershipError::Failed));
+            .answer_callers(&result.clone().map_err(MembershipError::Failed));
         answer_all(&mut self.end_callers.node, &result);
         answer_all(&mut self.end_callers.parts, &result);
         self.ports.start(Task::Stop);

@@ -42,7 +42,7 @@ use crate::NodeFailure;
 use crate::delivery::FromDelivery;
 use crate::delivery::lag::Backlog;
 use crate::group::clock::Clock;
-use crate::group::disk_loss::DiskInquiry;
+use crate::group::disk_loss::DiskCheck;
 use crate::group::event::Event;
 use crate::group::lifecycle::EndCallers;
 use crate::group::observer::Observer;
@@ -90,7 +90,7 @@ pub(crate) struct Group<P: Ports> {
     pub(crate) incoming: Arc<Incoming>,
     pub(crate) upgrade: Upgrade,
     pub(crate) handover: Handover,
-    pub(crate) inquiry: DiskInquiry,
+    pub(crate) disk_check: DiskCheck,
     pub(crate) observer: Observer,
     pub(crate) refused: Refused,
     pub(crate) end_callers: EndCallers,
@@ -106,7 +106,7 @@ impl<P: Ports> Group<P> {
             Event::Tick => self.tick(),
             Event::FramesReceived(inbound) => self.handle_frames(inbound),
             Event::ConnectionChanged(event) => {
-                self.observer.event();
+                self.observer.invalidate_view();
                 self.peer_event(event);
                 self.disconnect_old_peers();
             }
@@ -118,7 +118,7 @@ impl<P: Ports> Group<P> {
             }
             Event::InquiryReceived(inquiry) => self.handle_inquiry(inquiry),
             // `handle` has already processed the result of the write.
-            Event::DiskProgress => {}
+            Event::WriteCompleted => {}
             Event::EntriesRead(_, Err(StorageError::Closed)) => {} // The node ends.
             Event::EntriesRead(Some(request), result) => {
                 let result = result.map_err(|error| match error {
@@ -128,11 +128,11 @@ impl<P: Ports> Group<P> {
                 self.step(Input::EntriesRead { request, result });
             }
             Event::EntriesRead(None, result) => self.first_entry_read(result),
-            Event::Recorded(then, result) => self.recorded(then, result),
+            Event::MetadataWritten(then, result) => self.recorded(then, result),
             Event::SnapshotWritten { meta, result, took } => {
                 self.snapshot_written(meta, result, took);
             }
-            Event::Delivery(message) => self.handle_applier_message(message),
+            Event::FromApplier(message) => self.handle_applier_message(message),
             Event::OwnSessionOpened(opened) => {
                 let now = self.view.now.instant;
                 if self.router.own_session_opened(opened, now) {
@@ -143,11 +143,11 @@ impl<P: Ports> Group<P> {
                 self.queue.notification_received();
                 self.flush();
             }
-            Event::Gathered => {
+            Event::BatchTimerExpired => {
                 self.router.is_gathering = false;
                 self.flush();
             }
-            Event::ReadsGathered => self.confirm_reads(),
+            Event::ReadsQueued => self.confirm_reads(),
             Event::AllowUpgrade => self.upgrade.allow(),
             Event::TakeSnapshot(answer) => self.take_snapshot(answer),
             Event::LeaderRequest(op, timeout, requester) => self.ask_leader(op, timeout, requester),
@@ -163,32 +163,32 @@ impl<P: Ports> Group<P> {
                 } => answer.give(Err(why.clone())),
                 _ => self.end_callers.node.push(answer),
             },
-            Event::Reached {
+            Event::ReachabilityChecked {
                 request,
-                shown,
+                certificate,
                 found,
-            } => self.admit_if_reached(request, shown, found),
+            } => self.admit_if_reached(request, certificate, found),
             Event::NodesFound(nodes) => self.nodes_found(nodes),
-            Event::Invited {
+            Event::InvitationAnswered {
                 address,
-                said,
+                answer,
                 invitation,
-            } => self.invitations.answered(address, said, invitation),
+            } => self.invitations.answered(address, answer, invitation),
             Event::ListenerStats(stats) => self.refused.listener(&stats),
             Event::PartFailed(failure) => self.fail(failure),
-            Event::Closed(result) => self.parts_closed(result),
+            Event::PartsClosed(result) => self.parts_closed(result),
         }
     }
 
     fn handle_start(&mut self) {
         self.begin_to_connect();
         self.form_cluster();
-        self.begin_alone();
+        self.campaign_if_only_voter();
     }
 
     fn tick(&mut self) {
         self.check_serving();
-        self.watch_parts();
+        self.check_parts();
         self.expire_proposals();
         self.check_reads();
         self.take_due_snapshot();

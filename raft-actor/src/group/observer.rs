@@ -15,7 +15,7 @@ use tracing::Span;
 use crate::group::Group;
 use crate::group::leaderless::{MissingLeader, Watchdog};
 use crate::group::ports::{Ports, Task};
-use crate::membership::tolerance::{Alarm, Notice};
+use crate::membership::tolerance::{ToleranceMonitor, ToleranceNotice};
 use crate::metrics::{NodeMetrics, Registry, SnapshotEvent};
 use crate::view::Lifecycle;
 use crate::view::Link;
@@ -28,17 +28,17 @@ const SAMPLE_INTERVAL: Duration = Duration::from_millis(100);
 const SLOW_WRITE_SAMPLES: u32 = 10;
 
 /// The state that [`RaftActor`](crate::RaftActor) can read without sending a message to the node.
-pub(crate) struct Observed {
+pub(crate) struct PublishedState {
     view: watch::Sender<NodeView>,
     /// If the node cannot serve, the number of committed entries that it has not applied.
     lagging: Cell<Option<u64>>,
     missing_leader: RefCell<Option<MissingLeader>>,
 }
 
-impl Observed {
+impl PublishedState {
     pub(crate) fn new() -> Rc<Self> {
         Rc::new(Self {
-            view: watch::Sender::new(NodeView::unborn()),
+            view: watch::Sender::new(NodeView::not_started()),
             lagging: Cell::new(None),
             missing_leader: RefCell::new(None),
         })
@@ -66,10 +66,10 @@ impl Observed {
     }
 
     /// Publishes the failure of a node whose actor has stopped and can no longer publish anything.
-    pub(crate) fn died(&self, failure: NodeFailure) {
+    pub(crate) fn publish_failure(&self, failure: NodeFailure) {
         self.publish(NodeView {
             phase: Phase::Failed(failure),
-            ..NodeView::unborn()
+            ..NodeView::not_started()
         });
     }
 }
@@ -88,16 +88,16 @@ struct ViewKey {
     events: u64,
 }
 
-/// Updates [`Observed`], the tracing span and the metrics of a node.
+/// Updates [`PublishedState`], the tracing span and the metrics of a node.
 pub(crate) struct Observer {
-    shared: Rc<Observed>,
+    shared: Rc<PublishedState>,
     view_key: Option<ViewKey>,
     events: u64,
     last_leader: Option<NodeId>,
     span: Span,
     pub(crate) metrics: NodeMetrics,
     next_sample: Duration,
-    alarm: Alarm,
+    alarm: ToleranceMonitor,
     /// The last write of each batch that is not durable yet, and when the batch was passed to the storage.
     pending_writes: VecDeque<(WriteId, Instant)>,
     /// The oldest pending write, and for how many samples it has been pending.
@@ -106,7 +106,7 @@ pub(crate) struct Observer {
 }
 
 impl Observer {
-    pub(crate) fn new(id: NodeId, metrics: &Registry, shared: Rc<Observed>) -> Self {
+    pub(crate) fn new(id: NodeId, metrics: &Registry, shared: Rc<PublishedState>) -> Self {
         Self {
             shared,
             view_key: None,
@@ -115,7 +115,7 @@ impl Observer {
             span: tracing::error_span!(parent: None, "node", id = %id),
             metrics: NodeMetrics::new(metrics),
             next_sample: Duration::ZERO,
-            alarm: Alarm::default(),
+            alarm: ToleranceMonitor::default(),
             pending_writes: VecDeque::new(),
             oldest_write: Default::default(),
             watchdog: Watchdog::default(),
@@ -123,7 +123,7 @@ impl Observer {
     }
 
     /// Marks the [`NodeView`] as outdated, because the connections may have changed.
-    pub(crate) fn event(&mut self) {
+    pub(crate) fn invalidate_view(&mut self) {
         self.events += 1;
     }
 
@@ -215,7 +215,7 @@ impl<P: Ports> Group<P> {
             leader: raft.and_then(Raft::leader),
             configuration: raft.map(Raft::configuration_index).unwrap_or_default(),
             cluster: self.view.cluster,
-            is_leaving: self.leaving.is_wanted(),
+            is_leaving: self.leaving.is_requested(),
             events: self.observer.events,
         };
         if self.observer.view_key != Some(view_key) {
@@ -239,8 +239,14 @@ impl<P: Ports> Group<P> {
         let now = self.view.now.instant;
         self.observer.warn_about_slow_write(now);
         let folder = self.admissions.folder.as_deref();
-        let where_is = |id| self.view.where_is(id, self.ports.local().addresses(id));
-        let missing = self.observer.watchdog.check(&self.view, folder, where_is);
+        let peer_addresses = |id| {
+            self.view
+                .peer_addresses(id, self.ports.local().addresses(id))
+        };
+        let missing = self
+            .observer
+            .watchdog
+            .check(&self.view, folder, peer_addresses);
         *self.observer.shared.missing_leader.borrow_mut() = missing;
         let status = self.view.raft().map(Raft::status);
         let leading = status.as_ref().filter(|status| status.role == Role::Leader);
@@ -268,20 +274,20 @@ impl<P: Ports> Group<P> {
         for (id, stats, lag, healthy) in peers {
             metrics.peer(id).sample(&stats, lag, healthy);
         }
-        match self.observer.alarm.sees(tolerance.as_ref(), now) {
-            Some(Notice::Reduced(tolerance)) => {
+        match self.observer.alarm.update(tolerance.as_ref(), now) {
+            Some(ToleranceNotice::Reduced(tolerance)) => {
                 tracing::warn!("the cluster tolerates fewer failures than it could: {tolerance}");
             }
-            Some(Notice::Restored(tolerance)) => {
+            Some(ToleranceNotice::Restored(tolerance)) => {
                 tracing::info!(
                     "the cluster tolerates as many failures as possible again: {tolerance}"
                 );
             }
-            Some(Notice::SingleCopy) => tracing::info!(
+            Some(ToleranceNotice::SingleCopy) => tracing::info!(
                 "only this node's disk is guaranteed to contain all acknowledged data: let two more nodes join. They become \
                  voters when both have caught up"
             ),
-            Some(Notice::Copies(voters)) => {
+            Some(ToleranceNotice::Copies(voters)) => {
                 tracing::info!(
                     voters,
                     "acknowledged data is now on the disks of a majority of the {voters} voters"
@@ -296,10 +302,10 @@ impl<P: Ports> Group<P> {
             Lifecycle::Forming { forming, .. } => Phase::Forming {
                 waiting_for: forming
                     .waiting_for()
-                    .map(|id| (id, self.view.trouble_with(id)))
+                    .map(|id| (id, self.view.disconnect_reason_of(id)))
                     .collect(),
             },
-            Lifecycle::Running(_) if self.leaving.is_wanted() => Phase::Leaving,
+            Lifecycle::Running(_) if self.leaving.is_requested() => Phase::Leaving,
             Lifecycle::Running(_) => Phase::Running,
             Lifecycle::Draining { .. } | Lifecycle::Closing => Phase::ShuttingDown,
             Lifecycle::Failed { why, .. } => Phase::Failed(why.clone()),

@@ -24,7 +24,7 @@ pub(crate) const LISTEN: Duration = Duration::from_millis(1500);
 
 impl<P: Ports> Group<P> {
     /// The only voter of a new cluster leads at once.
-    pub(crate) fn begin_alone(&mut self) {
+    pub(crate) fn campaign_if_only_voter(&mut self) {
         if let Lifecycle::Running(raft) = &self.view.life
             && raft.is_only_voter()
             && raft.last() == LogId::ZERO

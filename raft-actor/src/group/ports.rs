@@ -63,7 +63,7 @@ pub(crate) trait Ports: Sized + 'static {
 
     /// Requests an event, which is handled after this one. It can overtake others if many are waiting.
     fn wake(&mut self, wake: Wake);
-    /// Requests [`Event::Gathered`](crate::group::event::Event::Gathered) after this time, instead of an earlier
+    /// Requests [`Event::BatchTimerExpired`](crate::group::event::Event::BatchTimerExpired) after this time, instead of an earlier
     /// request. `None` only cancels the earlier request.
     fn gather_for(&mut self, time: Option<Duration>);
     /// Starts a task outside the group.
@@ -87,7 +87,7 @@ pub(crate) struct Written {
 pub(crate) enum Wake {
     /// [`Event::ProposalsQueued`](crate::group::event::Event::ProposalsQueued).
     Proposals,
-    /// [`Event::ReadsGathered`](crate::group::event::Event::ReadsGathered).
+    /// [`Event::ReadsQueued`](crate::group::event::Event::ReadsQueued).
     Reads,
 }
 
@@ -116,7 +116,7 @@ pub(crate) enum Task {
     /// Checks whether a node that wants to join can be reached at its address.
     Reach {
         request: JoinRequest,
-        shown: Option<PeerCertificate>,
+        certificate: Option<PeerCertificate>,
         has_switched: bool,
     },
     /// Asks the node at this address for the addresses of the cluster's nodes.

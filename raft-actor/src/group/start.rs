@@ -16,9 +16,9 @@ use crate::delivery::{RecoverError, Replica};
 use crate::formation::Forming;
 use crate::formation::create_protocol;
 use crate::group::clock::Clock;
-use crate::group::disk_loss::DiskInquiry;
+use crate::group::disk_loss::DiskCheck;
 use crate::group::lifecycle::EndCallers;
-use crate::group::observer::{Observed, Observer};
+use crate::group::observer::{Observer, PublishedState};
 use crate::group::ports::Ports;
 use crate::group::refused::Refused;
 use crate::group::{Group, Turn};
@@ -60,7 +60,7 @@ pub(crate) struct GroupStart<L> {
 pub(crate) struct GroupHandles {
     pub(crate) queue: Rc<ProposalQueue>,
     pub(crate) metrics: Registry,
-    pub(crate) observed: Rc<Observed>,
+    pub(crate) observed: Rc<PublishedState>,
     pub(crate) lag: Arc<Lag>,
     /// Receives snapshots from the leader.
     pub(crate) incoming: Arc<Incoming>,
@@ -190,7 +190,7 @@ impl<L: Link> GroupStart<L> {
         GroupHandles {
             queue: Rc::new(ProposalQueue::new(&self.config, &metrics, now)),
             metrics,
-            observed: Observed::new(),
+            observed: PublishedState::new(),
             lag: Arc::new(Lag::new(max_unapplied_bytes)),
             incoming: Arc::new(Incoming {
                 snapshots: store.snapshots(),
@@ -276,7 +276,7 @@ impl<L: Link> GroupStart<L> {
             leaving: Leaving::default(),
             upgrade: Upgrade::new(config),
             handover: Handover::new(now.instant),
-            inquiry: DiskInquiry::new(config.election_timeout_min, now.instant),
+            disk_check: DiskCheck::new(config.election_timeout_min, now.instant),
             turn: Turn::default(),
             observer: Observer::new(view.id, &shared.metrics, Rc::clone(&shared.observed)),
             incoming: Arc::clone(&shared.incoming),

@@ -47,7 +47,7 @@ impl<P: Ports> Group<P> {
         self.skip_pause(now);
         self.view.now = now;
         // This comes before anything that could advance the commit index.
-        self.forget_lost();
+        self.discard_lost_acknowledgements();
         self.handle_writes();
         self.dispatch(event);
         self.end_turn();
@@ -79,7 +79,7 @@ impl<P: Ports> Group<P> {
             self.step(Input::Tick);
         }
         self.continue_membership();
-        self.follow_members();
+        self.update_peers();
         self.remember_committed();
         self.publish_snapshot_filter();
         if self.view.life.has_ended() {

@@ -25,7 +25,7 @@ use bytes::{BufMut, Bytes};
 use raft_core::{LogId, LogIndex, Term};
 
 use super::answers::{self, MAX_ANSWER_BYTES};
-use super::envelope::TIME_MAX_MS;
+use super::envelope::MAX_TIME_MS;
 use super::sessions::{GUARANTEED_OUTCOMES, MAX_OUTCOMES, MAX_SESSIONS, Session, Sessions};
 use super::suppressed::Suppressed;
 use super::versions::Versions;
@@ -143,7 +143,7 @@ impl Ledger {
         };
         let applied = from.id("the applied entry")?;
         let time_ms = from.number("the log time")?;
-        if time_ms > TIME_MAX_MS {
+        if time_ms > MAX_TIME_MS {
             return Err(LedgerDamaged::Impossible("an impossible log time"));
         }
         let digest = u128::from_be_bytes(from.array("the digest")?);

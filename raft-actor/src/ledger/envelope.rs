@@ -15,7 +15,7 @@
 //! Invariants:
 //! - A command has no length field: it ends where the entry ends. Other requests end after their last field. An
 //!   envelope with one byte more or less is malformed, on every node.
-//! - The proposer does not know the log time. The leader that appends the entry adds it, with at most [`TIME_MAX_MS`],
+//! - The proposer does not know the log time. The leader that appends the entry adds it, with at most [`MAX_TIME_MS`],
 //!   because a session could have no deadline after a later time.
 
 use bytes::Bytes;
@@ -29,7 +29,7 @@ const CLOSE: u8 = 4;
 const CANCEL: u8 = 5;
 
 /// The latest log time. No clock reaches it, and deadlines can still be computed from it.
-pub(crate) const TIME_MAX_MS: u64 = u64::MAX / 2;
+pub(crate) const MAX_TIME_MS: u64 = u64::MAX / 2;
 
 /// The length of the tag and the log time.
 const HEADER_LEN: usize = 1 + 8;
@@ -141,7 +141,7 @@ impl<'d> Request<&'d [u8]> {
     pub(crate) fn parse(data: &'d [u8]) -> Result<(u64, Self), Malformed> {
         let (&tag, mut rest) = data.split_first().ok_or(Malformed)?;
         let time_ms = number(&mut rest)?;
-        if time_ms > TIME_MAX_MS {
+        if time_ms > MAX_TIME_MS {
             return Err(Malformed);
         }
         let request = match tag {

@@ -53,7 +53,7 @@ impl<'a> FuzzInput<'a> {
             255 => u64::MAX,
             254 => 1 << 40,
             253 => super::WINDOW / 64,
-            252 => super::TIME_MAX_MS,
+            252 => super::MAX_TIME_MS,
             small => u64::from(small),
         })
     }

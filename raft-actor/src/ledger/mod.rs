@@ -31,7 +31,7 @@ mod window;
 mod tests;
 
 pub(crate) use answers::MachineResponse;
-pub(crate) use envelope::{Malformed, Request, TIME_MAX_MS};
+pub(crate) use envelope::{MAX_TIME_MS, Malformed, Request};
 pub use id::{ProposalId, SessionId};
 pub(crate) use versions::{LIBRARY_VERSION, Versions};
 pub(crate) use window::WINDOW;

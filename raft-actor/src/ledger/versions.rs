@@ -46,7 +46,7 @@ impl Versions {
     }
 
     /// Whether a program that supports these versions can continue when `others` are in use.
-    pub(crate) fn support(self, others: Self) -> bool {
+    pub(crate) fn supports(self, others: Self) -> bool {
         self.library >= others.library && self.machine >= others.machine
     }
 
@@ -74,7 +74,7 @@ impl Versions {
         let mut rest = data.strip_prefix(&[SWITCH])?;
         let time_ms = rest.try_get_u64().ok()?;
         let (library, machine) = (rest.try_get_u32().ok()?, rest.try_get_u32().ok()?);
-        (time_ms <= super::TIME_MAX_MS).then_some((time_ms, Self { library, machine }))
+        (time_ms <= super::MAX_TIME_MS).then_some((time_ms, Self { library, machine }))
     }
 }
 

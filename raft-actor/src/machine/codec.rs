@@ -2,7 +2,7 @@
 //! maps.
 //!
 //! `rmp-serde` writes both `None` and `Some(None)` as nil, so a command that clears a field looks like one that leaves
-//! it unchanged. From version [`NESTED`] of the library on, a `Some` around nil is written as an extension of one byte
+//! it unchanged. From version [`NESTED_OPTIONS_VERSION`] of the library on, a `Some` around nil is written as an extension of one byte
 //! that counts the `Some`s (`d4 6e 01` is `Some(None)`, `d4 6e 02` is `Some(Some(None))`). All other values have the
 //! same bytes in both versions.
 //!
@@ -35,7 +35,7 @@ mod retry;
 mod source;
 
 /// The first version of the library that distinguishes `Some(None)` from `None`.
-pub(crate) const NESTED: u32 = 1;
+pub(crate) const NESTED_OPTIONS_VERSION: u32 = 1;
 /// The first version of the library that limits the nesting of commands and responses, and accepts commands with fields
 /// that add a `Some` themselves.
 const NESTING_LIMIT_VERSION: u32 = 2;
@@ -57,7 +57,7 @@ thread_local! {
 
 /// Runs `call`, in which values are encoded and decoded by the rules of this version of the library. Outside of such
 /// calls, for example in a program's own tests, the newest version applies.
-pub(crate) fn as_of<R>(library: u32, call: impl FnOnce() -> R) -> R {
+pub(crate) fn with_library_version<R>(library: u32, call: impl FnOnce() -> R) -> R {
     struct RestoreVersion(Option<u32>);
     impl Drop for RestoreVersion {
         fn drop(&mut self) {
@@ -72,7 +72,7 @@ pub(crate) fn as_of<R>(library: u32, call: impl FnOnce() -> R) -> R {
 pub(crate) struct Encoded {
     /// The encoding of the first version.
     pub(crate) first: Bytes,
-    /// The encoding from version [`NESTED`] on, if it differs.
+    /// The encoding from version [`NESTED_OPTIONS_VERSION`] on, if it differs.
     pub(crate) nested: Option<Bytes>,
 }
 
@@ -102,7 +102,7 @@ impl Encoded {
     /// Returns the encoding of this version of the library.
     pub(crate) fn into_version(self, library: u32) -> Bytes {
         match self.nested {
-            Some(nested) if library >= NESTED => nested,
+            Some(nested) if library >= NESTED_OPTIONS_VERSION => nested,
             _ => self.first,
         }
     }
@@ -136,7 +136,7 @@ pub(crate) fn proposal<C: Serialize + DeserializeOwned>(
     Propose::of(command)
 }
 
-/// The nesting limit of the library version that this thread [currently uses](as_of).
+/// The nesting limit of the library version that this thread [currently uses](with_library_version).
 fn max_nesting() -> usize {
     match LIBRARY.get() {
         Some(..NESTING_LIMIT_VERSION) => MAX_OLD_NESTING,
@@ -149,7 +149,7 @@ fn library() -> u32 {
     LIBRARY.get().unwrap_or(NESTING_LIMIT_VERSION)
 }
 
-/// Encodes a value by the rules that this thread [currently uses](as_of).
+/// Encodes a value by the rules that this thread [currently uses](with_library_version).
 ///
 /// # Errors
 /// The value cannot be encoded, or is nested too deeply.
@@ -158,15 +158,15 @@ pub(crate) fn encode<T: Serialize>(value: &T) -> Result<Bytes, CodecError> {
     Ok(encoded.into_version(library()))
 }
 
-/// Decodes all of `bytes` by the rules that this thread [currently uses](as_of).
+/// Decodes all of `bytes` by the rules that this thread [currently uses](with_library_version).
 ///
 /// # Errors
 /// The bytes contain another type, are nested too deeply, or do not end after the value.
 pub(crate) fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, CodecError> {
     let somes = match library() {
         _ if !bytes.contains(&FIX_EXT_1) => SomeRule::Ignored,
-        ..NESTED => SomeRule::Ignored,
-        NESTED => SomeRule::Exact,
+        ..NESTED_OPTIONS_VERSION => SomeRule::Ignored,
+        NESTED_OPTIONS_VERSION => SomeRule::Exact,
         _ => SomeRule::Lenient,
     };
     Depth::limited(max_nesting(), |depth| {
@@ -185,7 +185,8 @@ pub(crate) fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, CodecError>
 /// # Errors
 /// The value cannot be encoded or written, or is nested too deeply.
 pub(crate) fn write<T: Serialize>(value: &T, to: &mut dyn Write) -> io::Result<()> {
-    let write = |depth: &Depth| encode::serialize(value, to, library() >= NESTED, depth);
+    let write =
+        |depth: &Depth| encode::serialize(value, to, library() >= NESTED_OPTIONS_VERSION, depth);
     let written = Depth::limited_once(MAX_NESTING, write);
     written.map(drop).map_err(io::Error::other)
 }
@@ -196,7 +197,7 @@ pub(crate) fn write<T: Serialize>(value: &T, to: &mut dyn Write) -> io::Result<(
 /// The value cannot be read, or has another type.
 pub(crate) fn read<T: DeserializeOwned>(from: &mut dyn Read) -> io::Result<T> {
     let (somes, max_kept) = match library() {
-        ..NESTED => (SomeRule::Ignored, 0),
+        ..NESTED_OPTIONS_VERSION => (SomeRule::Ignored, 0),
         _ if keeps_snapshots() => (SomeRule::Lenient, usize::MAX),
         _ => (SomeRule::Lenient, MAX_RETAINED_BYTES),
     };

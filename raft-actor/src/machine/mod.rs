@@ -500,14 +500,14 @@ pub fn read_snapshot<T: DeserializeOwned>(from: &mut dyn io::Read) -> io::Result
 
 /// The kind of a node's state machine, for code that has no access to the state machine itself.
 #[derive(Clone, Copy, Debug)]
-pub(crate) enum Known {
+pub(crate) enum MachineKind {
     None,
     /// A [`BytesStateMachine`], which may accept commands of any type.
     Bytes,
     Typed(MachineType),
 }
 
-impl Known {
+impl MachineKind {
     pub(crate) fn of(machine: &impl BytesStateMachine) -> Self {
         machine.machine_type().map_or(Self::Bytes, Self::Typed)
     }
@@ -516,7 +516,7 @@ impl Known {
     ///
     /// # Errors
     /// The reason why it does not, for the proposer.
-    pub(crate) fn takes<M: StateMachine>(self) -> Result<(), CodecError> {
+    pub(crate) fn check_accepts<M: StateMachine>(self) -> Result<(), CodecError> {
         let asked = MachineType::of::<M>();
         let why = match self {
             Self::Bytes => return Ok(()),

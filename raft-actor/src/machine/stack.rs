@@ -56,9 +56,9 @@ pub(crate) fn large<R>(call: impl FnOnce() -> R) -> R {
 }
 
 /// Holds a state, and drops it on a large stack.
-pub(crate) struct Deep<T>(pub(crate) Option<T>);
+pub(crate) struct DropOnLargeStack<T>(pub(crate) Option<T>);
 
-impl<T> Drop for Deep<T> {
+impl<T> Drop for DropOnLargeStack<T> {
     fn drop(&mut self) {
         if let Some(state) = self.0.take() {
             for_machine(|| large(|| drop(state)));

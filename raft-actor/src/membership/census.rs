@@ -29,7 +29,7 @@ impl<L: Link> GroupView<L> {
             let overdue = self.leading().and_then(|raft| raft.overdue_ticks(id));
             overdue.is_some_and(|ticks| ticks >= timeout)
         };
-        let trouble = || truncated(&self.trouble_with(id)).to_owned();
+        let trouble = || truncated(&self.disconnect_reason_of(id)).to_owned();
         let progress = status.peers.iter().find(|progress| progress.id == id);
         match progress {
             Some(progress) if progress.active => {
@@ -79,7 +79,7 @@ impl<L: Link> GroupView<L> {
     /// Whether this node has been the leader for twice the minimum election timeout, so that all healthy nodes have had
     /// time to answer.
     pub(crate) fn knows_peer_health(&self) -> bool {
-        let enough = self.silence_max();
+        let enough = self.offline_timeout();
         self.leads_since
             .is_some_and(|since| self.now.instant.saturating_duration_since(since) >= enough)
     }

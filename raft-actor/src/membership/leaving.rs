@@ -27,7 +27,7 @@ use crate::group::ports::{AfterRecord, Ports, Task};
 use crate::membership::requests::{Op, Requester, Response};
 use crate::message::change::DEFAULT_TIMEOUT;
 use crate::message::reply::Reply;
-use crate::proposals::queue::TIMEOUT_MAX;
+use crate::proposals::queue::MAX_TIMEOUT;
 use crate::view::{GroupView, Lifecycle};
 use crate::{Leave, MembershipError, NodeFailure};
 
@@ -58,12 +58,12 @@ enum Stage {
 
 impl Leaving {
     /// Whether a caller wants the node to leave.
-    pub(crate) fn is_wanted(&self) -> bool {
+    pub(crate) fn is_requested(&self) -> bool {
         !self.callers.is_empty()
     }
 
     /// Answers all callers that want the node to leave.
-    pub(crate) fn tell(&mut self, result: &LeaveResult) {
+    pub(crate) fn answer_callers(&mut self, result: &LeaveResult) {
         for answer in self.callers.drain(..) {
             answer.give(result.clone());
         }
@@ -87,7 +87,7 @@ impl<P: Ports> Group<P> {
         let timeout = message.timeout.unwrap_or(DEFAULT_TIMEOUT);
         self.leaving.stage = Stage::Draining {
             until: now + DRAIN_TIMEOUT.min(timeout),
-            deadline: now + timeout.min(TIMEOUT_MAX),
+            deadline: now + timeout.min(MAX_TIMEOUT),
         };
         self.flush_everything();
         self.queue.shut();
@@ -131,7 +131,7 @@ impl<P: Ports> Group<P> {
         tracing::warn!("could not leave the cluster: {error}");
         self.leaving.stage = Stage::NotLeaving;
         self.queue.reopen();
-        self.leaving.tell(&Err(error));
+        self.leaving.answer_callers(&Err(error));
     }
 
     /// Handles a peer's refusal of this node. Returns whether the node stops, because it was removed.
@@ -139,7 +139,7 @@ impl<P: Ports> Group<P> {
     /// The removal is certain if a majority of the other voters gives this reason in one of three configurations: the
     /// latest in the log, the committed one or the recorded one. After a long time offline, some of the voters may have
     /// been removed, too.
-    pub(crate) fn removed_by_refusal(&mut self, refusal: &Refusal) -> bool {
+    pub(crate) fn depart_if_removed(&mut self, refusal: &Refusal) -> bool {
         let (view, node) = (&self.view, self.view.id);
         if *refusal != (Refusal::Removed { node }) || self.leaving.stage == Stage::RecordingRemoval
         {
@@ -175,12 +175,12 @@ impl<P: Ports> Group<P> {
     }
 
     /// Stops the node, now that its removal is recorded on disk.
-    pub(crate) fn departed(&mut self) {
+    pub(crate) fn stop_after_removal(&mut self) {
         self.view.steps.at(Step::LeaveRecorded);
         if self.view.raft().is_none() {
             return; // The node has failed in the meantime.
         }
-        if self.leaving.is_wanted() {
+        if self.leaving.is_requested() {
             self.close();
         } else {
             let cluster = self.view.cluster;
@@ -192,7 +192,7 @@ impl<P: Ports> Group<P> {
 /// Whether a majority of the other voters in `configuration` reports that this node was removed.
 fn is_removed_by<L>(configuration: &Configuration, view: &GroupView<L>) -> bool {
     let others = || configuration.voters.iter().filter(|id| **id != view.id);
-    let reports = |id: &&NodeId| view.peers.get(id).is_some_and(|peer| peer.says_removed);
+    let reports = |id: &&NodeId| view.peers.get(id).is_some_and(|peer| peer.reports_removal);
     let (all, reporting) = (others().count(), others().filter(reports).count());
     reporting > 0 && reporting >= majority(all + 1).min(all)
 }

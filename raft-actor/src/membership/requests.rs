@@ -24,7 +24,7 @@ use super::changes::{Goal, Origin, QUEUE_TIMEOUT, RequestFailure, RequestResult}
 use crate::config::step::Step;
 use crate::group::Group;
 use crate::group::ports::Ports;
-use crate::proposals::queue::TIMEOUT_MAX;
+use crate::proposals::queue::MAX_TIMEOUT;
 use crate::view::{Lifecycle, Urgency};
 use crate::{CodecError, Members, MembershipChanged, MembershipError};
 
@@ -149,7 +149,7 @@ impl<P: Ports> Group<P> {
         let request = Request {
             op,
             since: now,
-            deadline: now + timeout.min(TIMEOUT_MAX),
+            deadline: now + timeout.min(MAX_TIMEOUT),
             to: None,
             sent: false,
             sent_before: false,
@@ -195,7 +195,8 @@ impl<P: Ports> Group<P> {
             if leader == self.view.id {
                 self.requests.mark_sent(request, leader, now);
                 self.execute_request(op, Origin::Local(request));
-            } else if self.tell(leader, |data| Frame::Manage { request, data }, op.encode()) {
+            } else if self.send_encoded(leader, |data| Frame::Manage { request, data }, op.encode())
+            {
                 self.requests.mark_sent(request, leader, now);
             }
         }
@@ -205,7 +206,7 @@ impl<P: Ports> Group<P> {
     }
 
     /// Sends a frame to a peer. Returns `false` if this is not possible at the moment.
-    pub(crate) fn tell(
+    pub(crate) fn send_encoded(
         &mut self,
         to: NodeId,
         frame: impl FnOnce(Bytes) -> Frame,
@@ -228,7 +229,7 @@ impl<P: Ports> Group<P> {
     }
 
     /// Handles a peer's answer to a request of this node.
-    pub(crate) fn request_answered(&mut self, from: NodeId, request: u64, data: &Bytes) {
+    pub(crate) fn handle_answer_frame(&mut self, from: NodeId, request: u64, data: &Bytes) {
         let unreadable = LeaderAnswer::Error(MembershipError::Malformed);
         let answer = LeaderAnswer::decode(data).unwrap_or(unreadable);
         self.handle_leader_answer(from, request, answer);
@@ -271,7 +272,7 @@ impl<P: Ports> Group<P> {
     }
 
     /// Handles a request that a peer has sent to this node as its leader.
-    pub(crate) fn request_received(&mut self, node: NodeId, request: u64, data: &Bytes) {
+    pub(crate) fn handle_request_frame(&mut self, node: NodeId, request: u64, data: &Bytes) {
         let origin = Origin::Peer { node, request };
         match Op::decode(data) {
             Ok(op) => self.execute_request(op, origin),
@@ -318,7 +319,7 @@ impl<P: Ports> Group<P> {
                 }
                 if let Some(data) = answer.encode() {
                     // If this is lost, the peer asks again.
-                    self.tell(node, |data| Frame::Managed { request, data }, data);
+                    self.send_encoded(node, |data| Frame::Managed { request, data }, data);
                 }
             }
             Origin::JoiningNode(_) | Origin::Maintenance(_) => {}

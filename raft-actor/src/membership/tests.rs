@@ -13,7 +13,7 @@ use tempfile::NamedTempFile;
 use tokio::sync::{mpsc, oneshot};
 
 use super::changes::QUEUE_TIMEOUT;
-use super::joining::{Admissions, Invitation, Invitations, JoinRequest, Search, VisitAnswer};
+use super::joining::{Admissions, InquiryAnswer, Invitation, Invitations, JoinRequest, Search};
 use super::tolerance::UnhealthyReason;
 use crate::message::reply::Reply;
 use crate::view::Peer;
@@ -46,7 +46,7 @@ fn describe(id: NodeId, host: &str) -> MemberChange {
 /// Makes the leader old enough to know which members are offline.
 fn lead_for_a_while(leader: &mut View) {
     leader.leads_since = Some(leader.now.instant);
-    leader.now.instant += leader.silence_max();
+    leader.now.instant += leader.offline_timeout();
 }
 
 #[test]
@@ -103,7 +103,7 @@ fn an_invitation_of_a_node_that_never_joins_times_out() {
     let (caller, mut answer) = oneshot::channel();
     let reply = Reply::to(Some(caller), || Err(MembershipError::NodeEnded));
     let invitation = Invitation::new(QUEUE_TIMEOUT, reply, view.now.instant);
-    let here = Ok(VisitAnswer::here(Incarnation(9)));
+    let here = Ok(InquiryAnswer::here(Incarnation(9)));
     invitations.answered("new:7001".to_owned(), here, invitation);
     view.now.instant += QUEUE_TIMEOUT;
     invitations.check(&view);

@@ -99,7 +99,7 @@ const WARNING_INTERVAL: Duration = Duration::from_secs(60);
 
 /// Decides when a lower tolerance is logged.
 #[derive(Debug, Default)]
-pub(crate) struct Alarm {
+pub(crate) struct ToleranceMonitor {
     /// When the tolerance became lower than it would be with all voters healthy.
     since: Option<Instant>,
     last_warning: Option<Instant>,
@@ -117,7 +117,7 @@ enum SingleCopyState {
 
 /// A change of the failure tolerance that must be logged.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Notice<'t> {
+pub(crate) enum ToleranceNotice<'t> {
     Reduced(&'t FailureTolerance),
     Restored(&'t FailureTolerance),
     /// Only a single disk is guaranteed to have all acknowledged data. This is logged once.
@@ -126,13 +126,13 @@ pub(crate) enum Notice<'t> {
     Copies(usize),
 }
 
-impl Alarm {
+impl ToleranceMonitor {
     /// Takes the current tolerance, which is `None` unless this node is the leader, and returns what to log.
-    pub(crate) fn sees<'t>(
+    pub(crate) fn update<'t>(
         &mut self,
         tolerance: Option<&'t FailureTolerance>,
         now: Instant,
-    ) -> Option<Notice<'t>> {
+    ) -> Option<ToleranceNotice<'t>> {
         let Some(tolerance) = tolerance else {
             *self = Self::default();
             return None;
@@ -145,7 +145,7 @@ impl Alarm {
             return self
                 .last_warning
                 .take()
-                .map(|_| Notice::Restored(tolerance));
+                .map(|_| ToleranceNotice::Restored(tolerance));
         }
         let since = *self.since.get_or_insert(now);
         let due = self
@@ -157,22 +157,23 @@ impl Alarm {
             return None;
         }
         self.last_warning = Some(now);
-        Some(Notice::Reduced(tolerance))
+        Some(ToleranceNotice::Reduced(tolerance))
     }
 
     fn update_single_copy(
         &mut self,
         tolerance: &FailureTolerance,
         now: Instant,
-    ) -> Option<Notice<'static>> {
+    ) -> Option<ToleranceNotice<'static>> {
         let (single_copy, notice) = match self.single_copy {
-            SingleCopyState::Logged if !tolerance.is_single_copy() => {
-                (SingleCopyState::No, Some(Notice::Copies(tolerance.voters)))
-            }
+            SingleCopyState::Logged if !tolerance.is_single_copy() => (
+                SingleCopyState::No,
+                Some(ToleranceNotice::Copies(tolerance.voters)),
+            ),
             _ if !tolerance.is_single_copy() => (SingleCopyState::No, None),
             SingleCopyState::No => (SingleCopyState::Since(now), None),
             SingleCopyState::Since(since) if now >= since + WARNING_DELAY => {
-                (SingleCopyState::Logged, Some(Notice::SingleCopy))
+                (SingleCopyState::Logged, Some(ToleranceNotice::SingleCopy))
             }
             other => (other, None),
         };
@@ -285,16 +286,16 @@ mod tests {
             tolerance(&of, &unhealthy(&[])),
             tolerance(&of, &unhealthy(&[2])),
         );
-        let (mut alarm, begin) = (Alarm::default(), Instant::now());
-        let mut sees = |tolerance, seconds: f64| {
+        let (mut alarm, begin) = (ToleranceMonitor::default(), Instant::now());
+        let mut update = |tolerance, seconds: f64| {
             let now = begin + Duration::from_secs_f64(seconds);
-            alarm.sees(tolerance, now)
+            alarm.update(tolerance, now)
         };
         // A short outage of a node is not logged.
-        assert_eq!(sees(Some(&whole), 0.0), None);
-        assert_eq!(sees(Some(&reduced), 1.0), None);
-        assert_eq!(sees(Some(&reduced), 2.9), None);
-        assert_eq!(sees(Some(&whole), 3.0), None);
+        assert_eq!(update(Some(&whole), 0.0), None);
+        assert_eq!(update(Some(&reduced), 1.0), None);
+        assert_eq!(update(Some(&reduced), 2.9), None);
+        assert_eq!(update(Some(&whole), 3.0), None);
         // A long outage is logged once, and then every minute until it ends.
         for (seconds, is_logged) in [
             (4.0, false),
@@ -304,16 +305,22 @@ mod tests {
             (73.9, false),
             (74.0, true),
         ] {
-            let notice = is_logged.then_some(Notice::Reduced(&reduced));
-            assert_eq!(sees(Some(&reduced), seconds), notice, "{seconds}");
+            let notice = is_logged.then_some(ToleranceNotice::Reduced(&reduced));
+            assert_eq!(update(Some(&reduced), seconds), notice, "{seconds}");
         }
-        assert_eq!(sees(Some(&whole), 75.0), Some(Notice::Restored(&whole)));
-        assert_eq!(sees(Some(&whole), 76.0), None);
+        assert_eq!(
+            update(Some(&whole), 75.0),
+            Some(ToleranceNotice::Restored(&whole))
+        );
+        assert_eq!(update(Some(&whole), 76.0), None);
         // While another node is the leader, that node logs the tolerance, and this node's state is reset.
-        assert_eq!(sees(Some(&reduced), 80.0), None);
-        assert_eq!(sees(Some(&reduced), 90.0), Some(Notice::Reduced(&reduced)));
-        assert_eq!(sees(None, 91.0), None);
-        assert_eq!(sees(Some(&whole), 92.0), None);
+        assert_eq!(update(Some(&reduced), 80.0), None);
+        assert_eq!(
+            update(Some(&reduced), 90.0),
+            Some(ToleranceNotice::Reduced(&reduced))
+        );
+        assert_eq!(update(None, 91.0), None);
+        assert_eq!(update(Some(&whole), 92.0), None);
     }
 
     #[test]
@@ -327,19 +334,19 @@ mod tests {
             one.to_string(),
             "0 of 1 voters may fail; only this voter's disk is guaranteed to contain all acknowledged data"
         );
-        let (mut alarm, begin) = (Alarm::default(), Instant::now());
+        let (mut alarm, begin) = (ToleranceMonitor::default(), Instant::now());
         for (tolerance, seconds, notice) in [
             // Other nodes join before anything is logged.
             (&one, 0, None),
             (&three, 1, None),
             (&one, 2, None),
-            (&one, 12, Some(Notice::SingleCopy)),
+            (&one, 12, Some(ToleranceNotice::SingleCopy)),
             (&one, 4_000, None),
-            (&three, 4_001, Some(Notice::Copies(3))),
+            (&three, 4_001, Some(ToleranceNotice::Copies(3))),
             (&three, 4_002, None),
         ] {
             let now = begin + Duration::from_secs(seconds);
-            assert_eq!(alarm.sees(Some(tolerance), now), notice, "{seconds}");
+            assert_eq!(alarm.update(Some(tolerance), now), notice, "{seconds}");
         }
     }
 

@@ -151,7 +151,7 @@ mod tests {
         NodeView {
             phase: Phase::Running,
             leader: Some(NodeId(2)),
-            ..NodeView::unborn()
+            ..NodeView::not_started()
         }
     }
 

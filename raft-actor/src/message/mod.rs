@@ -15,7 +15,7 @@ use raft_core::LogId;
 
 use crate::{NodeFailure, NodeStatus, SnapshotError};
 
-pub(crate) use propose::Naming;
+pub(crate) use propose::IdSource;
 pub use propose::{
     Cancel, Cancellation, CloseSession, Committed, OpenSession, Propose, ProposeBatch, Resolve,
 };

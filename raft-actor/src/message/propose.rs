@@ -31,12 +31,12 @@ pub struct Propose {
     /// The same command as later versions of the library encode it, if that differs.
     pub(crate) later: Option<Box<Bytes>>,
     pub(crate) timeout: Option<Duration>,
-    pub(crate) naming: Naming,
+    pub(crate) id_source: IdSource,
 }
 
 /// How a proposal gets its id.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Naming {
+pub(crate) enum IdSource {
     /// From the node's session.
     Node,
     /// It gets no id.
@@ -54,7 +54,7 @@ impl Propose {
             command: command.into(),
             later: None,
             timeout: None,
-            naming: Naming::Node,
+            id_source: IdSource::Node,
         }
     }
 
@@ -91,7 +91,7 @@ impl Propose {
     /// lowest one that is not [done](Self::done_below). Higher ones are refused with [`ProposeError::BeyondWindow`].
     #[must_use]
     pub fn with_id(mut self, id: ProposalId) -> Self {
-        self.naming = Naming::Client { id, done_below: 0 };
+        self.id_source = IdSource::Client { id, done_below: 0 };
         self
     }
 
@@ -100,7 +100,7 @@ impl Propose {
     /// [`with_id`](Self::with_id); otherwise it has no effect.
     #[must_use]
     pub fn done_below(mut self, sequence: u64) -> Self {
-        if let Naming::Client { done_below, .. } = &mut self.naming {
+        if let IdSource::Client { done_below, .. } = &mut self.id_source {
             *done_below = sequence;
         }
         self
@@ -110,7 +110,7 @@ impl Propose {
     /// changes, the outcome can be [unknown](ProposeError::Unknown), and you cannot look it up later.
     #[must_use]
     pub fn without_session(mut self) -> Self {
-        self.naming = Naming::Nothing;
+        self.id_source = IdSource::Nothing;
         self
     }
 }

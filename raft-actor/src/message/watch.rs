@@ -32,7 +32,7 @@ pub struct NodeView {
 
 impl NodeView {
     /// The view of a node that has not started.
-    pub(crate) fn unborn() -> Self {
+    pub(crate) fn not_started() -> Self {
         Self {
             phase: Phase::Forming {
                 waiting_for: Vec::new(),

@@ -17,11 +17,13 @@ use tokio::time::timeout;
 
 use self::request::{JoinListener, Joining, answer_inquiry};
 use crate::config::step::Step;
-use crate::error::join::ABOUT_TO_LEAD;
+use crate::error::join::ANSWER_ABOUT_TO_LEAD;
 use crate::group::only_voter::LISTEN;
 use crate::machine::{BytesStateMachine, Machine};
-use crate::membership::joining::message::{JoinRequest, MAX_ADDRESSES, VisitAnswer, VisitRequest};
-use crate::node::spawn::Prepared;
+use crate::membership::joining::message::{
+    InquiryAnswer, InquiryRequest, JoinRequest, MAX_ADDRESSES,
+};
+use crate::node::spawn::PreparedNode;
 use crate::{Config, ConfigError, JoinError, RaftActor, StartError};
 
 /// How long a restarted member waits for a name lookup, or for another node to report the members' addresses.
@@ -124,11 +126,11 @@ async fn resolve_addresses(addresses: &[String]) -> Vec<String> {
 fn prepare(
     config: Config,
     machine: Option<Box<dyn Machine>>,
-) -> Result<(Prepared, Option<NodeId>), StartError> {
+) -> Result<(PreparedNode, Option<NodeId>), StartError> {
     if let Some(id) = config.id {
         return Err(ConfigError::IdGiven { id }.into());
     }
-    let prepared = Prepared::new(config, machine)?;
+    let prepared = PreparedNode::new(config, machine)?;
     let identity = &prepared.opened.identity;
     // The folder has an id from a list of peers, but has never taken part, so nothing depends on the id. This happens
     // if a node that has lost its folder is first started with the list. It gets a new id.
@@ -142,7 +144,7 @@ async fn lead(
 ) -> Result<Addr<RaftActor>, StartError> {
     let (mut prepared, node) = prepare(config, machine)?;
     if let Some(id) = node {
-        return prepared.go(id);
+        return prepared.start(id);
     }
     // Refuse the list before the folder records a cluster of one node, which would contradict it.
     if let Some(&id) = prepared.addresses.keys().find(|id| id.0 != 1) {
@@ -162,7 +164,7 @@ async fn lead(
                     None => std::future::pending().await,
                 },
                 inquiry = listening.inquiries.recv() => match inquiry {
-                    Some(inquiry) => drop(answer_inquiry(inquiry, incarnation, false, ABOUT_TO_LEAD)),
+                    Some(inquiry) => drop(answer_inquiry(inquiry, incarnation, false, ANSWER_ABOUT_TO_LEAD)),
                     None => std::future::pending().await,
                 },
             }
@@ -182,7 +184,7 @@ async fn lead(
         known: Some(known),
         ..MetadataUpdate::default()
     })?;
-    prepared.go(id)
+    prepared.start(id)
 }
 
 async fn join(
@@ -196,7 +198,7 @@ async fn join(
     prepared.config.join_addresses.clone_from(&addresses);
     if let Some(id) = node {
         find_members(&mut prepared, &addresses).await?;
-        return prepared.go(id);
+        return prepared.start(id);
     }
     check_addresses(&addresses, prepared.config.own_address().as_deref())?;
     let steps = prepared.config.steps;
@@ -229,7 +231,7 @@ async fn join(
         ..MetadataUpdate::default()
     })?;
     steps.at(Step::JoinRecorded);
-    prepared.go(id)
+    prepared.start(id)
 }
 
 /// Fails if none of the addresses is valid, or if all of them are the address of this node.
@@ -263,7 +265,7 @@ fn check_addresses(addresses: &[String], own: Option<&str>) -> Result<(), JoinEr
 
 /// Asks for the current addresses of this cluster's nodes. Fails only if a node of another cluster answers and no node
 /// of this cluster does.
-async fn find_members(prepared: &mut Prepared, addresses: &[String]) -> Result<(), StartError> {
+async fn find_members(prepared: &mut PreparedNode, addresses: &[String]) -> Result<(), StartError> {
     let Some(ours) = prepared.opened.identity.cluster else {
         return Ok(());
     };
@@ -272,12 +274,12 @@ async fn find_members(prepared: &mut Prepared, addresses: &[String]) -> Result<(
         ask_for_nodes(addresses, ours, prepared.tls.as_ref(), LOOKUP_TIMEOUT).await
     {
         match answer {
-            VisitAnswer::Nodes(nodes) => {
+            InquiryAnswer::Nodes(nodes) => {
                 found = true;
                 let nodes = nodes.into_iter().map(|(id, at)| (NodeId(id), at));
                 prepared.found.extend(nodes.take(MAX_ADDRESSES));
             }
-            VisitAnswer::Other => other = Some(JoinError::OtherCluster { address, ours }),
+            InquiryAnswer::Other => other = Some(JoinError::OtherCluster { address, ours }),
             _ => {}
         }
     }
@@ -294,11 +296,14 @@ pub(super) async fn ask_for_nodes(
     cluster: ClusterId,
     tls: Option<&Tls>,
     limit: Duration,
-) -> Vec<(String, VisitAnswer)> {
+) -> Vec<(String, InquiryAnswer)> {
     let ask = async |address: String| {
-        let (limits, question) = (Limits::default(), VisitRequest::who(cluster).encode());
+        let (limits, question) = (
+            Limits::default(),
+            InquiryRequest::find_nodes(cluster).encode(),
+        );
         match timeout(limit, inquire(&address, question, tls, &limits)).await {
-            Ok(Ok(bytes)) => return Some((address, VisitAnswer::decode(&bytes)?)),
+            Ok(Ok(bytes)) => return Some((address, InquiryAnswer::decode(&bytes)?)),
             Ok(Err(error)) => tracing::debug!(address, "{error}"),
             Err(_) => tracing::debug!(address, "no answer"),
         }

@@ -25,7 +25,7 @@ use crate::message::Stop;
 use crate::message::change::LeaderRequest;
 use crate::message::reply::{DeferredReply, Reply, deferred_reply};
 use crate::node::parts::died;
-use crate::node::shell::{ForContext, Shell};
+use crate::node::shell::{ContextActions, Shell};
 use crate::node::write_report::StorageProgress;
 use crate::proposals::queue::ProposalsQueued;
 use crate::view::Now;
@@ -69,7 +69,7 @@ impl Node {
     /// Performs the actions that the group has requested and that need the actor's context.
     fn run_context_actions(&mut self, ctx: &mut Context<Self>) {
         let next = std::mem::take(&mut self.group.ports.next);
-        let ForContext {
+        let ContextActions {
             proposals,
             reads,
             disk,
@@ -92,7 +92,7 @@ impl Node {
             self.timer = time.map(|time| {
                 ctx.run_later(time, |node, ctx| {
                     node.timer = None;
-                    node.event(Event::Gathered, ctx);
+                    node.event(Event::BatchTimerExpired, ctx);
                 })
             });
         }
@@ -143,10 +143,10 @@ events! {
     PeerEvent => Event::ConnectionChanged,
     SnapshotSent => Event::SnapshotSent,
     Inquiry => Event::InquiryReceived,
-    FromDelivery => Event::Delivery,
+    FromDelivery => Event::FromApplier,
     PartFailed => |PartFailed(failure)| Event::PartFailed(failure),
     ProposalsQueued => |_| Event::ProposalsQueued,
-    ReadsQueued => |_| Event::ReadsGathered,
+    ReadsQueued => |_| Event::ReadsQueued,
     AllowUpgrade => |_| Event::AllowUpgrade,
 }
 
@@ -208,8 +208,8 @@ impl Handler<StorageProgress> for Node {
     type Result = ();
 
     fn handle(&mut self, _: StorageProgress, ctx: &mut Self::Context) {
-        self.group.ports.report.looked();
-        self.event(Event::DiskProgress, ctx);
+        self.group.ports.report.wakeup_received();
+        self.event(Event::WriteCompleted, ctx);
     }
 }
 
@@ -218,7 +218,7 @@ impl Handler<GetStatus> for Node {
 
     fn handle(&mut self, _: GetStatus, ctx: &mut Self::Context) -> Self::Result {
         // This includes what the disk has written since the last event.
-        self.event(Event::DiskProgress, ctx);
+        self.event(Event::WriteCompleted, ctx);
         MessageResult(self.group.status())
     }
 }
@@ -228,7 +228,7 @@ impl Handler<GetVersions> for Node {
 
     fn handle(&mut self, _: GetVersions, ctx: &mut Self::Context) -> Self::Result {
         // After an event, `GetHealth` shows the same versions.
-        self.event(Event::DiskProgress, ctx);
+        self.event(Event::WriteCompleted, ctx);
         MessageResult(self.group.version_status())
     }
 }

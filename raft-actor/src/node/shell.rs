@@ -3,7 +3,7 @@
 //! Invariants:
 //! - Work that takes time runs as a task or a thread of its own, which sends the result to the node's actor as an
 //!   [`Event`].
-//! - What only the actor's context can do is noted in [`ForContext`], and done when the event has been handled.
+//! - What only the actor's context can do is noted in [`ContextActions`], and done when the event has been handled.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -24,7 +24,7 @@ use crate::group::ports::{Ports, Task, ToDelivery, Wake, Written};
 use crate::ledger::ApplyProgress;
 use crate::machine::guarded;
 use crate::membership::joining::{
-    Invitation, JoinRequest, Reachability, VisitAnswer, VisitRequest,
+    InquiryAnswer, InquiryRequest, Invitation, JoinRequest, Reachability,
 };
 use crate::node::Node;
 use crate::node::join::ask_for_nodes;
@@ -53,12 +53,12 @@ pub(crate) struct Shell {
     pub(crate) limits: Limits,
     pub(crate) tls: Option<Tls>,
     pub(crate) encoder: FrameEncoder,
-    pub(crate) next: ForContext,
+    pub(crate) next: ContextActions,
 }
 
 /// What the actor does when it has handled an event.
 #[derive(Debug, Default)]
-pub(crate) struct ForContext {
+pub(crate) struct ContextActions {
     pub(crate) proposals: bool,
     pub(crate) reads: bool,
     pub(crate) disk: bool,
@@ -132,7 +132,7 @@ impl Ports for Shell {
             // If the storage has died, the next tick notices.
             Task::Record { record, then } => {
                 let sent = self.parts.storage.send(record);
-                self.report(sent, move |result| Event::Recorded(then, result));
+                self.report(sent, move |result| Event::MetadataWritten(then, result));
             }
             Task::WriteSnapshot { captured, meta } => self.write_snapshot(captured, meta),
             Task::SendSnapshot {
@@ -150,9 +150,9 @@ impl Ports for Shell {
             }
             Task::Reach {
                 request,
-                shown,
+                certificate,
                 has_switched,
-            } => self.reach(request, shown, has_switched),
+            } => self.reach(request, certificate, has_switched),
             Task::FindNodes { address, cluster } => self.find_nodes(address, cluster),
             Task::Invite {
                 address,
@@ -167,7 +167,7 @@ impl Ports for Shell {
                 self.report.mute();
                 self.parts.snapshots.stop();
                 let (closing, node) = (self.parts.clone().release(), self.node.clone());
-                actix_rt::spawn(async move { node.do_send(Event::Closed(closing.await)) });
+                actix_rt::spawn(async move { node.do_send(Event::PartsClosed(closing.await)) });
             }
             Task::Stop => self.next.stop = true,
         }
@@ -248,7 +248,12 @@ impl Shell {
         }
     }
 
-    fn reach(&self, request: JoinRequest, shown: Option<PeerCertificate>, has_switched: bool) {
+    fn reach(
+        &self,
+        request: JoinRequest,
+        certificate: Option<PeerCertificate>,
+        has_switched: bool,
+    ) {
         let (tls, node) = (self.tls.clone(), self.node.clone());
         let incarnation: Incarnation = request.incarnation();
         actix_rt::spawn(async move {
@@ -256,26 +261,26 @@ impl Shell {
                 connect_timeout: REACH_TIMEOUT,
                 ..Limits::default()
             };
-            let is_there = async |question: VisitRequest| {
+            let is_there = async |question: InquiryRequest| {
                 let asked = inquire(&request.address, question.encode(), tls.as_ref(), &limits);
                 let answer = timeout(REACH_TIMEOUT, asked).await;
                 let answer = answer.ok().and_then(Result::ok);
-                answer.and_then(|bytes| VisitAnswer::decode(&bytes))
-                    == Some(VisitAnswer::here(incarnation))
+                answer.and_then(|bytes| InquiryAnswer::decode(&bytes))
+                    == Some(InquiryAnswer::here(incarnation))
             };
-            let found = if has_switched && is_there(VisitRequest::reach_upgraded(incarnation)).await
-            {
-                Reachability::Reached
-            } else if !is_there(VisitRequest::reach(incarnation)).await {
-                Reachability::Unreachable
-            } else if has_switched {
-                Reachability::TooOld
-            } else {
-                Reachability::Reached
-            };
-            node.do_send(Event::Reached {
+            let found =
+                if has_switched && is_there(InquiryRequest::reach_upgraded(incarnation)).await {
+                    Reachability::Reached
+                } else if !is_there(InquiryRequest::reach(incarnation)).await {
+                    Reachability::Unreachable
+                } else if has_switched {
+                    Reachability::TooOld
+                } else {
+                    Reachability::Reached
+                };
+            node.do_send(Event::ReachabilityChecked {
                 request,
-                shown,
+                certificate,
                 found,
             });
         });
@@ -286,7 +291,7 @@ impl Shell {
         actix_rt::spawn(async move {
             for (_, answer) in ask_for_nodes(&[address], cluster, tls.as_ref(), FIND_TIMEOUT).await
             {
-                if let VisitAnswer::Nodes(nodes) = answer {
+                if let InquiryAnswer::Nodes(nodes) = answer {
                     node.do_send(Event::NodesFound(nodes));
                 }
             }
@@ -298,16 +303,16 @@ impl Shell {
         actix_rt::spawn(async move {
             let limits = Limits::default();
             let asked = inquire(&address, question, tls.as_ref(), &limits);
-            let said = match timeout_at(invitation.until.into(), asked).await {
+            let answer = match timeout_at(invitation.until.into(), asked).await {
                 Ok(Ok(bytes)) => {
-                    VisitAnswer::decode(&bytes).ok_or_else(|| "its answer is invalid".to_owned())
+                    InquiryAnswer::decode(&bytes).ok_or_else(|| "its answer is invalid".to_owned())
                 }
                 Ok(Err(error)) => Err(error.to_string()),
                 Err(_) => Err("no answer".to_owned()),
             };
-            node.do_send(Event::Invited {
+            node.do_send(Event::InvitationAnswered {
                 address,
-                said,
+                answer,
                 invitation,
             });
         });

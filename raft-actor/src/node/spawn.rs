@@ -21,9 +21,9 @@ use crate::group::start::{GroupStart, Recovery};
 use crate::machine::{BytesStateMachine, Machine};
 use crate::node::Node;
 use crate::node::parts::{Parts, Senders};
-use crate::node::shell::{ForContext, Shell};
+use crate::node::shell::{ContextActions, Shell};
 use crate::node::write_report::WriteReport;
-use crate::reads::Reading;
+use crate::reads::ReadLimiter;
 use crate::view::Now;
 use crate::view::members::add_listed_addresses;
 use crate::{Config, ConfigError, NodeFailure, StartError};
@@ -64,21 +64,21 @@ impl RaftActor {
 
 /// Continues with the node in the data folder, or starts a new one with the configured peers.
 fn start(config: Config, machine: Option<Box<dyn Machine>>) -> Result<Addr<RaftActor>, StartError> {
-    let prepared = Prepared::new(config, machine)?;
+    let prepared = PreparedNode::new(config, machine)?;
     let identity = &prepared.opened.identity;
     match (identity.node, &identity.known) {
         (None, _) => Err(ConfigError::NotBorn.into()),
         (Some(id), None) if prepared.addresses.is_empty() => Err(ConfigError::Unborn { id }.into()),
         (Some(id), None) => {
             prepared.warn_of_join_settings();
-            prepared.go(id)
+            prepared.start(id)
         }
-        (Some(id), Some(_)) => prepared.go(id),
+        (Some(id), Some(_)) => prepared.start(id),
     }
 }
 
 /// A node that does not run yet. Its data folder is open, and its address is bound.
-pub(crate) struct Prepared {
+pub(crate) struct PreparedNode {
     pub(crate) config: Config,
     machine: Option<Box<dyn Machine>>,
     pub(crate) addresses: BTreeMap<NodeId, String>,
@@ -93,7 +93,7 @@ pub(crate) struct Prepared {
     pub(crate) bound: Option<BoundListener>,
 }
 
-impl Prepared {
+impl PreparedNode {
     pub(crate) fn new(
         config: Config,
         machine: Option<Box<dyn Machine>>,
@@ -188,7 +188,7 @@ impl Prepared {
     }
 
     /// Starts the node. `id` is the one that its data folder records.
-    pub(crate) fn go(self, id: NodeId) -> Result<Addr<RaftActor>, StartError> {
+    pub(crate) fn start(self, id: NodeId) -> Result<Addr<RaftActor>, StartError> {
         let own_name = self.own_tls_name(id);
         let tls = self.files.map(|files| Tls::load(files, Some(own_name)));
         let tls = tls.transpose()?;
@@ -318,13 +318,13 @@ fn assemble(
     // The program's code may be slow, and must not delay the protocol.
     let delivery = match &config.delivery_arbiter {
         Some(thread) => {
-            Delivery::start_in_arbiter(thread, |_| Delivery::new(making, Thread::Given))
+            Delivery::start_in_arbiter(thread, |_| Delivery::new(making, Thread::Configured))
         }
         None if has_machine => {
             let arbiter = Arbiter::new().handle();
             Delivery::start_in_arbiter(&arbiter, |_| Delivery::new(making, Thread::Own))
         }
-        None => Delivery::new(making, Thread::Nodes).start(),
+        None => Delivery::new(making, Thread::SharedWithNode).start(),
     };
     let parts = Parts {
         storage,
@@ -345,7 +345,7 @@ fn assemble(
         encoder: FrameEncoder::new(&limits),
         limits,
         tls,
-        next: ForContext::default(),
+        next: ContextActions::default(),
     };
     let now = Now::read();
     #[cfg(feature = "simulation")]
@@ -356,7 +356,7 @@ fn assemble(
         node: node_ctx.run(Node { group, timer: None }),
         delivery,
         queue: shared.queue,
-        reading: Reading::new(config.propose_timeout),
+        reading: ReadLimiter::new(config.propose_timeout),
         unconfirmed: Unconfirmed::new(config.propose_timeout),
         parts,
         observed: shared.observed,

@@ -119,7 +119,7 @@ impl WriteReport {
     }
 
     /// The [`StorageProgress`] has arrived.
-    pub(crate) fn looked(&self) {
+    pub(crate) fn wakeup_received(&self) {
         self.0.state().is_wakeup_pending = false;
     }
 }

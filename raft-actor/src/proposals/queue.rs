@@ -16,7 +16,7 @@ use actix::Message;
 use actix::dev::OneshotSender;
 
 use crate::ledger::Request;
-use crate::message::Naming;
+use crate::message::IdSource;
 use crate::message::reply::{DeferredReply, Reply, deferred_reply};
 use crate::proposals::batch::slots;
 use crate::proposals::{Budget, Permit, Proposal, ReplyTo, Waiter, node_ended};
@@ -26,7 +26,7 @@ use crate::{
 };
 
 /// The longest time that a proposal may wait for its outcome.
-pub(crate) const TIMEOUT_MAX: Duration = Duration::from_secs(24 * 60 * 60);
+pub(crate) const MAX_TIMEOUT: Duration = Duration::from_secs(24 * 60 * 60);
 /// The shortest idle timeout that a session can have.
 const MIN_SESSION_TIMEOUT: Duration = Duration::from_secs(1);
 const MAX_SESSION_TIMEOUT: Duration = Duration::from_secs(366 * 24 * 60 * 60);
@@ -235,8 +235,8 @@ impl ProposalQueue {
         if len > max {
             return Err(ProposeError::TooLarge { len, max });
         }
-        match message.naming {
-            Naming::Client { id, .. } if id.sequence == 0 => Err(ProposeError::SequenceZero),
+        match message.id_source {
+            IdSource::Client { id, .. } if id.sequence == 0 => Err(ProposeError::SequenceZero),
             _ => self.permit(len),
         }
     }
@@ -269,7 +269,7 @@ impl ProposalQueue {
         timeout: Option<Duration>,
         permit: Permit,
     ) -> Waiter {
-        let deadline = since + timeout.unwrap_or(self.timeout).min(TIMEOUT_MAX);
+        let deadline = since + timeout.unwrap_or(self.timeout).min(MAX_TIMEOUT);
         let mut waiter = Waiter::new(to, since, deadline, permit);
         waiter.timeout_starts_after_formation = timeout.is_none();
         waiter
@@ -280,19 +280,19 @@ impl ProposalQueue {
             command,
             later,
             timeout,
-            naming,
+            id_source,
         } = message;
-        let request = match naming {
-            Naming::Client { id, done_below } => Request::InSession {
+        let request = match id_source {
+            IdSource::Client { id, done_below } => Request::InSession {
                 id,
                 low: done_below,
                 command,
             },
-            Naming::Node | Naming::Nothing => Request::Plain { command },
+            IdSource::Node | IdSource::Nothing => Request::Plain { command },
         };
         let mut proposal =
             Proposal::new(request, self.waiter(self.since.get(), to, timeout, permit));
-        (proposal.needs_id, proposal.later) = (naming == Naming::Node, later);
+        (proposal.needs_id, proposal.later) = (id_source == IdSource::Node, later);
         proposal
     }
 

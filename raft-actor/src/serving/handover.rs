@@ -100,7 +100,7 @@ impl<P: Ports> Group<P> {
 
     fn send_without_answer(&mut self, to: NodeId, data: Result<bytes::Bytes, crate::CodecError>) {
         let request = NO_ANSWER;
-        self.tell(to, |data| Frame::Manage { request, data }, data);
+        self.send_encoded(to, |data| Frame::Manage { request, data }, data);
     }
 
     pub(crate) fn report_received(&mut self, from: NodeId, report: Report) {
@@ -124,7 +124,7 @@ impl<P: Ports> Group<P> {
             (state.stuck, state.overtaken) = (None, None);
             return;
         };
-        let (wait, index) = (view.lag_max() / 2, progress.index.next());
+        let (wait, index) = (view.max_lag() / 2, progress.index.next());
         let (since, is_logged) = state.stuck.get_or_insert((now, false));
         if now >= *since + wait && !std::mem::replace(is_logged, true) {
             tracing::warn!(
@@ -138,7 +138,7 @@ impl<P: Ports> Group<P> {
                 Some(report) => report.applied >= index,
                 None => {
                     let theirs = Versions::of(peer.abilities);
-                    progress.waits_for_program && !progress.supported.support(theirs)
+                    progress.waits_for_program && !progress.supported.supports(theirs)
                 }
             })
         };

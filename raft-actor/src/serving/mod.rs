@@ -1,4 +1,4 @@
-//! Whether a node *can serve*: it has applied every entry that was committed [`lag_max`](GroupView::lag_max) ago, and
+//! Whether a node *can serve*: it has applied every entry that was committed [`max_lag`](GroupView::max_lag) ago, and
 //! its program supports the versions of the cluster.
 //!
 //! This one definition decides whether a node is ready, whether it is healthy, and whether it should lead. Nodes send
@@ -27,7 +27,7 @@ use crate::view::{GroupView, Peer};
 
 /// How often a node reports to its peers.
 pub(crate) const REPORT_INTERVAL: Duration = Duration::from_millis(100);
-/// The lower limit of [`GroupView::lag_max`].
+/// The lower limit of [`GroupView::max_lag`].
 const DEFAULT_MAX_LAG: Duration = Duration::from_secs(2);
 /// The first bytes of a report: a version and a kind, as in the requests that share its frame.
 const REPORT_TAG: [u8; 2] = [1, 6];
@@ -116,8 +116,8 @@ impl<L> Peer<L> {
 
 impl<L> GroupView<L> {
     /// How long after its commit an entry must be applied.
-    pub(crate) fn lag_max(&self) -> Duration {
-        DEFAULT_MAX_LAG.max(2 * self.silence_max())
+    pub(crate) fn max_lag(&self) -> Duration {
+        DEFAULT_MAX_LAG.max(2 * self.offline_timeout())
     }
 
     /// A longer time without a report is an interruption: a leader would have been replaced.
@@ -127,14 +127,14 @@ impl<L> GroupView<L> {
 
     /// Updates which entries are due.
     pub(crate) fn update_due(&mut self) {
-        let (now, lag_max) = (self.now.instant, self.lag_max());
+        let (now, max_lag) = (self.now.instant, self.max_lag());
         let Some(raft) = self.life.raft() else { return };
         let (serving, commit) = (&mut self.serving, raft.commit());
         if serving.commits.back().map_or(serving.own_due, |c| c.1) < commit {
             serving.commits.push_back((now, commit));
         }
         while let Some(&(at, index)) = serving.commits.front()
-            && at + lag_max <= now
+            && at + max_lag <= now
         {
             serving.own_due = index;
             serving.commits.pop_front();
@@ -148,7 +148,7 @@ impl<L> GroupView<L> {
     }
 
     pub(crate) fn record_report(&mut self, from: NodeId, report: Report) {
-        let (now, max_gap, wait) = (self.now.instant, self.max_report_gap(), 3 * self.lag_max());
+        let (now, max_gap, wait) = (self.now.instant, self.max_report_gap(), 3 * self.max_lag());
         let Some(peer) = self.peers.get_mut(&from) else {
             return;
         };
@@ -183,14 +183,14 @@ impl<L> GroupView<L> {
         if id != self.id {
             return self.peers.get(&id).is_some_and(|peer| match peer.report() {
                 Some(report) => report.serves && report.applied >= *due,
-                None => !peer.reports() && Versions::of(peer.abilities).support(progress.versions),
+                None => !peer.reports() && Versions::of(peer.abilities).supports(progress.versions),
             });
         }
         // Heartbeats have a connection of their own, and do not tell a follower about entries that it lacks.
         let leader = raft.leader().and_then(|leader| self.peers.get(&leader));
         let is_informed = leader.filter(|peer| peer.reports()).is_none_or(|peer| {
             let at = peer.reported.as_ref().map(|reported| reported.at);
-            at.is_some_and(|at| self.now.instant < at + self.lag_max())
+            at.is_some_and(|at| self.now.instant < at + self.max_lag())
         });
         let required = self.serving.last_at_start.max(*due);
         is_informed && !progress.waits_for_program && progress.index >= required

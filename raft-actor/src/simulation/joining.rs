@@ -13,7 +13,7 @@ use tokio::sync::oneshot::{self, Receiver};
 
 use super::Node;
 use crate::group::event::Event;
-use crate::membership::joining::{JoinRequest, Reachability, VisitAnswer, VisitRequest};
+use crate::membership::joining::{InquiryAnswer, InquiryRequest, JoinRequest, Reachability};
 use crate::{Config, NodeFailure, StartError};
 
 /// A leader's check that a node that wants to join can be reached.
@@ -42,7 +42,7 @@ pub enum Admission {
 /// The request to join of a node with this configuration and disk.
 #[must_use]
 pub fn join_request(config: &Config, disk: Incarnation) -> Bytes {
-    VisitRequest::Join(JoinRequest::of(config, disk)).encode()
+    InquiryRequest::Join(JoinRequest::of(config, disk)).encode()
 }
 
 /// Handles the answer to [`join_request`].
@@ -50,9 +50,9 @@ pub fn join_request(config: &Config, disk: Incarnation) -> Bytes {
 /// # Errors
 /// The disk cannot record the membership.
 pub fn join_answered(disk: &MemoryDisk, answer: &[u8]) -> Result<Admission, StartError> {
-    let welcome = match VisitAnswer::decode(answer) {
-        Some(VisitAnswer::Welcome(welcome)) => welcome,
-        Some(VisitAnswer::Redirect { mut addresses }) if !addresses.is_empty() => {
+    let welcome = match InquiryAnswer::decode(answer) {
+        Some(InquiryAnswer::Welcome(welcome)) => welcome,
+        Some(InquiryAnswer::Redirect { mut addresses }) if !addresses.is_empty() => {
             return Ok(Admission::Redirect(addresses.swap_remove(0)));
         }
         _ => return Ok(Admission::Wait),
@@ -118,10 +118,10 @@ impl Node {
             true => Reachability::Reached,
             false => Reachability::Unreachable,
         };
-        let shown = None;
-        let event = Event::Reached {
+        let certificate = None;
+        let event = Event::ReachabilityChecked {
             request,
-            shown,
+            certificate,
             found,
         };
         self.handle(now, event);
@@ -129,7 +129,7 @@ impl Node {
 
     /// Passes in the answer to [`Output::FindNodes`](super::Output::FindNodes).
     pub fn nodes_found(&mut self, now: Duration, answer: &[u8]) {
-        if let Some(VisitAnswer::Nodes(nodes)) = VisitAnswer::decode(answer) {
+        if let Some(InquiryAnswer::Nodes(nodes)) = InquiryAnswer::decode(answer) {
             self.handle(now, Event::NodesFound(nodes));
         }
     }

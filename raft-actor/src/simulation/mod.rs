@@ -38,12 +38,12 @@ use tokio::sync::oneshot::{self, Receiver};
 use crate::delivery::{Applier, ReadJob};
 use crate::group::Group;
 use crate::group::event::Event;
-use crate::group::observer::Observed;
+use crate::group::observer::PublishedState;
 use crate::group::start::GroupStart;
 use crate::message::change::LeaderRequest;
 use crate::message::reply::{DeferredReply, Reply, deferred_reply};
 use crate::proposals::queue::ProposalQueue;
-use crate::reads::Reading;
+use crate::reads::ReadLimiter;
 use crate::view::Lifecycle;
 use crate::view::Now;
 use crate::view::members::add_listed_addresses;
@@ -59,7 +59,7 @@ pub use tape::Tape;
 
 use disk::Disk;
 use joining::Reach;
-use ports::{AboveGroup, OfApplier, World};
+use ports::{SharedQueues, SimApplierPorts, SimPorts};
 use subscribers::Subscribers;
 
 /// The limit of committed entries that wait in memory, in bytes. Further ones are read from the log when they are
@@ -168,14 +168,14 @@ pub enum Bug {
 
 /// See the [module](self).
 pub struct Node {
-    group: Group<World>,
-    applier: Applier<OfApplier>,
+    group: Group<SimPorts>,
+    applier: Applier<SimApplierPorts>,
     queue: Rc<ProposalQueue>,
-    reading: Reading,
+    reading: ReadLimiter,
     disk: Disk,
     reader: Arc<dyn LogReader>,
     snapshots: Arc<dyn Snapshots>,
-    observed: Rc<Observed>,
+    observed: Rc<PublishedState>,
     abilities: Abilities,
     base: Instant,
 }
@@ -222,16 +222,16 @@ impl Node {
             add_listed_addresses(known, &addresses);
         }
         let (machine, cluster) = (Box::new(machine), ClusterId(cluster));
-        let reading = Reading::new(config.propose_timeout);
+        let reading = ReadLimiter::new(config.propose_timeout);
         let (start, replica, store, _) =
             GroupStart::recover(config, addresses, Some(machine), opened, cluster, now)?;
         let shared = start.handles(store.as_ref(), unapplied_bytes, now.instant);
         let (reader, snapshots) = (store.reader(), store.snapshots());
-        let above = AboveGroup::new(replica.progress());
-        let world = World::new(start.local_node(None, &BTreeMap::new()), Rc::clone(&above));
+        let above = SharedQueues::new(replica.progress());
+        let world = SimPorts::new(start.local_node(None, &BTreeMap::new()), Rc::clone(&queues));
         let replica = Rc::new(RefCell::new(replica));
         let subscribers = Subscribers::new(&start, store.as_ref(), &replica);
-        let of_applier = OfApplier::new(above, now, subscribers);
+        let of_applier = SimApplierPorts::new(queues, now, subscribers);
         Ok(Self {
             applier: Applier::new(
                 id,
@@ -257,7 +257,7 @@ impl Node {
     /// Enables a deliberate bug in this node.
     pub fn break_with(&mut self, bug: Bug) {
         let world = &mut self.group.ports;
-        world.above.loses_answers.set(bug == Bug::LostAnswer);
+        world.queues.loses_answers.set(bug == Bug::LostAnswer);
         world.bug = Some(bug);
     }
 
@@ -269,7 +269,7 @@ impl Node {
 
     /// Returns what the node has requested from the network since the last call.
     pub fn outputs(&mut self) -> Vec<Output> {
-        std::mem::take(&mut *self.group.ports.above.outputs.borrow_mut())
+        std::mem::take(&mut *self.group.ports.queues.outputs.borrow_mut())
     }
 
     /// Whether there is work of this kind. [`Work::Gathered`] is due after the time that
@@ -278,7 +278,7 @@ impl Node {
     pub fn has(&self, work: Work) -> bool {
         let world = &self.group.ports;
         match work {
-            Work::Event => !world.above.events().is_empty(),
+            Work::Event => !world.queues.events().is_empty(),
             Work::Applied => self.busy_until().is_some(),
             Work::Apply | Work::ApplyMore | Work::ApplyRead if self.busy_until().is_some() => false,
             Work::Apply => !world.delivery.is_empty(),
@@ -421,7 +421,7 @@ impl Node {
         let (reply, must_notify) = self.queue.propose(message, || now);
         reply.of(Some(caller));
         if must_notify {
-            self.group.ports.above.push(Event::ProposalsQueued);
+            self.group.ports.queues.push(Event::ProposalsQueued);
         }
         answer
     }
@@ -473,7 +473,7 @@ impl Node {
 
     fn notify_of_proposal<R>(&self, (later, must_notify): (DeferredReply<R>, bool)) -> Receiver<R> {
         if must_notify {
-            self.group.ports.above.push(Event::ProposalsQueued);
+            self.group.ports.queues.push(Event::ProposalsQueued);
         }
         receiver(later)
     }
@@ -581,11 +581,11 @@ impl Node {
         receiver(later)
     }
 
-    fn applier_ports(&self) -> &OfApplier {
+    fn applier_ports(&self) -> &SimApplierPorts {
         self.applier.ports()
     }
 
-    fn applier_ports_mut(&mut self) -> &mut OfApplier {
+    fn applier_ports_mut(&mut self) -> &mut SimApplierPorts {
         self.applier.ports_mut()
     }
 

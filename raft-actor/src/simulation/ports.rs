@@ -22,7 +22,7 @@ use crate::proposals::OwnSessionReply;
 use crate::view::{Link, NotSent, Now, Urgency};
 
 /// What the group and the applier share.
-pub(super) struct AboveGroup {
+pub(super) struct SharedQueues {
     /// Events for the group, from the other parts of the node.
     events: Arc<Mutex<VecDeque<Event>>>,
     pub(super) outputs: RefCell<Vec<Output>>,
@@ -31,7 +31,7 @@ pub(super) struct AboveGroup {
     pub(super) loses_answers: Cell<bool>,
 }
 
-impl AboveGroup {
+impl SharedQueues {
     pub(super) fn new(progress: ApplyProgress) -> Rc<Self> {
         Rc::new(Self {
             events: Arc::default(),
@@ -70,8 +70,8 @@ impl Link for SimLink {
 }
 
 /// The ports of the group.
-pub(crate) struct World {
-    pub(super) above: Rc<AboveGroup>,
+pub(crate) struct SimPorts {
+    pub(super) queues: Rc<SharedQueues>,
     pub(super) delivery: VecDeque<ToDelivery<SimLink>>,
     pub(super) writes: Vec<Persist>,
     pub(super) written: Written,
@@ -88,10 +88,10 @@ pub(crate) struct World {
     pub(super) bug: Option<Bug>,
 }
 
-impl World {
-    pub(super) fn new(local: LocalNode, above: Rc<AboveGroup>) -> Self {
+impl SimPorts {
+    pub(super) fn new(local: LocalNode, queues: Rc<SharedQueues>) -> Self {
         Self {
-            above,
+            queues,
             delivery: VecDeque::new(),
             writes: Vec::new(),
             written: Written::default(),
@@ -107,17 +107,17 @@ impl World {
     }
 }
 
-impl Ports for World {
+impl Ports for SimPorts {
     type Link = SimLink;
 
     fn connect(&mut self, peer: NodeId) -> SimLink {
-        self.above.output(Output::Dial(peer));
+        self.queues.output(Output::Dial(peer));
         SimLink(peer, self.local.clone())
     }
 
     fn disconnect(&mut self, peer: NodeId, _: &SimLink) {
         self.connected.remove(&peer);
-        self.above.output(Output::HangUp(peer));
+        self.queues.output(Output::HangUp(peer));
     }
 
     fn send(&mut self, to: &SimLink, frame: Frame, _: Urgency) -> Result<(), NotSent> {
@@ -127,9 +127,9 @@ impl Ports for World {
         }
         if self.bug == Some(Bug::SentTwice) && matches!(frame, Frame::Forward(_)) {
             let frame = frame.clone();
-            self.above.output(Output::Frame { to, frame });
+            self.queues.output(Output::Frame { to, frame });
         }
-        self.above.output(Output::Frame { to, frame });
+        self.queues.output(Output::Frame { to, frame });
         Ok(())
     }
 
@@ -156,7 +156,7 @@ impl Ports for World {
     fn await_write(&mut self, awaited: bool) {
         self.awaited = awaited;
         if awaited && !self.written.durable.is_empty() {
-            self.above.push(Event::DiskProgress);
+            self.queues.push(Event::WriteCompleted);
         }
     }
 
@@ -170,13 +170,13 @@ impl Ports for World {
     }
 
     fn applied(&self) -> ApplyProgress {
-        self.above.progress.get()
+        self.queues.progress.get()
     }
 
     fn wake(&mut self, wake: Wake) {
-        self.above.push(match wake {
+        self.queues.push(match wake {
             Wake::Proposals => Event::ProposalsQueued,
-            Wake::Reads => Event::ReadsGathered,
+            Wake::Reads => Event::ReadsQueued,
         });
     }
 
@@ -191,7 +191,7 @@ impl Ports for World {
                 then: AfterRecord::Depart,
                 ..
             } => {
-                self.above.output(Output::Departs);
+                self.queues.output(Output::Departs);
                 self.tasks.push_back(task);
             }
             task => {
@@ -202,7 +202,7 @@ impl Ports for World {
     }
 
     fn own_session_reply(&mut self) -> OwnSessionReply {
-        let events = Arc::clone(&self.above.events);
+        let events = Arc::clone(&self.queues.events);
         Box::new(move |opened| {
             let mut events = events.lock().unwrap_or_else(PoisonError::into_inner);
             events.push_back(Event::OwnSessionOpened(opened));
@@ -215,8 +215,8 @@ impl Ports for World {
 }
 
 /// The ports of the applier.
-pub(crate) struct OfApplier {
-    above: Rc<AboveGroup>,
+pub(crate) struct SimApplierPorts {
+    queues: Rc<SharedQueues>,
     pub(super) subscribers: Subscribers,
     pub(super) now: Now,
     pub(super) read: Option<ReadEntries>,
@@ -236,10 +236,10 @@ enum Effect {
     Progress(ApplyProgress),
 }
 
-impl OfApplier {
-    pub(super) fn new(above: Rc<AboveGroup>, now: Now, subscribers: Subscribers) -> Self {
+impl SimApplierPorts {
+    pub(super) fn new(queues: Rc<SharedQueues>, now: Now, subscribers: Subscribers) -> Self {
         Self {
-            above,
+            queues,
             subscribers,
             now,
             read: None,
@@ -264,15 +264,15 @@ impl OfApplier {
         self.busy_until = None;
         for effect in self.effects.drain(..) {
             match effect {
-                Effect::Output(output) => self.above.output(output),
-                Effect::Event(event) => self.above.push(event),
-                Effect::Progress(progress) => self.above.progress.set(progress),
+                Effect::Output(output) => self.queues.output(output),
+                Effect::Event(event) => self.queues.push(event),
+                Effect::Progress(progress) => self.queues.progress.set(progress),
             }
         }
     }
 }
 
-impl ApplierPorts for OfApplier {
+impl ApplierPorts for SimApplierPorts {
     type Link = SimLink;
 
     fn now(&self) -> Instant {
@@ -292,14 +292,16 @@ impl ApplierPorts for OfApplier {
     }
 
     fn send_to_node(&mut self, message: FromDelivery) {
-        if self.above.loses_answers.get() && matches!(message, FromDelivery::Returned(_)) {
+        if self.queues.loses_answers.get() && matches!(message, FromDelivery::Returned(_)) {
             return;
         }
         match message {
             // A real applier takes proposals only after the commands, so the node can end them while it is blocked.
             // Here they are taken at once, and must not be out of the node's reach for that time.
-            FromDelivery::Returned(_) => self.above.push(Event::Delivery(message)),
-            _ => self.effects.push(Effect::Event(Event::Delivery(message))),
+            FromDelivery::Returned(_) => self.queues.push(Event::FromApplier(message)),
+            _ => self
+                .effects
+                .push(Effect::Event(Event::FromApplier(message))),
         }
     }
 

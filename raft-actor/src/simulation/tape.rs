@@ -145,7 +145,7 @@ impl Node {
     /// Removes and returns the next event of this kind that another part of the node has created.
     fn take_internal_event(&mut self, kind: Discriminant<Event>) -> Result<Event, String> {
         loop {
-            let mut events = self.group.ports.above.events();
+            let mut events = self.group.ports.queues.events();
             let found = events.iter().position(|event| discriminant(event) == kind);
             if let Some(event) = found.and_then(|at| events.remove(at)) {
                 return Ok(event);
@@ -167,9 +167,9 @@ impl RecordedEvent {
             Event::Started => Event::Started,
             Event::Tick => Event::Tick,
             Event::ProposalsQueued => Event::ProposalsQueued,
-            Event::Gathered => Event::Gathered,
-            Event::ReadsGathered => Event::ReadsGathered,
-            Event::DiskProgress | Event::ListenerStats(_) => Event::DiskProgress,
+            Event::BatchTimerExpired => Event::BatchTimerExpired,
+            Event::ReadsQueued => Event::ReadsQueued,
+            Event::WriteCompleted | Event::ListenerStats(_) => Event::WriteCompleted,
             Event::FramesReceived(inbound) => Event::FramesReceived(Inbound {
                 frames: inbound.frames.clone(),
                 ..*inbound

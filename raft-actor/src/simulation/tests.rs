@@ -49,7 +49,7 @@ impl Node {
         std::mem::swap(&mut self.group.view.life, &mut view.life);
     }
 
-    pub(crate) fn group(&mut self) -> &mut Group<World> {
+    pub(crate) fn group(&mut self) -> &mut Group<SimPorts> {
         &mut self.group
     }
 

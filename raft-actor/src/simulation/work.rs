@@ -9,7 +9,7 @@ use raft_storage::{DurableWrites, StorageError, WriteResult};
 use crate::NodeFailure;
 use crate::group::event::Event;
 use crate::group::ports::Task;
-use crate::membership::joining::VisitRequest;
+use crate::membership::joining::InquiryRequest;
 use crate::simulation::{Node, Output, Reach, Transfer, Work};
 use crate::snapshots::file::Outgoing;
 use crate::view::Now;
@@ -18,7 +18,7 @@ impl Node {
     pub(crate) fn run_at(&mut self, work: Work, now: Now) {
         match work {
             Work::Event => {
-                let event = self.group.ports.above.events().pop_front();
+                let event = self.group.ports.queues.events().pop_front();
                 if let Some(event) = event {
                     self.group.handle(now, event);
                 }
@@ -48,7 +48,7 @@ impl Node {
             Work::Task => self.end_task(),
             Work::Gathered => {
                 if self.group.ports.gather.take().is_some() {
-                    self.group.handle(now, Event::Gathered);
+                    self.group.handle(now, Event::BatchTimerExpired);
                 }
             }
         }
@@ -86,14 +86,14 @@ impl Node {
                     for (to, message) in messages {
                         if !world.silent && world.connected.contains(&to) {
                             let frame = Frame::Raft(message.into());
-                            world.above.output(Output::Frame { to, frame });
+                            world.queues.output(Output::Frame { to, frame });
                         }
                     }
                 }
                 Err(error) => world.written.failed = Some(error),
             }
             if world.awaited || world.written.failed.is_some() {
-                world.above.push(Event::DiskProgress);
+                world.queues.push(Event::WriteCompleted);
             }
         }
     }
@@ -108,7 +108,7 @@ impl Node {
                 let result = self.reader.read(read.from, read.through, read.bytes_max);
                 Event::EntriesRead(request, result)
             }
-            Task::Record { record, then } => Event::Recorded(then, self.disk.record(record)),
+            Task::Record { record, then } => Event::MetadataWritten(then, self.disk.record(record)),
             Task::WriteSnapshot { captured, meta } => Event::SnapshotWritten {
                 result: captured.write(self.snapshots.as_ref(), &meta),
                 meta,
@@ -116,7 +116,7 @@ impl Node {
             },
             Task::SendSnapshot { to, message, .. } => match self.transfer(to, message) {
                 Ok(transfer) => {
-                    return self.group.ports.above.output(Output::Snapshot(transfer));
+                    return self.group.ports.queues.output(Output::Snapshot(transfer));
                 }
                 Err(_) => Event::SnapshotNotSent(to),
             },
@@ -129,21 +129,25 @@ impl Node {
                 self.applier.finish();
                 self.applier_ports_mut().release();
                 let closed = self.disk.close().map_err(NodeFailure::from);
-                Event::Closed(closed)
+                Event::PartsClosed(closed)
             }
-            Task::Stop => return self.group.ports.above.output(Output::Ended),
+            Task::Stop => return self.group.ports.queues.output(Output::Ended),
             Task::Reach { request, .. } => {
-                return self.group.ports.above.output(Output::Reach(Reach(request)));
+                return self
+                    .group
+                    .ports
+                    .queues
+                    .output(Output::Reach(Reach(request)));
             }
             Task::FindNodes { address, cluster } => {
-                let question = VisitRequest::who(cluster).encode();
+                let question = InquiryRequest::find_nodes(cluster).encode();
                 let find = Output::FindNodes { address, question };
-                return self.group.ports.above.output(find);
+                return self.group.ports.queues.output(find);
             }
             // The simulation invites no nodes, and has no listener.
             Task::Invite { .. } | Task::AskListener => return,
         };
-        self.group.ports.above.push(event);
+        self.group.ports.queues.push(event);
     }
 
     fn transfer(&self, to: NodeId, message: InstallSnapshot) -> Result<Transfer, StorageError> {

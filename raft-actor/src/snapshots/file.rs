@@ -24,7 +24,7 @@ use raft_storage::{
 
 use crate::ledger::Ledger;
 use crate::machine::guarded;
-use crate::machine::stack::Deep;
+use crate::machine::stack::DropOnLargeStack;
 use crate::machine::{SnapshotCheck, SnapshotWriter, codec, stack, write_and_check};
 
 /// The version of this layout.
@@ -45,7 +45,7 @@ pub(crate) struct Captured {
 
 /// The captured state of the state machine.
 pub(crate) struct CapturedMachine {
-    pub(crate) state: Deep<SnapshotWriter>,
+    pub(crate) state: DropOnLargeStack<SnapshotWriter>,
     /// Checks whether the file can be read.
     pub(crate) check: SnapshotCheck,
 }
@@ -84,7 +84,9 @@ impl Captured {
                 bytes: 0,
             };
             let write = || state(&mut writer).map(|()| writer.bytes);
-            let written = stack::large(|| codec::as_of(library, || write_and_check(check, write)));
+            let written = stack::large(|| {
+                codec::with_library_version(library, || write_and_check(check, write))
+            });
             read_back =
                 written.map_err(|error| format!("the state machine reported an error: {error}"))?;
         }
@@ -92,7 +94,7 @@ impl Captured {
         if let Some(read_back) = read_back {
             let checked = open(snapshots, meta.last).and_then(|opened| {
                 let mut machine = opened.machine.ok_or("it has no state machine")?;
-                guarded(|| codec::as_of(library, || read_back(&mut machine)))?
+                guarded(|| codec::with_library_version(library, || read_back(&mut machine)))?
                     .map_err(|error| error.to_string())
             });
             if let Err(why) = checked {

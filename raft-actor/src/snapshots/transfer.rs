@@ -58,7 +58,7 @@ impl<P: Ports> Group<P> {
         } = arrived;
         let last = message.snapshot.last;
         let mut wanted = false;
-        let is_ready = self.inquiry.is_over(self.view.now.instant) && !self.is_restoring();
+        let is_ready = self.disk_check.is_over(self.view.now.instant) && !self.is_restoring();
         if self.ports.witness(from, starts, None) && is_ready {
             self.step(Input::SnapshotReceived { from, message });
             wanted = self.snapshots.is_recording(last);

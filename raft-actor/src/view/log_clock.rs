@@ -14,7 +14,7 @@ use raft_core::{Entry, EntryKind, LogIndex, Persist, Term};
 use raft_storage::{LogReader, StorageError};
 use serde::{Deserialize, Serialize};
 
-use crate::ledger::{ApplyProgress, Request, TIME_MAX_MS, Versions};
+use crate::ledger::{ApplyProgress, MAX_TIME_MS, Request, Versions};
 
 /// A reading of the clock. Of two readings, the greater one is the more recent.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -75,7 +75,7 @@ impl LogClock {
     pub(crate) fn read(&self, now: Instant) -> LogTime {
         let counted = self.since.map(|since| now.saturating_duration_since(since));
         let ms = u64::try_from(counted.unwrap_or_default().as_millis()).unwrap_or(u64::MAX);
-        let ms = self.time.ms.saturating_add(ms).min(TIME_MAX_MS);
+        let ms = self.time.ms.saturating_add(ms).min(MAX_TIME_MS);
         LogTime { ms, ..self.time }
     }
 

@@ -79,7 +79,7 @@ impl KnownMembers {
     }
 
     /// What is known about the `wanted` nodes, and the highest node id that was ever assigned.
-    pub(crate) fn known_of(
+    pub(crate) fn known_members_of(
         &self,
         raft: &Raft,
         wanted: &BTreeSet<NodeId>,

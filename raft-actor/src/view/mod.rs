@@ -17,7 +17,7 @@ use tokio::sync::Semaphore;
 
 use crate::NodeFailure;
 use crate::config::TICK;
-use crate::config::step::Steps;
+use crate::config::step::StepHook;
 use crate::formation::Forming;
 use crate::serving::{Reported, Serving};
 use crate::view::departure::Departure;
@@ -58,7 +58,7 @@ pub(crate) struct GroupView<L> {
     pub(crate) is_reading_first_entry: bool,
     /// Whether the protocol learns when the process of a peer has ended.
     pub(crate) early_campaign: bool,
-    pub(crate) steps: Steps,
+    pub(crate) steps: StepHook,
 }
 
 /// What a node is doing.
@@ -106,17 +106,17 @@ pub(crate) struct Peer<L> {
     /// The signs that its process has ended.
     pub(crate) departure: Departure,
     /// Why it is not connected.
-    pub(crate) trouble: Option<String>,
+    pub(crate) disconnect_reason: Option<String>,
     /// Whether it refuses this node permanently.
     pub(crate) refuses: bool,
     /// Whether it does so because this node was removed.
-    pub(crate) says_removed: bool,
-    /// [`DIGESTS_MAX`] permits for its digests.
+    pub(crate) reports_removal: bool,
+    /// [`MAX_PENDING_DIGESTS`] permits for its digests.
     pub(crate) digests: Arc<Semaphore>,
 }
 
 /// The most digests of one peer that wait to be compared. It sends ten per second.
-pub(crate) const DIGESTS_MAX: usize = 16;
+pub(crate) const MAX_PENDING_DIGESTS: usize = 16;
 
 impl Lifecycle {
     /// The protocol, while it runs.
@@ -151,10 +151,10 @@ impl<L> Peer<L> {
             abilities: Abilities::default(),
             reported: None,
             departure: Departure::default(),
-            trouble: None,
+            disconnect_reason: None,
             refuses: false,
-            says_removed: false,
-            digests: Arc::new(Semaphore::new(DIGESTS_MAX)),
+            reports_removal: false,
+            digests: Arc::new(Semaphore::new(MAX_PENDING_DIGESTS)),
         }
     }
 }
@@ -181,20 +181,23 @@ impl<L> GroupView<L> {
     }
 
     /// Why a peer is not connected.
-    pub(crate) fn trouble_with(&self, id: NodeId) -> String {
-        let trouble = self.peers.get(&id).and_then(|peer| peer.trouble.clone());
+    pub(crate) fn disconnect_reason_of(&self, id: NodeId) -> String {
+        let trouble = self
+            .peers
+            .get(&id)
+            .and_then(|peer| peer.disconnect_reason.clone());
         trouble.unwrap_or_else(|| "no answer yet".to_owned())
     }
 
     /// After this time without a message from a node, a leader considers it offline.
-    pub(crate) fn silence_max(&self) -> Duration {
+    pub(crate) fn offline_timeout(&self) -> Duration {
         2 * TICK * self.core_config.election_timeout_ticks_min
     }
 }
 
 impl<L: Link> GroupView<L> {
     /// The addresses of a peer: first the one at which it is connected, then `others`.
-    pub(crate) fn where_is(&self, id: NodeId, others: Vec<String>) -> Vec<String> {
+    pub(crate) fn peer_addresses(&self, id: NodeId, others: Vec<String>) -> Vec<String> {
         let peer = self.peers.get(&id).filter(|peer| peer.connected);
         let reached = peer.map(|peer| peer.link.address());
         let mut all: Vec<_> = reached.into_iter().collect();

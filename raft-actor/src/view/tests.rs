@@ -51,7 +51,7 @@ pub(crate) fn view(id: NodeId) -> View {
         took_part: false,
         is_reading_first_entry: false,
         early_campaign: false,
-        steps: Steps::default(),
+        steps: StepHook::default(),
     }
 }
 

@@ -13,11 +13,11 @@ use anyhow::{Context as _, Result, bail, ensure};
 
 use crate::replicas::client::propose;
 use crate::replicas::cluster::{Network, Replicas};
-use crate::replicas::load::{Load, Pace, Seen};
+use crate::replicas::load::{Load, LoadStats, Pace};
 use crate::replicas::machine::Command;
 use crate::replicas::memory;
-use crate::replicas::protocol::{Ask, Name};
-use crate::report::{self, Form, Report};
+use crate::replicas::protocol::{ProposalName, Request};
+use crate::report::{self, Report, RunOptions};
 
 /// The node that is offline. Any id would do.
 const OFFLINE_NODE: u64 = 3;
@@ -35,7 +35,7 @@ const MAX_P99_PERCENT: (u64, u64) = (200, 400);
 /// How often the byte counts of the connections are read.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
-pub(crate) fn run(mib: Option<u64>, mib_per_s: Option<u64>, form: Form) -> Result<bool> {
+pub(crate) fn run(mib: Option<u64>, mib_per_s: Option<u64>, form: RunOptions) -> Result<bool> {
     report::run("wire catchup", form, |report| {
         let mib = mib.unwrap_or(report.form(2048, 128));
         measure(report, mib, mib_per_s.map(|mib| mib << 20))
@@ -54,12 +54,12 @@ fn measure(report: &mut Report, mib: u64, rate: Option<u64>) -> Result<()> {
     }
     let folder = report.dir().join("nodes");
     let replicas = Replicas::three(&folder, &args, Network::Loopback)?;
-    let port = replicas.place(OFFLINE_NODE).address.port();
+    let port = replicas.slot(OFFLINE_NODE).address.port();
     replicas.start_all()?;
-    replicas.place(OFFLINE_NODE).kill()?;
+    replicas.slot(OFFLINE_NODE).kill()?;
     let leader = replicas.wait_leader()?.number;
     fill(&replicas, leader, mib)?;
-    report.say(&format!("a state of {mib} MiB on two nodes"));
+    report.print(&format!("a state of {mib} MiB on two nodes"));
 
     let load = Load::start(&replicas, &[1, 2], &PACE);
     // Warm up, until the caches are filled and the log is longer than its margin.
@@ -71,7 +71,7 @@ fn measure(report: &mut Report, mib: u64, rate: Option<u64>) -> Result<()> {
     let after = measure_baseline(report, &replicas, &load, leader)?;
     let quiet_p99 = quiet.p99.max(after.p99);
     drop(load);
-    let hash = |id| replicas.link(id).value(Ask::BulkHash, DISK_TIMEOUT);
+    let hash = |id| replicas.link(id).value(Request::BulkHash, DISK_TIMEOUT);
     if hash(leader)? != hash(OFFLINE_NODE)? {
         report.fault("the node that was offline has the wrong state");
     }
@@ -102,7 +102,13 @@ fn measure(report: &mut Report, mib: u64, rate: Option<u64>) -> Result<()> {
 fn fill(replicas: &Replicas, leader: u64, mib: u64) -> Result<()> {
     let chunks = u32::try_from(mib).context("a size in MiB")?;
     let fill = Command::Fill { chunks, seed: 6 };
-    propose(&replicas.link(leader), &fill, Name::Node, DISK_TIMEOUT).context("fill")?;
+    propose(
+        &replicas.link(leader),
+        &fill,
+        ProposalName::Node,
+        DISK_TIMEOUT,
+    )
+    .context("fill")?;
     let applied = |id| replicas.link(id).status().ok().map(|status| status.applied);
     replicas.wait_within(DISK_TIMEOUT, "two nodes with the state", || {
         (applied(1)? == applied(2)?).then_some(())
@@ -110,7 +116,7 @@ fn fill(replicas: &Replicas, leader: u64, mib: u64) -> Result<()> {
 }
 
 fn snapshot(replicas: &Replicas, id: u64) -> Result<()> {
-    let taken = replicas.link(id).value(Ask::Snapshot, DISK_TIMEOUT);
+    let taken = replicas.link(id).value(Request::Snapshot, DISK_TIMEOUT);
     taken.with_context(|| format!("a snapshot of node {id}"))?;
     Ok(())
 }
@@ -128,7 +134,7 @@ fn measure_baseline(
     load: &Load,
     leader: u64,
 ) -> Result<Baseline> {
-    let pid = replicas.place(leader).pid()?;
+    let pid = replicas.slot(leader).pid()?;
     memory::reset_peak(pid)?;
     drop(load.take());
     let started = Instant::now();
@@ -160,12 +166,12 @@ fn measure_transfer(
 ) -> Result<Transfer> {
     let bystander = 3 - leader;
     let (sender_pid, bystander_pid) = (
-        replicas.place(leader).pid()?,
-        replicas.place(bystander).pid()?,
+        replicas.slot(leader).pid()?,
+        replicas.slot(bystander).pid()?,
     );
     memory::reset_peak(sender_pid)?;
     memory::reset_peak(bystander_pid)?;
-    let before = replicas.place(leader).status()?;
+    let before = replicas.slot(leader).status()?;
     drop(load.take());
     let started = Instant::now();
     replicas.start_node(OFFLINE_NODE)?;
@@ -179,7 +185,7 @@ fn measure_transfer(
         if breaks < INTERRUPTIONS && sent >= part {
             breaks += 1;
             reset_connections(port)?;
-            report.say(&format!("interrupted after {} MiB", sent >> 20));
+            report.print(&format!("interrupted after {} MiB", sent >> 20));
         }
         let status = replicas.link(OFFLINE_NODE).status().ok();
         if status.is_some_and(|status| status.is_running && status.applied >= before.commit) {
@@ -189,28 +195,28 @@ fn measure_transfer(
             started.elapsed() < DISK_TIMEOUT,
             "node {OFFLINE_NODE} has not caught up within {DISK_TIMEOUT:?}, with {} MiB sent\n{}",
             sent >> 20,
-            replicas.place(OFFLINE_NODE).tail()
+            replicas.slot(OFFLINE_NODE).tail()
         );
         thread::sleep(POLL_INTERVAL);
     };
     let p99 = print_latencies(report, "with the snapshot", load.take(), started);
-    let after = replicas.place(leader).status()?;
-    report.say(&format!("{} MiB were sent", sent >> 20));
+    let after = replicas.slot(leader).status()?;
+    report.print(&format!("{} MiB were sent", sent >> 20));
     Ok(Transfer {
         p99,
         elections: after.term - before.term,
         breaks,
         sent,
         sender_kib: memory::look(sender_pid)?.peak,
-        receiver_kib: memory::look(replicas.place(OFFLINE_NODE).pid()?)?.peak,
+        receiver_kib: memory::look(replicas.slot(OFFLINE_NODE).pid()?)?.peak,
         bystander_kib: memory::look(bystander_pid)?.peak,
     })
 }
 
 /// Prints the throughput and the latencies since `started`, and returns the p99 latency.
-fn print_latencies(report: &Report, when: &str, stats: Seen, started: Instant) -> Duration {
+fn print_latencies(report: &Report, when: &str, stats: LoadStats, started: Instant) -> Duration {
     let (seconds, count) = (started.elapsed().as_secs_f64(), stats.committed.len());
-    report.say(&format!(
+    report.print(&format!(
         "{when}: {seconds:.1} s, {:.0} commits/s, median {:.1?}, p99 {:.1?}, worst {:.1?}",
         count as f64 / seconds,
         stats.latency(500),

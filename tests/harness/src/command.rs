@@ -9,7 +9,7 @@ use anyhow::Result;
 use clap::{Parser, Subcommand};
 use raft_storage::StoreKind;
 
-use crate::report::Form;
+use crate::report::RunOptions;
 use crate::{api, catchup, chat, crash, docs, failover, hostile, membership, replicas, upgrade};
 
 /// Checks the guarantees of clusters of real processes while they are killed, cut off, attacked and upgraded.
@@ -36,7 +36,7 @@ enum Command {
         #[arg(long, default_value_t = 10_000)]
         messages: u64,
         #[command(flatten)]
-        form: Form,
+        form: RunOptions,
     },
     /// Repeatedly kills a random node under load.
     Kill {
@@ -47,7 +47,7 @@ enum Command {
         #[arg(long)]
         rounds: Option<u64>,
         #[command(flatten)]
-        form: Form,
+        form: RunOptions,
     },
     /// Checks that no acknowledged data is lost after kills, power losses, file corruption and disk failures.
     Crash {
@@ -63,14 +63,14 @@ enum Command {
         #[arg(long)]
         rounds: Option<u64>,
         #[command(flatten)]
-        form: Form,
+        form: RunOptions,
     },
     /// Tests outcomes, reads, subscriptions and snapshots of a replicated program under kills, pauses and partitions.
     Api {
         /// Runs only this part [default: all].
         part: Option<api::Part>,
         #[command(flatten)]
-        form: Form,
+        form: RunOptions,
     },
     /// Adds, removes and replaces members under load.
     Cluster {
@@ -80,7 +80,7 @@ enum Command {
         #[arg(long)]
         runs: Option<u64>,
         #[command(flatten)]
-        form: Form,
+        form: RunOptions,
     },
     /// Upgrades three nodes under load, one at a time, from a released version to this one, then rolls them back.
     Upgrade {
@@ -91,7 +91,7 @@ enum Command {
         #[arg(long, default_value = "6500476")]
         commit: upgrade::Release,
         #[command(flatten)]
-        form: Form,
+        form: RunOptions,
     },
     /// Measures the time to the next commit after the leader's process is killed or its host is cut off.
     Failover {
@@ -99,7 +99,7 @@ enum Command {
         #[arg(long)]
         rounds: Option<u64>,
         #[command(flatten)]
-        form: Form,
+        form: RunOptions,
     },
     /// Sends a large snapshot to a node that was offline, interrupting and resuming it, with the cluster at full load.
     Catchup {
@@ -110,19 +110,19 @@ enum Command {
         #[arg(long)]
         mib_per_s: Option<u64>,
         #[command(flatten)]
-        form: Form,
+        form: RunOptions,
     },
     /// Checks that non-members, faulty members and floods are refused for the right reason, with no leader change.
     Hostile {
         #[command(flatten)]
-        form: Form,
+        form: RunOptions,
     },
     /// Runs every command in the README and the other documents.
     Docs {
         /// Checks only these documents, given as paths in the repository [default: all].
         documents: Vec<String>,
         #[command(flatten)]
-        form: Form,
+        form: RunOptions,
     },
     /// Runs a build of the README's first program as three nodes, which must deliver the same commands.
     #[command(hide = true)]

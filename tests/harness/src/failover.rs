@@ -11,7 +11,7 @@ use processes::{Hosts, Silence};
 
 use crate::replicas::cluster::{Network, Replicas};
 use crate::replicas::load::{Load, Pace, percentile};
-use crate::report::{self, Form, Report};
+use crate::report::{self, Report, RunOptions};
 
 /// The default minimum election timeout.
 const ELECTION_TIMEOUT_MS: u64 = 500;
@@ -19,13 +19,13 @@ const ELECTION_TIMEOUT_MS: u64 = 500;
 /// with other tests, so it only has to be faster than the election timeout.
 const MAX_MEDIAN_MS: (u64, u64) = (100, 400);
 /// How long the three nodes may take to agree on a leader and catch up.
-const RECOVERY: Duration = Duration::from_secs(60);
+const RECOVERY_TIMEOUT: Duration = Duration::from_secs(60);
 /// The pause between a repair and the next fault, so that connections are over a second old, as in normal operation.
 const ROUND_PAUSE: Duration = Duration::from_millis(1200);
 /// Keeps the nodes busy without saturating the machine.
 const PACE: Pace = Pace::new(6, Duration::from_millis(2));
 
-pub(crate) fn run(rounds: Option<u64>, form: Form) -> Result<bool> {
+pub(crate) fn run(rounds: Option<u64>, form: RunOptions) -> Result<bool> {
     report::run("wire failover", form, |report| {
         measure(report, rounds.unwrap_or(report.form(50, 8)))
     })
@@ -65,10 +65,10 @@ fn measure_kills(report: &Report, name: &str, args: &[&str], rounds: u64) -> Res
     let replicas = Replicas::three(&report.dir().join(name), args, Network::Loopback)?;
     replicas.start_all()?;
     let load = Load::start(&replicas, &[1, 2, 3], &PACE);
-    let kill = |leader| replicas.place(leader).kill();
+    let kill = |leader| replicas.slot(leader).kill();
     let restart = |leader| replicas.start_node(leader);
     let times = time_failovers(&replicas, &load, rounds, kill, restart)?;
-    report.say(&format!("killed, {name}: {times}"));
+    report.print(&format!("killed, {name}: {times}"));
     Ok(times)
 }
 
@@ -82,7 +82,7 @@ fn measure_partitions(report: &mut Report, hosts: &Hosts) -> Result<()> {
         let restore = |leader| hosts.restore(leader as u8);
         let rounds = report.form(15, 3);
         let times = time_failovers(&replicas, &load, rounds, cut, restore).context(name)?;
-        report.say(&format!("silent, {name}: {times}"));
+        report.print(&format!("silent, {name}: {times}"));
         let figures = &mut report.figures;
         let median = format!("silent_{name}_median_ms");
         figures.at_most(&median, times.median(), "ms", 2 * ELECTION_TIMEOUT_MS);
@@ -120,7 +120,7 @@ fn time_failovers(
 /// Waits until all three nodes follow one leader and have nearly caught up. Returns the leader's id.
 fn wait_caught_up(replicas: &Replicas) -> Result<u64> {
     const MAX_LAG: u64 = 100;
-    replicas.wait_within(RECOVERY, "three up-to-date nodes", || {
+    replicas.wait_within(RECOVERY_TIMEOUT, "three up-to-date nodes", || {
         let statuses: Option<Vec<_>> = replicas
             .ids()
             .map(|id| replicas.link(id).status().ok())

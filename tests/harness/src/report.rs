@@ -20,7 +20,7 @@ const MAX_ATTEMPTS: u32 = 3;
 
 /// The options that all test subcommands have.
 #[derive(Clone, Copy, Debug, clap::Args)]
-pub(crate) struct Form {
+pub(crate) struct RunOptions {
     /// Runs the short form of the test.
     #[arg(long)]
     quick: bool,
@@ -57,7 +57,7 @@ pub(crate) struct Report {
 /// The first word of `name` is the prefix of the figures. Subcommands that share a prefix add a second word.
 pub(crate) fn run(
     name: &str,
-    form: Form,
+    form: RunOptions,
     work: impl Fn(&mut Report) -> Result<()>,
 ) -> Result<bool> {
     let seed = form.seed.unwrap_or_else(fresh_seed);
@@ -128,7 +128,7 @@ impl Report {
             let letters = name.bytes().fold(0, |n, byte| n << 8 | u64::from(byte));
             run(part, self, Random::new(self.seed ^ letters))?;
             self.print_figures();
-            self.say(&format!("{:.0} s", started.elapsed().as_secs_f64()));
+            self.print(&format!("{:.0} s", started.elapsed().as_secs_f64()));
             if (self.faults.clone(), self.figures.verdict()) == before {
                 let _ = fs::remove_dir_all(&self.dir);
             }
@@ -158,13 +158,13 @@ impl Report {
     }
 
     /// Prints a progress line, prefixed with the title.
-    pub(crate) fn say(&self, words: &str) {
+    pub(crate) fn print(&self, words: &str) {
         println!("{}: {words}", self.title);
     }
 
     /// Records a part that this machine cannot run. That fails the long form, but not the short one.
     pub(crate) fn skip(&mut self, what: &str) {
-        self.say(&format!("SKIPPED: {what}"));
+        self.print(&format!("SKIPPED: {what}"));
         self.skipped += 1;
     }
 
@@ -184,7 +184,7 @@ impl Report {
         let kept = evidence.and_then(|dir| self.keep(dir));
         let kept = kept.unwrap_or_else(|| self.dir());
         let (seed, kept) = (self.seed, kept.display());
-        self.say(&format!("FAULT {kind}, seed {seed}: {what}; kept: {kept}"));
+        self.print(&format!("FAULT {kind}, seed {seed}: {what}; kept: {kept}"));
     }
 
     fn keep(&mut self, dir: &Path) -> Option<PathBuf> {
@@ -215,10 +215,10 @@ impl Report {
         if verdict == Verdict::Ok {
             let _ = fs::remove_dir_all(&self.dir);
         } else {
-            self.say(&format!("logs and data are in {}", self.dir.display()));
+            self.print(&format!("logs and data are in {}", self.dir.display()));
         }
         let seconds = self.started.elapsed().as_secs_f64();
-        self.say(&format!("{verdict}, {seconds:.0} s, seed {}", self.seed));
+        self.print(&format!("{verdict}, {seconds:.0} s, seed {}", self.seed));
         Ok(verdict)
     }
 }

@@ -96,7 +96,7 @@ fn rejoin(cluster: &Cluster, refused: &Node) -> Arc<Node> {
 
 /// Asserts that `joined` has replaced `old` as a voter and has the complete history.
 fn assert_replaced(cluster: &Cluster, old: u64, joined: &Node) {
-    joined.say("again", WAIT).unwrap();
+    joined.send_and_wait("again", WAIT).unwrap();
     let member = &cluster.running()[0];
     let deadline = Instant::now() + WAIT;
     let voters = loop {

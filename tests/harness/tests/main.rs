@@ -55,7 +55,7 @@ fn check_cluster(cluster: &Cluster, mark: &str) {
     let message = |node: &Node| format!("{mark} {}", node.spec.id);
     let all: BTreeSet<_> = nodes.iter().map(|node| message(node)).collect();
     for node in &nodes {
-        node.say(&message(node), WAIT).unwrap();
+        node.send_and_wait(&message(node), WAIT).unwrap();
     }
     let mut histories = Vec::new();
     for node in &nodes {

@@ -60,7 +60,7 @@ impl Slots {
 
 /// Enters a slash command, and asserts that it succeeds with a result that starts with `result`.
 fn assert_done(node: &Node, command: &str, result: &str) {
-    let output = node.wish(command, WAIT).unwrap();
+    let output = node.run_command(command, WAIT).unwrap();
     assert!(
         output.starts_with(&format!("done {command}: {result}")),
         "{output}"
@@ -115,14 +115,14 @@ fn wait_texts(node: &Node, output: &[&str]) {
 fn a_cluster_grows_and_shrinks_and_removed_nodes_exit() {
     let slots = Slots::new("grow", 4);
     let first = slots.start(0, None);
-    first.say("alone", WAIT).unwrap();
+    first.send_and_wait("alone", WAIT).unwrap();
     let second = slots.start(1, Some(0));
     // Two voters would need each other. So the second waits for the third, and then both vote.
     wait_learner(&second, 2);
     wait_voters(&first, &[1], 0);
     let third = slots.start(2, Some(1));
     wait_voters(&third, &[1, 2, 3], 1);
-    third.say("three", WAIT).unwrap();
+    third.send_and_wait("three", WAIT).unwrap();
     for (node, id) in [(&first, 1), (&second, 2), (&third, 3)] {
         assert_eq!(node.status(WAIT).unwrap().id, id);
         wait_texts(node, &["alone", "three"]);
@@ -131,7 +131,9 @@ fn a_cluster_grows_and_shrinks_and_removed_nodes_exit() {
     // Changes can be requested on any node. A repeated request changes nothing.
     let leads = members(&first, "led", |members| members.tolerance.is_some()).leader;
     let next = leads % 3 + 1;
-    let output = third.wish(&format!("/transfer {next}"), WAIT).unwrap();
+    let output = third
+        .run_command(&format!("/transfer {next}"), WAIT)
+        .unwrap();
     assert!(
         output.contains(&format!("node {next} is the new leader")),
         "{output}"
@@ -139,7 +141,7 @@ fn a_cluster_grows_and_shrinks_and_removed_nodes_exit() {
     wait_voters(&first, &[1, 2, 3], 1);
     assert_done(&second, "/priority 2 7", "since entry");
     assert_done(&first, "/priority 2 7", "nothing to change");
-    let output = first.wish("/remove 9", WAIT).unwrap();
+    let output = first.run_command("/remove 9", WAIT).unwrap();
     assert!(
         output.starts_with("failed /remove 9: node 9 is not a member"),
         "{output}"
@@ -168,17 +170,17 @@ fn a_cluster_grows_and_shrinks_and_removed_nodes_exit() {
     let left: Vec<u64> = [1, 2, 4].into_iter().filter(|id| *id != leader).collect();
     let rest: Vec<_> = nodes.iter().filter(|(id, _)| *id != leader).collect();
     wait_voters(rest[0].1, &left, 0);
-    rest[1].1.say("two", WAIT).unwrap();
+    rest[1].1.send_and_wait("two", WAIT).unwrap();
     wait_texts(rest[1].1, &["alone", "three", "two"]);
 
     // One of two voters can leave, but the last one cannot.
     assert_done(rest[0].1, "/leave", "");
-    let output = rest[1].1.wish("/leave", WAIT).unwrap();
+    let output = rest[1].1.run_command("/leave", WAIT).unwrap();
     assert!(
         output.starts_with("failed /leave: no voter would be left"),
         "{output}"
     );
-    rest[1].1.say("alone again", WAIT).unwrap();
+    rest[1].1.send_and_wait("alone again", WAIT).unwrap();
     slots.end();
 }
 
@@ -190,20 +192,20 @@ fn a_node_that_lost_its_folder_replaces_itself_by_joining() {
     wait_learner(&first, 2);
     let third = slots.start(2, Some(0));
     wait_voters(&first, &[1, 2, 3], 1);
-    first.say("before", WAIT).unwrap();
+    first.send_and_wait("before", WAIT).unwrap();
     third.kill();
     third.wait_exit(WAIT).unwrap();
     std::fs::remove_dir_all(&third.spec.data).unwrap();
     let third = slots.start(2, Some(1));
     wait_voters(&second, &[1, 2, 4], 1);
-    third.say("after", WAIT).unwrap();
+    third.send_and_wait("after", WAIT).unwrap();
     wait_texts(&third, &["before", "after"]);
 
     // A removal that would leave too few reachable voters is refused with an explanation.
     second.kill();
     second.wait_exit(WAIT).unwrap();
     wait_voters(&first, &[1, 2, 4], 0);
-    let output = first.wish("/remove 4", WAIT).unwrap();
+    let output = first.run_command("/remove 4", WAIT).unwrap();
     assert!(
         output.starts_with("failed /remove 4: ") && output.contains("--force"),
         "{output}"
@@ -218,7 +220,7 @@ fn a_node_that_lost_its_folder_replaces_itself_by_joining() {
 fn a_node_that_waits_is_added_by_a_member() {
     let slots = Slots::new("added", 2);
     let first = slots.start(0, None);
-    first.say("here", WAIT).unwrap();
+    first.send_and_wait("here", WAIT).unwrap();
     let mut spec = slots.spec(1, None);
     // `join` without an address.
     spec.at = Some((slots.address(1), Some(String::new())));
@@ -230,11 +232,11 @@ fn a_node_that_waits_is_added_by_a_member() {
         thread::sleep(Duration::from_millis(20));
     }
     let output = first
-        .wish(&format!("/add {}", slots.address(1)), WAIT)
+        .run_command(&format!("/add {}", slots.address(1)), WAIT)
         .unwrap();
     assert!(output.ends_with("the new node has the id 2"), "{output}");
     wait_learner(&first, 2);
-    second.say("and here", WAIT).unwrap();
+    second.send_and_wait("and here", WAIT).unwrap();
     slots.end();
 }
 
@@ -257,7 +259,7 @@ fn a_failed_join_and_a_refused_lead_report_the_reason() {
     wait_learner(&first, 2);
     let third = slots.start(2, Some(0));
     wait_voters(&first, &[1, 2, 3], 1);
-    first.say("before", WAIT).unwrap();
+    first.send_and_wait("before", WAIT).unwrap();
     first.kill();
     first.wait_exit(WAIT).unwrap();
     std::fs::remove_dir_all(&first.spec.data).unwrap();
@@ -269,7 +271,7 @@ fn a_failed_join_and_a_refused_lead_report_the_reason() {
     );
     let first = slots.start(0, Some(2));
     wait_voters(&second, &[2, 3, 4], 1);
-    first.say("after", WAIT).unwrap();
+    first.send_and_wait("after", WAIT).unwrap();
     wait_texts(&first, &["before", "after"]);
 
     // A malformed command prints its usage, and has no effect.
@@ -288,10 +290,10 @@ fn a_single_voter_stays_available_when_joiners_crash() {
     for (id, text) in [(2, "one"), (3, "two"), (4, "three")] {
         let second = slots.start(1, Some(0));
         wait_learner(&first, id);
-        second.say(text, WAIT).unwrap();
+        second.send_and_wait(text, WAIT).unwrap();
         second.kill();
         second.wait_exit(WAIT).unwrap();
-        first.say("still here", WAIT).unwrap();
+        first.send_and_wait("still here", WAIT).unwrap();
         std::fs::remove_dir_all(&second.spec.data).unwrap();
     }
     slots.end();
@@ -310,7 +312,7 @@ fn three_voters_stay_available_when_joiners_crash_at_changing_addresses() {
         fourth.wait_exit(WAIT).unwrap();
         wait_voters(&first, &[1, 2, 3], 1);
     }
-    others[0].say("as before", WAIT).unwrap();
+    others[0].send_and_wait("as before", WAIT).unwrap();
     slots.end();
 }
 
@@ -318,13 +320,13 @@ fn three_voters_stay_available_when_joiners_crash_at_changing_addresses() {
 fn a_learner_takes_over_when_the_only_voter_leaves() {
     let slots = Slots::new("heir", 2);
     let first = slots.start(0, None);
-    first.say("before", WAIT).unwrap();
+    first.send_and_wait("before", WAIT).unwrap();
     let second = slots.start(1, Some(0));
     wait_learner(&first, 2);
     assert_done(&first, "/leave", "");
     assert_eq!(first.wait_exit(WAIT).unwrap().code(), Some(0));
     wait_voters(&second, &[2], 0);
-    second.say("after", WAIT).unwrap();
+    second.send_and_wait("after", WAIT).unwrap();
     wait_texts(&second, &["before", "after"]);
     slots.end();
 }
@@ -335,7 +337,7 @@ fn a_node_without_a_majority_logs_the_missing_voters_and_a_recovery_command() {
     let first = slots.start(0, None);
     let others = [slots.start(1, Some(0)), slots.start(2, Some(0))];
     wait_voters(&first, &[1, 2, 3], 1);
-    first.say("before", WAIT).unwrap();
+    first.send_and_wait("before", WAIT).unwrap();
     wait_texts(&first, &["before"]);
     for other in &others {
         other.kill();
@@ -366,7 +368,7 @@ fn a_node_without_a_majority_logs_the_missing_voters_and_a_recovery_command() {
     }
     let first = slots.start(0, None);
     wait_voters(&first, &[1], 0);
-    first.say("after", WAIT).unwrap();
+    first.send_and_wait("after", WAIT).unwrap();
     wait_texts(&first, &["before", "after"]);
     slots.end();
 }
@@ -386,7 +388,7 @@ fn if_all_nodes_join_the_error_advises_starting_one_with_lead() {
     // The folder of the failed join can be used to found the cluster.
     let first = slots.start(0, None);
     wait_learner(&first, 2);
-    second.say("led", WAIT).unwrap();
+    second.send_and_wait("led", WAIT).unwrap();
     slots.end();
 }
 
@@ -417,6 +419,6 @@ fn voters_that_hang_are_named_while_their_connections_are_open() {
     for other in &others {
         other.signal(Signal::CONT);
     }
-    first.say("after", WAIT).unwrap();
+    first.send_and_wait("after", WAIT).unwrap();
     slots.end();
 }

@@ -4,7 +4,7 @@ mod terminal;
 
 use std::time::{Duration, Instant};
 
-use harness::chat::cluster::SOON;
+use harness::chat::cluster::SHORT_TIMEOUT;
 use harness::chat::node::Node;
 use harness::chat::output::Outcome;
 use processes::Signal;
@@ -19,7 +19,7 @@ fn sigterm_and_quit_end_a_node_with_0() {
     nodes[1].command("/quit");
     nodes[2].signal(Signal::INT);
     for node in nodes {
-        let status = node.wait_exit(SOON).unwrap();
+        let status = node.wait_exit(SHORT_TIMEOUT).unwrap();
         assert_eq!(
             status.code(),
             Some(0),
@@ -39,7 +39,7 @@ fn signals_that_come_twice_do_not_interrupt_the_shutdown() {
     for signal in [Signal::TERM, Signal::INT, Signal::TERM] {
         node.signal(signal);
     }
-    let status = node.wait_exit(SOON).unwrap();
+    let status = node.wait_exit(SHORT_TIMEOUT).unwrap();
     assert_eq!(status.code(), Some(0), "{}", node.tail(10));
     cluster.terminate().unwrap();
 }
@@ -74,7 +74,7 @@ fn a_change_without_a_quorum_fails_and_says_who_is_missing() {
 
 /// The index of the first entry in the node's log.
 fn first_index(node: &Node) -> u64 {
-    node.status(SOON).unwrap();
+    node.status(SHORT_TIMEOUT).unwrap();
     let printed = node.output.lock();
     let (_, line) = printed.statuses.back().unwrap();
     let status: serde_json::Value = serde_json::from_str(line).unwrap();
@@ -131,7 +131,7 @@ fn status_is_one_line_of_json() {
     let (cluster, leader) = start_cluster("status", 3);
     check_cluster(&cluster, "said");
     for node in cluster.running() {
-        let status = node.status(SOON).unwrap();
+        let status = node.status(SHORT_TIMEOUT).unwrap();
         assert_eq!(status.id, node.spec.id);
         assert_eq!(status.role == "leader", status.id == leader, "{status:?}");
         assert_eq!(status.leader, Some(leader));
@@ -157,25 +157,35 @@ fn status_is_one_line_of_json() {
 fn the_end_of_input_leaves_the_node_running() {
     let (cluster, _) = start_cluster("eof", 3);
     let nodes = cluster.running();
-    nodes[0].say("the last from here", SOON).unwrap();
+    nodes[0]
+        .send_and_wait("the last from here", SHORT_TIMEOUT)
+        .unwrap();
     nodes[0].close_input();
     std::thread::sleep(Duration::from_millis(500));
-    nodes[1].say("still there?", SOON).unwrap();
+    nodes[1]
+        .send_and_wait("still there?", SHORT_TIMEOUT)
+        .unwrap();
     wait_delivery(&nodes[0], |delivery| delivery.text == "still there?");
     assert!(nodes[0].runs());
     nodes[0].signal(Signal::TERM);
-    assert_eq!(nodes[0].wait_exit(SOON).unwrap().code(), Some(0));
+    assert_eq!(nodes[0].wait_exit(SHORT_TIMEOUT).unwrap().code(), Some(0));
 }
 
 #[test]
 fn control_characters_are_escaped_and_text_is_not() {
     let (cluster, _) = start_cluster("escape", 3);
     let nodes = cluster.running();
-    nodes[0].say("a\tb\u{1b}[31mc\u{7}d\re", SOON).unwrap();
-    nodes[0].say("grüße, 世界 🦀", SOON).unwrap();
-    nodes[0].say("/not a command", SOON).unwrap();
+    nodes[0]
+        .send_and_wait("a\tb\u{1b}[31mc\u{7}d\re", SHORT_TIMEOUT)
+        .unwrap();
+    nodes[0]
+        .send_and_wait("grüße, 世界 🦀", SHORT_TIMEOUT)
+        .unwrap();
+    nodes[0]
+        .send_and_wait("/not a command", SHORT_TIMEOUT)
+        .unwrap();
     for node in &nodes {
-        node.wait(SOON, "three deliveries", |printed| {
+        node.wait(SHORT_TIMEOUT, "three deliveries", |printed| {
             (printed.deliveries.len() == 3).then_some(())
         })
         .unwrap();
@@ -185,7 +195,7 @@ fn control_characters_are_escaped_and_text_is_not() {
             assert!(texts[0].contains(visible), "{:?}", texts[0]);
         }
         assert_eq!(texts[1..], ["grüße, 世界 🦀", "/not a command"]);
-        assert!(node.output.lock().not_deliveries.is_empty());
+        assert!(node.output.lock().malformed_lines.is_empty());
     }
     let from = nodes[2].output.lock().deliveries[0].from.clone();
     assert_eq!(from, nodes[0].spec.name);
@@ -198,14 +208,20 @@ fn a_message_over_the_limit_is_refused_and_the_next_is_not() {
         let node = cluster.node(id).unwrap();
         let large = node.send(&"x".repeat((1 << 20) + 1));
         let next = node.send("after the large one");
-        match node.outcome(large, SOON).unwrap() {
+        match node.outcome(large, SHORT_TIMEOUT).unwrap() {
             Outcome::Err(reason) => assert!(reason.contains("bytes"), "{reason}"),
             other => panic!("{other:?}"),
         }
-        assert!(matches!(node.outcome(next, SOON).unwrap(), Outcome::Ack(_)));
+        assert!(matches!(
+            node.outcome(next, SHORT_TIMEOUT).unwrap(),
+            Outcome::Ack(_)
+        ));
         // A message just below the limit is accepted.
-        node.say(&format!("{id}{}", "y".repeat((1 << 20) - 1000)), SOON)
-            .unwrap();
+        node.send_and_wait(
+            &format!("{id}{}", "y".repeat((1 << 20) - 1000)),
+            SHORT_TIMEOUT,
+        )
+        .unwrap();
     }
     check_cluster(&cluster, "after");
     assert!(

@@ -105,7 +105,11 @@ fn two_of_five_go_on_after_a_recovery() {
 fn a_backup_of_a_running_node_holds_what_was_acknowledged() {
     let (mut cluster, leader) = start_cluster("backup", 3);
     check_cluster(&cluster, "before");
-    let index = cluster.node(leader).unwrap().say("the last", WAIT).unwrap();
+    let index = cluster
+        .node(leader)
+        .unwrap()
+        .send_and_wait("the last", WAIT)
+        .unwrap();
     let data = cluster.spec(leader).unwrap().data.clone();
     let to = cluster.folder.join("copy");
     let (data, to) = (data.to_str().unwrap(), to.to_str().unwrap());

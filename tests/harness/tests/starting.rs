@@ -8,7 +8,7 @@ use std::process::Command;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
-use harness::chat::cluster::{Cluster, SOON};
+use harness::chat::cluster::{Cluster, SHORT_TIMEOUT};
 use harness::chat::node::{Node, Spec, run_to_end};
 use processes::Signal;
 use processes::free_ports;
@@ -17,7 +17,7 @@ use crate::{WAIT, check_cluster, cluster, demo_chat, start_cluster};
 
 /// Starts a node, and asserts that it exits with code 2 and that its log contains all of `words`.
 fn assert_refused(spec: Spec, words: &[&str]) {
-    let (code, log) = run_to_end(spec, SOON).unwrap();
+    let (code, log) = run_to_end(spec, SHORT_TIMEOUT).unwrap();
     assert_eq!(code, Some(2), "{log}");
     let lower = log.to_lowercase();
     for word in words {

@@ -102,7 +102,7 @@ impl Figures {
     }
 
     /// Adds a figure that is only reported and has no limit.
-    pub fn seen(&mut self, name: &str, value: f64, unit: &str) {
+    pub fn without_limit(&mut self, name: &str, value: f64, unit: &str) {
         self.push_line(name, value, unit, "-", true);
     }
 

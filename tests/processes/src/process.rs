@@ -130,7 +130,7 @@ impl Process {
     /// Waits until the process exits. Fails after `timeout`.
     pub fn wait(&self, timeout: Duration) -> Result<ExitStatus> {
         let ended = wait_for(timeout, || self.ended());
-        ended.with_context(|| self.complain(&format!("has not ended within {timeout:?}")))
+        ended.with_context(|| self.error_with_log(&format!("has not ended within {timeout:?}")))
     }
 
     /// Returns the contents of the log, including the output of earlier processes that used the same file.
@@ -141,7 +141,7 @@ impl Process {
 
     /// Returns an error message about this process, with the last lines of its log.
     #[must_use]
-    pub fn complain(&self, what: &str) -> String {
+    pub fn error_with_log(&self, what: &str) -> String {
         let log = self.log.as_ref().map(Capture::text);
         let tail = log.map(|log| format!("\n{}", tail(log.lines(), 10)));
         format!("{} {what}{}", self.name, tail.unwrap_or_default())

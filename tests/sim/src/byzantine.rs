@@ -27,7 +27,7 @@ const MAX_STEPS: usize = 1000;
 ///
 /// # Panics
 /// If the node violates an invariant.
-pub fn liar(data: &[u8]) {
+pub fn run_fuzz_input(data: &[u8]) {
     let mut choices = FuzzInput::new(data);
     let Some(mut node) = Node::start(&mut choices) else {
         return;

@@ -46,7 +46,7 @@ mod time;
 mod violation;
 mod world;
 
-pub use byzantine::liar;
+pub use byzantine::run_fuzz_input;
 pub use campaign::{Campaign, Report};
 pub use events::{Counts, Event};
 pub use figures::Figures;

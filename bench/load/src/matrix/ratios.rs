@@ -228,7 +228,8 @@ impl Ratios<'_> {
 
     fn add(&mut self, name: &str, value: Option<f64>, unit: &str) {
         if let Some(value) = value {
-            self.figures.seen(&self.full_name(name), value, unit);
+            self.figures
+                .without_limit(&self.full_name(name), value, unit);
         }
     }
 }

@@ -78,7 +78,7 @@ pub(crate) fn measure(folder: &Folder, quick: bool, figures: &mut Figures) -> Re
         let middle = median(times);
         println!("  {what:<44}{middle:>16.3} {slowest:>9.3}");
         if batch == 64 {
-            figures.seen(&format!("open_million_{end}"), middle, "s");
+            figures.without_limit(&format!("open_million_{end}"), middle, "s");
             slowest_kind = slowest_kind.max(middle);
         }
     }

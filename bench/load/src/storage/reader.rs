@@ -46,7 +46,7 @@ pub(crate) fn measure(folder: &Folder, quick: bool, figures: &mut Figures) -> Re
     let pairs = alone.iter().zip(&contended);
     let costs = pairs.map(|(a, w)| (1.0 - w.entries_per_s / a.entries_per_s) * 100.0);
     figures.at_most("reader_cost", median(costs), "percent", 20.0);
-    figures.seen("reader_mb_per_s", mb, "MB/s");
+    figures.without_limit("reader_mb_per_s", mb, "MB/s");
     Ok(())
 }
 

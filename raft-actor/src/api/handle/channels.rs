@@ -11,8 +11,8 @@ use tokio::sync::mpsc;
 
 use super::{Event, Events, Position, RETRY_PAUSE, Raft};
 use crate::api::unconfirmed::Unconfirmed;
-use crate::message::Naming;
-use crate::proposals::queue::TIMEOUT_MAX;
+use crate::message::IdSource;
+use crate::proposals::queue::MAX_TIMEOUT;
 use crate::{Delivered, Propose, ProposeError, RaftActor, SubscribeError, SubscriptionEnd};
 
 /// The maximum number of commands that wait to be proposed.
@@ -100,7 +100,7 @@ async fn propose_commands(
     let mut gathered = Vec::new();
     while waiting.recv_many(&mut gathered, MAX_QUEUED_COMMANDS).await > 0 {
         // After a timeout, a copy would be sent over a connection that may only be slow.
-        let propose = |command| Propose::new(command).timeout(TIMEOUT_MAX);
+        let propose = |command| Propose::new(command).timeout(MAX_TIMEOUT);
         let mut proposals: Vec<_> = gathered.drain(..).map(propose).collect();
         loop {
             // Each message has its own address. Otherwise, an address that has filled the mailbox would wait before the
@@ -140,7 +140,7 @@ fn prepare_retry(propose: &mut Propose, error: &ProposeError) -> bool {
     match error {
         ProposeError::Busy | ProposeError::NoLeader { .. } | ProposeError::Superseded => true,
         ProposeError::Unknown { id: Some(id), .. } => {
-            propose.naming = Naming::Client {
+            propose.id_source = IdSource::Client {
                 id: *id,
                 done_below: 0,
             };

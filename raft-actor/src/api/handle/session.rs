@@ -14,7 +14,7 @@ use std::time::{Duration, Instant};
 use super::{CommandError, RETRY_PAUSE, Raft};
 use crate::ledger::WINDOW;
 use crate::machine::codec;
-use crate::message::Naming;
+use crate::message::IdSource;
 use crate::{
     Cancellation, Committed, ProposalId, Propose, ProposeError, SessionId, StateMachine,
     UnknownCause,
@@ -212,7 +212,7 @@ impl Session {
         let deadline = Instant::now() + timeout.min(MAX_PROPOSAL_TIMEOUT);
         let outcome = loop {
             let done_below = self.low();
-            propose.naming = Naming::Client { id, done_below };
+            propose.id_source = IdSource::Client { id, done_below };
             propose.timeout = Some(deadline.saturating_duration_since(Instant::now()));
             let error = match self.0.raft.propose(propose.clone()).await {
                 Err(error) if !is_final_outcome(&error) => error,
@@ -253,7 +253,7 @@ impl Session {
         &self,
         command: &M::Command,
     ) -> Result<M::Response, CommandError> {
-        self.0.raft.machine.takes::<M>()?;
+        self.0.raft.machine.check_accepts::<M>()?;
         let committed = self.propose(codec::proposal(command)?).await?;
         Ok(committed.response_as()?)
     }
@@ -303,7 +303,7 @@ impl Session {
         sequence: u64,
         command: &M::Command,
     ) -> Result<M::Response, CommandError> {
-        self.0.raft.machine.takes::<M>()?;
+        self.0.raft.machine.check_accepts::<M>()?;
         let committed = self.propose_as(sequence, codec::proposal(command)?).await?;
         Ok(committed.response_as()?)
     }

@@ -53,11 +53,11 @@ fn impossible_log_times_are_refused() {
         settlement
     };
     let opened = |settlement| matches!(settlement, Settlement::Opened { .. });
-    assert!(opened(settled(TIME_MAX_MS)));
-    for time_ms in [TIME_MAX_MS + 1, u64::MAX] {
+    assert!(opened(settled(MAX_TIME_MS)));
+    for time_ms in [MAX_TIME_MS + 1, u64::MAX] {
         assert_eq!(settled(time_ms), Settlement::Malformed);
     }
-    ledger.time_ms = TIME_MAX_MS + 1;
+    ledger.time_ms = MAX_TIME_MS + 1;
     let refused = LedgerDamaged::Impossible("an impossible log time");
     assert_eq!(Ledger::decode(&ledger.encode()).unwrap_err(), refused);
 }

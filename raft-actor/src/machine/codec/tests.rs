@@ -171,16 +171,22 @@ fn each_version_decodes_by_its_own_rules() {
     let Encoded { first, nested } = Encoded::of(&cleared).unwrap();
     let nested = nested.unwrap();
     // The first version did not distinguish them, and its logs keep their meaning.
-    assert_eq!(as_of(0, || encode(&cleared)), Ok(first.clone()));
-    assert_eq!(as_of(0, || decode(&first)), Ok(Patch::default()));
-    assert!(as_of(0, || decode::<Patch>(&nested)).is_err());
+    assert_eq!(
+        with_library_version(0, || encode(&cleared)),
+        Ok(first.clone())
+    );
+    assert_eq!(
+        with_library_version(0, || decode(&first)),
+        Ok(Patch::default())
+    );
+    assert!(with_library_version(0, || decode::<Patch>(&nested)).is_err());
     // The newest version can also read commands that were encoded before the switch.
     assert_eq!(decode(&first), Ok(Patch::default()));
     assert_eq!(decode(&nested), Ok(cleared.clone()));
     let mut written = Vec::new();
-    as_of(0, || write(&cleared, &mut written)).unwrap();
+    with_library_version(0, || write(&cleared, &mut written)).unwrap();
     assert_eq!(written, first);
-    let read = as_of(0, || read::<Patch>(&mut written.as_slice()));
+    let read = with_library_version(0, || read::<Patch>(&mut written.as_slice()));
     assert_eq!(read.unwrap(), Patch::default());
 }
 
@@ -312,10 +318,16 @@ fn fields_that_add_a_some_are_preserved() {
 #[test]
 fn version_1_refuses_such_commands_but_opens_such_snapshots() {
     fn check<T: Serialize + DeserializeOwned + PartialEq + Debug>(value: T) {
-        let bytes = as_of(1, || encode(&value)).unwrap();
-        assert!(as_of(1, || decode::<T>(&bytes)).is_err());
-        assert_eq!(as_of(2, || decode::<T>(&bytes)).unwrap(), value);
-        assert_eq!(as_of(1, || read::<T>(&mut &bytes[..])).unwrap(), value);
+        let bytes = with_library_version(1, || encode(&value)).unwrap();
+        assert!(with_library_version(1, || decode::<T>(&bytes)).is_err());
+        assert_eq!(
+            with_library_version(2, || decode::<T>(&bytes)).unwrap(),
+            value
+        );
+        assert_eq!(
+            with_library_version(1, || read::<T>(&mut &bytes[..])).unwrap(),
+            value
+        );
     }
     let value = mixed([Some(None); 3]);
     check(value.clone());
@@ -383,13 +395,13 @@ fn every_kind_of_nesting_is_limited_on_a_small_stack() {
         for (levels, wrap) in kinds {
             let deep = (0..MAX_NESTING / levels).fold(Deep::End, |deep, _| wrap(deep));
             let bytes = encode(&deep).unwrap();
-            let decoded = as_of(2, || decode::<Buffered<Deep>>(&bytes));
+            let decoded = with_library_version(2, || decode::<Buffered<Deep>>(&bytes));
             stack::large(|| drop(decoded.unwrap()));
-            let deeper = wrap(as_of(2, || decode(&bytes)).unwrap());
+            let deeper = wrap(with_library_version(2, || decode(&bytes)).unwrap());
             assert!(Encoded::of(&deeper).is_err() && write(&deeper, &mut io::sink()).is_err());
-            let bytes = as_of(1, || encode(&deeper)).unwrap();
-            assert!(as_of(2, || decode::<Deep>(&bytes)).is_err());
-            let old = as_of(1, || {
+            let bytes = with_library_version(1, || encode(&deeper)).unwrap();
+            assert!(with_library_version(2, || decode::<Deep>(&bytes)).is_err());
+            let old = with_library_version(1, || {
                 (decode::<Deep>(&bytes), read::<Deep>(&mut &bytes[..]))
             });
             stack::large(|| drop((deep, deeper, old.0.unwrap(), old.1.unwrap())));
@@ -403,7 +415,7 @@ fn every_kind_of_nesting_is_limited_on_a_small_stack() {
                 assert!(read::<Chain>(&mut &bytes[..]).is_err());
             };
             refused();
-            (0..=2).for_each(|library| as_of(library, refused));
+            (0..=2).for_each(|library| with_library_version(library, refused));
         }
     };
     let thread = std::thread::Builder::new().stack_size(128 << 10);

@@ -143,7 +143,7 @@ impl<P: Ports> Group<P> {
             return Ok(false);
         };
         let voters = &raft.configuration().voters;
-        let may_wait = voters.len() > 1 && view.now.instant < since + view.silence_max();
+        let may_wait = voters.len() > 1 && view.now.instant < since + view.offline_timeout();
         let wait_or_fail = |error| if may_wait { Ok(false) } else { Err(error) };
         let Some(to) = to.or_else(|| view.successor(raft, |_| true)) else {
             return wait_or_fail(MembershipError::NoCandidate);

@@ -17,7 +17,7 @@ use raft_net::{Inquiry, PeerCertificate, Refusal};
 use tokio::sync::oneshot;
 
 use super::message::{
-    self, JoinRequest, VisitAnswer, VisitRequest, Welcome, unknown_request_refusal,
+    self, InquiryAnswer, InquiryRequest, JoinRequest, Welcome, unknown_request_refusal,
 };
 use super::rules::{JoinCheck, JoinObstacle};
 use crate::config::Store;
@@ -105,23 +105,23 @@ const TOO_OLD: &str = "the cluster uses features that this node's program does n
 impl<P: Ports> Group<P> {
     /// Handles a request from a node that is not a peer, or not yet.
     pub(crate) fn handle_inquiry(&mut self, inquiry: Inquiry) {
-        let Some(request) = VisitRequest::decode(&inquiry.data) else {
+        let Some(request) = InquiryRequest::decode(&inquiry.data) else {
             return send_answer(inquiry.reply, Err(unknown_request_refusal()));
         };
         let here_if = |is_here| match is_here {
-            true => VisitAnswer::here(self.view.incarnation),
-            false => VisitAnswer::NotHere,
+            true => InquiryAnswer::here(self.view.incarnation),
+            false => InquiryAnswer::NotHere,
         };
         let answer = match request {
-            VisitRequest::Reach(wanted) | VisitRequest::ReachUpgraded(wanted) => {
+            InquiryRequest::Reach(wanted) | InquiryRequest::ReachUpgraded(wanted) => {
                 here_if(message::incarnation(&wanted) == self.view.incarnation)
             }
             // If this node was invited earlier and has joined, the inviting member finds it in the configuration.
-            VisitRequest::Invite { cluster, .. } => {
+            InquiryRequest::Invite { cluster, .. } => {
                 here_if(self.view.cluster == Some(message::cluster(&cluster)))
             }
-            VisitRequest::FindNodes(cluster) => self.member_addresses(message::cluster(&cluster)),
-            VisitRequest::Join(request) => return self.handle_join_request(request, inquiry),
+            InquiryRequest::FindNodes(cluster) => self.member_addresses(message::cluster(&cluster)),
+            InquiryRequest::Join(request) => return self.handle_join_request(request, inquiry),
         };
         send_answer(inquiry.reply, Ok(answer));
     }
@@ -146,7 +146,7 @@ impl<P: Ports> Group<P> {
         let has_switched = self.ports.applied().versions != Versions::default();
         self.ports.start(Task::Reach {
             request,
-            shown: certificate,
+            certificate,
             has_switched,
         });
     }
@@ -157,9 +157,9 @@ impl<P: Ports> Group<P> {
         request: &JoinRequest,
         certificate: Option<&PeerCertificate>,
         from: IpAddr,
-    ) -> Option<Result<VisitAnswer, Refusal>> {
+    ) -> Option<Result<InquiryAnswer, Refusal>> {
         let view = &self.view;
-        let wait = |ms, why| Some(Ok(VisitAnswer::wait(ms, why)));
+        let wait = |ms, why| Some(Ok(InquiryAnswer::wait(ms, why)));
         let leader = match &view.life {
             Lifecycle::Running(raft) => raft.leader(),
             Lifecycle::Forming { .. } => return wait(500, "its cluster has not formed yet"),
@@ -174,7 +174,7 @@ impl<P: Ports> Group<P> {
             if addresses.is_empty() {
                 return wait(200, "it does not know the address of the leader");
             }
-            return Some(Ok(VisitAnswer::Redirect { addresses }));
+            return Some(Ok(InquiryAnswer::Redirect { addresses }));
         }
         view.steps.at(Step::HostAsked);
         match self.admissions.check_request(request, certificate, view) {
@@ -235,7 +235,7 @@ impl Admissions {
         request: &JoinRequest,
         certificate: Option<&PeerCertificate>,
         view: &GroupView<L>,
-        where_is: impl Fn(NodeId) -> Vec<String>,
+        peer_addresses: impl Fn(NodeId) -> Vec<String>,
     ) -> Result<Vec<MemberChange>, MembershipError> {
         let JoinCheck::Admit { old } = self.check_request(request, certificate, view)? else {
             return Ok(Vec::new());
@@ -257,7 +257,7 @@ impl Admissions {
             let about = configuration.about.get(&id).cloned().unwrap_or_default();
             let found = match id == view.id {
                 true => Some(view.own_address.clone()),
-                false => where_is(id).into_iter().next(),
+                false => peer_addresses(id).into_iter().next(),
             };
             if about.address.is_empty()
                 && let Some(address) = found
@@ -284,7 +284,7 @@ impl Admissions {
                 match committed.and_then(|members| super::member_with(incarnation, members)) {
                     Some(id) => {
                         tracing::info!(peer = %id, "admitted node {id}");
-                        let (now, timeout) = (view.now.instant, view.silence_max());
+                        let (now, timeout) = (view.now.instant, view.offline_timeout());
                         let admitted = &mut self.admitted;
                         admitted.retain(|_, since| now - *since < timeout);
                         admitted.insert(id, now);
@@ -303,20 +303,20 @@ impl Admissions {
     }
 
     /// Answers the joining node with this data folder, if it is still waiting.
-    fn answer(&mut self, folder: Incarnation, answer: Result<VisitAnswer, Refusal>) {
+    fn answer(&mut self, folder: Incarnation, answer: Result<InquiryAnswer, Refusal>) {
         if let Some((_, reply)) = self.waiting.remove(&folder) {
             send_answer(reply, answer);
         }
     }
 }
 
-fn send_answer(reply: InquiryReply, answer: Result<VisitAnswer, Refusal>) {
+fn send_answer(reply: InquiryReply, answer: Result<InquiryAnswer, Refusal>) {
     // If this fails, the other node has stopped waiting.
     let _ = reply.send(answer.map(|answer| answer.encode()));
 }
 
 /// The answer for a new member, with the current addresses of all members.
-fn welcome<L: Link>(id: NodeId, view: &GroupView<L>) -> Result<VisitAnswer, Refusal> {
+fn welcome<L: Link>(id: NodeId, view: &GroupView<L>) -> Result<InquiryAnswer, Refusal> {
     let (Some(cluster), Some(raft)) = (view.cluster, view.raft()) else {
         return answer_for_error(MembershipError::Busy);
     };
@@ -327,18 +327,18 @@ fn welcome<L: Link>(id: NodeId, view: &GroupView<L>) -> Result<VisitAnswer, Refu
         }
     }
     let welcome = Welcome::new(id, cluster, &configuration);
-    Ok(VisitAnswer::Welcome(welcome))
+    Ok(InquiryAnswer::Welcome(welcome))
 }
 
 /// The answer for a node that was not admitted.
-fn answer_for_error(error: MembershipError) -> Result<VisitAnswer, Refusal> {
+fn answer_for_error(error: MembershipError) -> Result<InquiryAnswer, Refusal> {
     match error {
         MembershipError::Refused(refusal) => Err(*refusal),
         MembershipError::Alive(node) => Err(Refusal::Alive { node }),
-        MembershipError::Busy => Ok(VisitAnswer::wait(
+        MembershipError::Busy => Ok(InquiryAnswer::wait(
             100,
             "the leader is busy with another change",
         )),
-        other => Ok(VisitAnswer::wait(500, other.to_string())),
+        other => Ok(InquiryAnswer::wait(500, other.to_string())),
     }
 }

@@ -4,11 +4,11 @@ use std::time::{Duration, Instant};
 
 use raft_core::{Incarnation, NodeId};
 
-use super::message::{self, MAX_ADDRESSES, VisitAnswer, VisitRequest};
+use super::message::{self, InquiryAnswer, InquiryRequest, MAX_ADDRESSES};
 use crate::group::Group;
 use crate::group::ports::{Ports, Task};
 use crate::message::reply::Reply;
-use crate::proposals::queue::TIMEOUT_MAX;
+use crate::proposals::queue::MAX_TIMEOUT;
 use crate::view::GroupView;
 use crate::{Invite, MembershipError};
 
@@ -37,7 +37,7 @@ impl Invitation {
             // The invited node's answer provides the real value.
             incarnation: Incarnation(0),
             since: now,
-            until: now + timeout.min(TIMEOUT_MAX),
+            until: now + timeout.min(MAX_TIMEOUT),
             reply,
         }
     }
@@ -60,7 +60,7 @@ impl<P: Ports> Group<P> {
         addresses.extend(self.view.peers.keys().filter_map(|id| self.address_of(*id)));
         addresses.retain(|address| !address.is_empty());
         addresses.truncate(MAX_ADDRESSES);
-        let question = VisitRequest::Invite {
+        let question = InquiryRequest::Invite {
             cluster: message::number(cluster.0),
             addresses,
             learner: invite.learner,
@@ -79,17 +79,17 @@ impl Invitations {
     pub(crate) fn answered(
         &mut self,
         address: String,
-        answer: Result<VisitAnswer, String>,
+        answer: Result<InquiryAnswer, String>,
         invitation: Invitation,
     ) {
         let why = match answer {
-            Ok(VisitAnswer::Here(number)) => {
+            Ok(InquiryAnswer::Here(number)) => {
                 return self.0.push(Invitation {
                     incarnation: message::incarnation(&number),
                     ..invitation
                 });
             }
-            Ok(VisitAnswer::NotHere) => {
+            Ok(InquiryAnswer::NotHere) => {
                 "the node at this address already belongs to a cluster, or is no longer waiting"
                     .to_owned()
             }

@@ -84,7 +84,7 @@ impl JoinRequest {
 
 /// A request from a node that need not be a peer. The names of the variants are part of the encoding.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) enum VisitRequest {
+pub(crate) enum InquiryRequest {
     /// The sender wants to join.
     Join(JoinRequest),
     /// Checks that the receiver is the node with this data folder.
@@ -104,7 +104,7 @@ pub(crate) enum VisitRequest {
     ReachUpgraded(EncodedId),
 }
 
-impl VisitRequest {
+impl InquiryRequest {
     pub(crate) fn reach(incarnation: Incarnation) -> Self {
         Self::Reach(number(incarnation.0))
     }
@@ -113,7 +113,7 @@ impl VisitRequest {
         Self::ReachUpgraded(number(incarnation.0))
     }
 
-    pub(crate) fn who(cluster: ClusterId) -> Self {
+    pub(crate) fn find_nodes(cluster: ClusterId) -> Self {
         Self::FindNodes(number(cluster.0))
     }
 
@@ -126,9 +126,9 @@ impl VisitRequest {
     }
 }
 
-/// The answer to a [`VisitRequest`]. The names of the variants are part of the encoding.
+/// The answer to a [`InquiryRequest`]. The names of the variants are part of the encoding.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) enum VisitAnswer {
+pub(crate) enum InquiryAnswer {
     /// The requesting node is a member now.
     Welcome(Welcome),
     /// The leader may be at these addresses.
@@ -189,7 +189,7 @@ impl Welcome {
     }
 }
 
-impl VisitAnswer {
+impl InquiryAnswer {
     pub(crate) fn wait(ms: u64, why: impl Into<String>) -> Self {
         let why = why.into();
         Self::Wait { ms, why }
@@ -252,19 +252,25 @@ mod tests {
 
     #[test]
     fn requests_are_decoded_as_they_were_encoded() {
-        let invite = VisitRequest::Invite {
+        let invite = InquiryRequest::Invite {
             cluster: number(5),
             addresses: vec!["a:1".to_owned()],
             learner: false,
             replacing: 0,
         };
-        let who = VisitRequest::who(ClusterId(9));
+        let who = InquiryRequest::find_nodes(ClusterId(9));
         let (reach, upgraded) = (
-            VisitRequest::reach(Incarnation(8)),
-            VisitRequest::reach_upgraded(Incarnation(8)),
+            InquiryRequest::reach(Incarnation(8)),
+            InquiryRequest::reach_upgraded(Incarnation(8)),
         );
-        for ask in [VisitRequest::Join(request()), reach, upgraded, invite, who] {
-            assert_eq!(VisitRequest::decode(&ask.encode()), Some(ask));
+        for ask in [
+            InquiryRequest::Join(request()),
+            reach,
+            upgraded,
+            invite,
+            who,
+        ] {
+            assert_eq!(InquiryRequest::decode(&ask.encode()), Some(ask));
         }
         assert_eq!(request().incarnation(), Incarnation(7));
         assert_eq!(request().replacing(), Some(NodeId(3)));
@@ -282,26 +288,26 @@ mod tests {
         let welcome = Welcome::new(NodeId(2), ClusterId(5), &configuration);
         assert_eq!(welcome.configuration(), Some(configuration));
         let answers = [
-            VisitAnswer::Welcome(welcome),
-            VisitAnswer::Redirect {
+            InquiryAnswer::Welcome(welcome),
+            InquiryAnswer::Redirect {
                 addresses: vec!["a:1".to_owned()],
             },
-            VisitAnswer::wait(3, "later"),
-            VisitAnswer::here(Incarnation(1)),
-            VisitAnswer::NotHere,
-            VisitAnswer::Other,
-            VisitAnswer::Nodes(vec![(1, "a:1".to_owned())]),
+            InquiryAnswer::wait(3, "later"),
+            InquiryAnswer::here(Incarnation(1)),
+            InquiryAnswer::NotHere,
+            InquiryAnswer::Other,
+            InquiryAnswer::Nodes(vec![(1, "a:1".to_owned())]),
         ];
         for answer in answers {
-            assert_eq!(VisitAnswer::decode(&answer.encode()), Some(answer));
+            assert_eq!(InquiryAnswer::decode(&answer.encode()), Some(answer));
         }
     }
 
     #[test]
     fn other_bytes_are_not_decoded() {
         for bytes in [&b""[..], &[0xc0], &[0x92, 2, 0xc0], &[0x92, 1, 0xa4]] {
-            assert_eq!(VisitRequest::decode(bytes), None);
-            assert_eq!(VisitAnswer::decode(bytes), None);
+            assert_eq!(InquiryRequest::decode(bytes), None);
+            assert_eq!(InquiryAnswer::decode(bytes), None);
         }
     }
 }

@@ -24,7 +24,7 @@ use raft_core::{Incarnation, NodeId};
 
 pub(crate) use admission::{Admissions, Reachability};
 pub(crate) use invite::{Invitation, Invitations};
-pub(crate) use message::{JoinRequest, VisitAnswer, VisitRequest};
+pub(crate) use message::{InquiryAnswer, InquiryRequest, JoinRequest};
 pub(crate) use search::Search;
 
 /// The member that has this data folder.

@@ -104,7 +104,7 @@ impl Admissions {
         let peers = raft.status().peers;
         let is_active = old == view.id || peers.iter().any(|peer| peer.id == old && peer.active);
         let peer = view.peers.get(&old).filter(|peer| peer.connected);
-        let is_recent = |at: &Instant| view.now.instant < *at + view.silence_max();
+        let is_recent = |at: &Instant| view.now.instant < *at + view.offline_timeout();
         match (is_active, request.replacing()) {
             (true, Some(_)) => Err(JoinObstacle::Refused(Refusal::Alive { node: old })),
             (true, None) if peer.is_some_and(|peer| peer.link.address() != request.address) => {

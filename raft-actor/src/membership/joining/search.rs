@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use raft_core::{ClusterId, NodeId};
 
-use super::message::{MAX_ADDRESSES, VisitAnswer};
+use super::message::{InquiryAnswer, MAX_ADDRESSES};
 use crate::Config;
 use crate::group::Group;
 use crate::group::ports::{Ports, Task};
@@ -30,7 +30,8 @@ pub(crate) struct Search {
 impl<P: Ports> Group<P> {
     /// The addresses of a peer, beginning with the one at which it is connected.
     pub(crate) fn addresses_of(&self, id: NodeId) -> Vec<String> {
-        self.view.where_is(id, self.ports.local().addresses(id))
+        self.view
+            .peer_addresses(id, self.ports.local().addresses(id))
     }
 
     pub(super) fn address_of(&self, id: NodeId) -> Option<String> {
@@ -38,16 +39,16 @@ impl<P: Ports> Group<P> {
     }
 
     /// Answers a node of `cluster` that asks for the addresses of the members.
-    pub(super) fn member_addresses(&self, cluster: ClusterId) -> VisitAnswer {
+    pub(super) fn member_addresses(&self, cluster: ClusterId) -> InquiryAnswer {
         match self.view.cluster {
             Some(own_cluster) if own_cluster == cluster => {
                 let peers = self.view.peers.keys().take(MAX_ADDRESSES);
                 let peers = peers.filter_map(|id| Some((id.0, self.address_of(*id)?)));
                 let own = (self.view.id.0, self.view.own_address.clone());
-                VisitAnswer::Nodes(peers.chain([own]).collect())
+                InquiryAnswer::Nodes(peers.chain([own]).collect())
             }
-            Some(_) => VisitAnswer::Other,
-            None => VisitAnswer::wait(500, "its cluster has not formed yet"),
+            Some(_) => InquiryAnswer::Other,
+            None => InquiryAnswer::wait(500, "its cluster has not formed yet"),
         }
     }
 
@@ -59,8 +60,11 @@ impl<P: Ports> Group<P> {
         for id in self.search.take_unreached(&self.view) {
             self.disconnect_from(id);
         }
-        let where_is = |id| self.view.where_is(id, self.ports.local().addresses(id));
-        let address_of = |id| where_is(id).into_iter().next();
+        let peer_addresses = |id| {
+            self.view
+                .peer_addresses(id, self.ports.local().addresses(id))
+        };
+        let address_of = |id| peer_addresses(id).into_iter().next();
         for address in self.search.addresses_to_ask(&self.view, address_of) {
             self.ports.start(Task::FindNodes { address, cluster });
         }
@@ -78,7 +82,7 @@ impl<P: Ports> Group<P> {
                 self.ports.local().list(id, address);
             }
             if is_new {
-                self.accepted(id);
+                self.add_if_provisional(id);
             }
         }
     }

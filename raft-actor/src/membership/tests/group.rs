@@ -101,7 +101,7 @@ async fn the_leadership_is_not_transferred_to_a_node_that_cannot_serve() {
     let peer = node.group().view.peers.get_mut(&to).unwrap();
     (peer.connected, peer.abilities.features) = (true, Abilities::PROGRESS_REPORTS);
     assert!(!begin(&mut node, Goal::Transfer { to: Some(to) }));
-    node.group().view.now.instant += leader.silence_max();
+    node.group().view.now.instant += leader.offline_timeout();
     assert!(node.group().begin_first_request());
     assert_eq!(
         failure(&mut node),
@@ -139,8 +139,8 @@ async fn a_leave_succeeds_with_the_answer_of_the_leader_and_a_later_error_is_ign
     assert!(node.is_recording_departure());
     let group = node.group();
     group.handle_removal_result(Err(MembershipError::Busy));
-    assert!(group.leaving.is_wanted());
-    group.leaving.tell(&Ok(()));
+    assert!(group.leaving.is_requested());
+    group.leaving.answer_callers(&Ok(()));
     assert_eq!(result.try_recv(), Ok(Ok(())));
 }
 
@@ -163,10 +163,10 @@ async fn a_node_departs_when_a_majority_reports_that_it_was_removed() {
     let mut node = Node::take_protocol_of(&mut view(NodeId(3)));
     let (group, refusal) = (node.group(), Refusal::Removed { node: NodeId(3) });
     for peer in [NodeId(1), NodeId(2)] {
-        assert!(!group.removed_by_refusal(&refusal));
-        group.view.peers.get_mut(&peer).unwrap().says_removed = true;
+        assert!(!group.depart_if_removed(&refusal));
+        group.view.peers.get_mut(&peer).unwrap().reports_removal = true;
     }
-    assert!(group.removed_by_refusal(&refusal));
+    assert!(group.depart_if_removed(&refusal));
     assert!(node.is_recording_departure());
 }
 

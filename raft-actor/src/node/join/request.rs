@@ -12,13 +12,13 @@ use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep, sleep_until};
 
 use super::resolve_addresses;
-use crate::config::step::{Step, Steps};
-use crate::error::join::{JOINING, LEAD, LEADER_AT, nobody_leads};
+use crate::config::step::{Step, StepHook};
+use crate::error::join::{ANSWER_JOINING, ANSWER_LEADER_AT, NO_LEADER_ADVICE, all_wait_to_join};
 use crate::membership::joining::message::{
-    JoinRequest, MAX_ADDRESSES, VisitAnswer, VisitRequest, Welcome, incarnation as incarnation_of,
-    unknown_request_refusal,
+    InquiryAnswer, InquiryRequest, JoinRequest, MAX_ADDRESSES, Welcome,
+    incarnation as incarnation_of, unknown_request_refusal,
 };
-use crate::node::spawn::Prepared;
+use crate::node::spawn::PreparedNode;
 use crate::{JoinError, StartError};
 
 /// The maximum number of queued requests from other nodes, and of their queued connection attempts.
@@ -39,13 +39,13 @@ pub(super) fn answer_inquiry(
     waits: bool,
     state: &str,
 ) -> Option<ReceivedInvitation> {
-    let (answer, invited) = match VisitRequest::decode(&inquiry.data) {
-        Some(VisitRequest::Reach(wanted) | VisitRequest::ReachUpgraded(wanted))
+    let (answer, invited) = match InquiryRequest::decode(&inquiry.data) {
+        Some(InquiryRequest::Reach(wanted) | InquiryRequest::ReachUpgraded(wanted))
             if incarnation_of(&wanted) == incarnation =>
         {
-            (Ok(VisitAnswer::here(incarnation)), None)
+            (Ok(InquiryAnswer::here(incarnation)), None)
         }
-        Some(VisitRequest::Invite {
+        Some(InquiryRequest::Invite {
             cluster: _,
             addresses,
             learner,
@@ -56,13 +56,15 @@ pub(super) fn answer_inquiry(
                 learner,
                 replacing,
             };
-            (Ok(VisitAnswer::here(incarnation)), Some(invited))
+            (Ok(InquiryAnswer::here(incarnation)), Some(invited))
         }
         Some(
-            VisitRequest::Reach(_) | VisitRequest::ReachUpgraded(_) | VisitRequest::Invite { .. },
-        ) => (Ok(VisitAnswer::NotHere), None),
-        Some(VisitRequest::Join(_) | VisitRequest::FindNodes(_)) => {
-            (Ok(VisitAnswer::wait(500, state)), None)
+            InquiryRequest::Reach(_)
+            | InquiryRequest::ReachUpgraded(_)
+            | InquiryRequest::Invite { .. },
+        ) => (Ok(InquiryAnswer::NotHere), None),
+        Some(InquiryRequest::Join(_) | InquiryRequest::FindNodes(_)) => {
+            (Ok(InquiryAnswer::wait(500, state)), None)
         }
         None => (Err(unknown_request_refusal()), None),
     };
@@ -88,7 +90,7 @@ pub(super) struct JoinListener {
 }
 
 impl JoinListener {
-    pub(super) fn open(prepared: &mut Prepared) -> Result<Self, StartError> {
+    pub(super) fn open(prepared: &mut PreparedNode) -> Result<Self, StartError> {
         let (sender, inquiries) = mpsc::channel(MAX_QUEUED_INQUIRIES);
         let (dials, connection_attempts) = mpsc::channel(MAX_QUEUED_INQUIRIES);
         let Some(bound) = prepared.bound.take() else {
@@ -109,7 +111,7 @@ pub(super) struct Joining {
     request: JoinRequest,
     seeds: Vec<String>,
     tls: Option<Tls>,
-    steps: Steps,
+    steps: StepHook,
     started_at: Instant,
     timeout: Duration,
     /// How long a request is repeated after a temporary refusal.
@@ -130,7 +132,7 @@ enum NextStep {
 }
 
 impl Joining {
-    pub(super) fn new(prepared: &Prepared, seeds: Vec<String>) -> Self {
+    pub(super) fn new(prepared: &PreparedNode, seeds: Vec<String>) -> Self {
         let config = &prepared.config;
         let incarnation = prepared.opened.identity.incarnation;
         Self {
@@ -163,7 +165,7 @@ impl Joining {
                 tokio::select! {
                     inquiry = inquiries.recv() => match inquiry {
                         Some(inquiry) => {
-                            if let Some(invitation) = answer_inquiry(inquiry, incarnation, waits, JOINING) {
+                            if let Some(invitation) = answer_inquiry(inquiry, incarnation, waits, ANSWER_JOINING) {
                                 // One invitation is enough.
                                 let _ = invitations.try_send(invitation);
                             }
@@ -224,10 +226,10 @@ impl Joining {
                 }
             }
             if self.started_at.elapsed() >= NO_LEADER_WARNING_DELAY
-                && nobody_leads(&self.results)
+                && all_wait_to_join(&self.results)
                 && !std::mem::replace(&mut self.warned_of_no_leader, true)
             {
-                tracing::warn!("{LEAD}");
+                tracing::warn!("{NO_LEADER_ADVICE}");
             }
             sleep(pause).await;
         }
@@ -236,10 +238,10 @@ impl Joining {
     /// Sends the request to join to one address.
     async fn ask_at(&mut self, address: &str) -> Result<NextStep, JoinError> {
         self.steps.at(Step::JoinAsked);
-        let question = VisitRequest::Join(self.request.clone()).encode();
+        let question = InquiryRequest::Join(self.request.clone()).encode();
         let answer = inquire(address, question, self.tls.as_ref(), &Limits::default()).await;
         let answer = match answer {
-            Ok(bytes) => VisitAnswer::decode(&bytes),
+            Ok(bytes) => InquiryAnswer::decode(&bytes),
             Err(InquiryError::Refused { refusal, .. }) => {
                 self.record_result(address, refusal.to_string());
                 self.check_refusal(address, refusal)?;
@@ -251,12 +253,15 @@ impl Joining {
             }
         };
         match answer {
-            Some(VisitAnswer::Welcome(welcome)) => Ok(NextStep::Welcome(welcome)),
-            Some(VisitAnswer::Redirect { addresses }) => {
-                self.record_result(address, format!("{LEADER_AT}{}", addresses.join(" or ")));
+            Some(InquiryAnswer::Welcome(welcome)) => Ok(NextStep::Welcome(welcome)),
+            Some(InquiryAnswer::Redirect { addresses }) => {
+                self.record_result(
+                    address,
+                    format!("{ANSWER_LEADER_AT}{}", addresses.join(" or ")),
+                );
                 Ok(NextStep::Redirect(addresses))
             }
-            Some(VisitAnswer::Wait { ms, why }) => {
+            Some(InquiryAnswer::Wait { ms, why }) => {
                 self.refused_since = None;
                 self.record_result(address, why);
                 Ok(NextStep::Pause(Duration::from_millis(ms.clamp(10, 1000))))

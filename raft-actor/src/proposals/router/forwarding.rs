@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::proposals::Waiter;
-use crate::proposals::queue::TIMEOUT_MAX;
+use crate::proposals::queue::MAX_TIMEOUT;
 use crate::view::Urgency;
 
 impl<P: Ports> Group<P> {
@@ -23,7 +23,7 @@ impl<P: Ports> Group<P> {
     }
 
     /// Handles proposals that a peer has forwarded. They are appended with the next flush.
-    pub(crate) fn forwarded_here(&mut self, from: NodeId, proposals: Vec<Forwarded>) {
+    pub(crate) fn receive_forwarded(&mut self, from: NodeId, proposals: Vec<Forwarded>) {
         let refusal = match &self.view.life {
             Lifecycle::Running(_) if self.is_lagging() => Some(ForwardOutcome::Busy),
             Lifecycle::Running(_) => None,
@@ -71,7 +71,7 @@ impl ProposalRouter {
                         request,
                     };
                     // Only the peer knows the real deadline. If this node timed out earlier, the peer would resend.
-                    let waiter = Waiter::new(to, now, now + TIMEOUT_MAX, permit);
+                    let waiter = Waiter::new(to, now, now + MAX_TIMEOUT, permit);
                     self.from_peers.push(Proposal::new(asked, waiter));
                 }
                 Err(outcome) => refused.push((from, PeerAnswer { request, outcome })),

@@ -8,10 +8,10 @@ use anyhow::{Context as _, Result, ensure};
 use super::replicas;
 use crate::replicas::client::propose;
 use crate::replicas::cluster::Replicas;
-use crate::replicas::load::{Pace, proposing};
+use crate::replicas::load::{Pace, with_load};
 use crate::replicas::machine::Command;
 use crate::replicas::memory;
-use crate::replicas::protocol::{Ask, Name};
+use crate::replicas::protocol::{ProposalName, Request};
 use crate::replicas::sink::{self, Event};
 use crate::report::Report;
 
@@ -34,14 +34,14 @@ pub(crate) fn run(report: &mut Report) -> Result<()> {
     propose(
         &replicas.link(leader),
         &fill,
-        Name::Node,
+        ProposalName::Node,
         Duration::from_secs(60),
     )
     .context("fill")?;
     replicas.converge(DISK_TIMEOUT)?;
     let hash = bulk_hash(&replicas, leader)?;
     let baseline = baseline(&replicas)?;
-    report.say(&format!(
+    report.print(&format!(
         "a state of {chunks} MiB in processes of {} MiB",
         baseline >> 10
     ));
@@ -51,12 +51,12 @@ pub(crate) fn run(report: &mut Report) -> Result<()> {
         baseline,
     };
     let pace = Pace::new(2, Duration::from_millis(2));
-    let (done, seen) = proposing(&replicas, &[leader, witness], &pace, || {
+    let (done, seen) = with_load(&replicas, &[leader, witness], &pace, || {
         measure_steps(report, &replicas, leader, offline, &state)
     });
     let peaks = done?;
     let gap = seen.longest_gap();
-    report.say(&format!(
+    report.print(&format!(
         "{} concurrent proposals, at most {} ms between two responses",
         seen.committed.len(),
         gap.as_millis()
@@ -93,26 +93,26 @@ fn measure_steps(
     let mut peaks = MemoryPeaks::new();
     let mut note = |name, mib, started: Instant| {
         let seconds = started.elapsed().as_secs_f64();
-        report.say(&format!("{name}: {mib} MiB extra, {seconds:.1} s"));
+        report.print(&format!("{name}: {mib} MiB extra, {seconds:.1} s"));
         peaks.push((name, mib));
     };
 
-    let applied = |id| Ok::<_, anyhow::Error>(replicas.place(id).status()?.applied);
+    let applied = |id| Ok::<_, anyhow::Error>(replicas.slot(id).status()?.applied);
     let pass = |from: u64| {
         replicas.wait_within(DISK_TIMEOUT, "the log to advance", || {
             (applied(leader).ok()? > from + LAG_ENTRIES).then_some(())
         })
     };
     pass(0)?;
-    let (started, pid) = (Instant::now(), replicas.place(leader).pid()?);
+    let (started, pid) = (Instant::now(), replicas.slot(leader).pid()?);
     memory::reset_peak(pid)?;
     snapshot(replicas, leader)?;
     note("big_snapshot_extra", extra_memory(pid, baseline)?, started);
 
-    let (started, pid) = (Instant::now(), replicas.place(leader).pid()?);
+    let (started, pid) = (Instant::now(), replicas.slot(leader).pid()?);
     memory::reset_peak(pid)?;
     let file = replicas.folder.join("sink");
-    let ask = Ask::Subscribe {
+    let ask = Request::Subscribe {
         cursor: "new".to_owned(),
         file: file.clone(),
         stalled: false,
@@ -123,7 +123,7 @@ fn measure_steps(
         .context("subscribe")?;
     let delivered = replicas.wait_within(DISK_TIMEOUT, "a snapshot to be delivered", || {
         let events = sink::read(&file).ok()?;
-        events.into_iter().find(|event| *event != Event::Life)
+        events.into_iter().find(|event| *event != Event::Started)
     })?;
     let Event::Snapshot {
         chunks: had,
@@ -144,11 +144,11 @@ fn measure_steps(
         started,
     );
 
-    replicas.place(offline).kill()?;
+    replicas.slot(offline).kill()?;
     let from = applied(leader)?;
     pass(from)?;
     snapshot(replicas, leader)?;
-    let (started, pid) = (Instant::now(), replicas.place(leader).pid()?);
+    let (started, pid) = (Instant::now(), replicas.slot(leader).pid()?);
     memory::reset_peak(pid)?;
     replicas.start_node(offline)?;
     wait_caught_up(replicas, offline, from + LAG_ENTRIES)?;
@@ -159,11 +159,11 @@ fn measure_steps(
     note("big_sender_extra", extra_memory(pid, baseline)?, started);
     note(
         "big_receiver_extra",
-        extra_memory(replicas.place(offline).pid()?, baseline)?,
+        extra_memory(replicas.slot(offline).pid()?, baseline)?,
         started,
     );
 
-    replicas.place(offline).kill()?;
+    replicas.slot(offline).kill()?;
     let started = Instant::now();
     replicas.start_node(offline)?;
     wait_caught_up(replicas, offline, applied(leader)?)?;
@@ -173,7 +173,7 @@ fn measure_steps(
     );
     note(
         "big_restart_extra",
-        extra_memory(replicas.place(offline).pid()?, baseline)?,
+        extra_memory(replicas.slot(offline).pid()?, baseline)?,
         started,
     );
     Ok(peaks)
@@ -182,12 +182,12 @@ fn measure_steps(
 fn bulk_hash(replicas: &Replicas, id: u64) -> Result<u64> {
     let hash = replicas
         .link(id)
-        .value(Ask::BulkHash, Duration::from_secs(60));
+        .value(Request::BulkHash, Duration::from_secs(60));
     hash.with_context(|| format!("the state of node {id}"))
 }
 
 fn snapshot(replicas: &Replicas, id: u64) -> Result<u64> {
-    let peaks = replicas.link(id).value(Ask::Snapshot, DISK_TIMEOUT);
+    let peaks = replicas.link(id).value(Request::Snapshot, DISK_TIMEOUT);
     peaks.with_context(|| format!("a snapshot of node {id}"))
 }
 
@@ -210,7 +210,7 @@ struct State {
 fn baseline(replicas: &Replicas) -> Result<u64> {
     let all: Vec<_> = replicas
         .ids()
-        .map(|id| Ok(memory::look(replicas.place(id).pid()?)?.resident))
+        .map(|id| Ok(memory::look(replicas.slot(id).pid()?)?.resident))
         .collect::<Result<_>>()?;
     all.into_iter().min().context("there is no node")
 }

@@ -15,9 +15,9 @@ use anyhow::{Context as _, Result, ensure};
 use super::replicas;
 use crate::random::Random;
 use crate::replicas::client::Session;
-use crate::replicas::cluster::{RECOVERY, Replicas};
-use crate::replicas::load::{Pace, Seen, proposing};
-use crate::replicas::protocol::Ask;
+use crate::replicas::cluster::{RECOVERY_TIMEOUT, Replicas};
+use crate::replicas::load::{LoadStats, Pace, with_load};
+use crate::replicas::protocol::Request;
 use crate::replicas::sink::{self, Event};
 use crate::report::Report;
 
@@ -39,18 +39,21 @@ pub(crate) fn run(report: &mut Report, mut random: Random) -> Result<()> {
     subscribe(&replicas, REFERENCE_NODE, reference.clone())?;
     subscribe(&replicas, KILLED_NODE, killed.clone())?;
     let mut pace = Pace::new(6, Duration::from_millis(1));
-    pace.twice = Some(Arc::new(Session::open(&replicas.links(), RECOVERY)?));
-    let (done, seen) = proposing(&replicas, &[1, 2], &pace, || -> Result<()> {
+    pace.twice = Some(Arc::new(Session::open(
+        &replicas.links(),
+        RECOVERY_TIMEOUT,
+    )?));
+    let (done, seen) = with_load(&replicas, &[1, 2], &pace, || -> Result<()> {
         for kill in 0..kills {
             thread::sleep(Duration::from_millis(100 + random.below(400)));
             // Kill the node or only its subscriber, either briefly or until the log is compacted past the cursor.
             let away = Duration::from_millis(random.below(2) * random.below(1500));
             if kill % 2 == 0 {
-                replicas.place(KILLED_NODE).kill()?;
+                replicas.slot(KILLED_NODE).kill()?;
                 thread::sleep(away);
                 replicas.start_node(KILLED_NODE)?;
             } else {
-                let ask = Ask::Unsubscribe { cursor: cursor() };
+                let ask = Request::Unsubscribe { cursor: cursor() };
                 replicas
                     .link(KILLED_NODE)
                     .ask(ask, TIMEOUT)
@@ -59,13 +62,13 @@ pub(crate) fn run(report: &mut Report, mut random: Random) -> Result<()> {
             }
             subscribe(&replicas, KILLED_NODE, killed.clone())?;
             if (kill + 1) % 10 == 0 || kill + 1 == kills {
-                report.say(&format!("{} of {kills} killed", kill + 1));
+                report.print(&format!("{} of {kills} killed", kill + 1));
             }
         }
         Ok(())
     });
     done?;
-    replicas.converge(RECOVERY)?;
+    replicas.converge(RECOVERY_TIMEOUT)?;
     let last = |events: &[Event]| events.iter().rev().find_map(index);
     replicas.wait_within(TIMEOUT, "the subscribers to receive everything", || {
         let [untouched, killed] = [&reference, &killed].map(|file| sink::read(file).ok());
@@ -79,7 +82,7 @@ pub(crate) fn run(report: &mut Report, mut random: Random) -> Result<()> {
     for fault in found.faults.iter().take(10) {
         report.fault(fault);
     }
-    report.say(&format!(
+    report.print(&format!(
         "{} commands, {} delivered in {} subscriptions, including {} snapshots",
         expected.len(),
         found.commands,
@@ -111,7 +114,7 @@ fn sink_of(replicas: &Replicas, id: u64) -> PathBuf {
 /// Subscribes, and retries until the node accepts, because it may still be starting.
 fn subscribe(replicas: &Replicas, id: u64, file: PathBuf) -> Result<()> {
     replicas.wait_within(TIMEOUT, "a subscription to begin", || {
-        let ask = Ask::Subscribe {
+        let ask = Request::Subscribe {
             cursor: cursor(),
             file: file.clone(),
             stalled: false,
@@ -123,7 +126,7 @@ fn subscribe(replicas: &Replicas, id: u64, file: PathBuf) -> Result<()> {
 
 fn index(event: &Event) -> Option<u64> {
     match event {
-        Event::Life => None,
+        Event::Started => None,
         Event::Command { index, .. } | Event::Snapshot { index, .. } => Some(*index),
     }
 }
@@ -132,7 +135,7 @@ fn index(event: &Event) -> Option<u64> {
 type Commands = Vec<(u64, u64, String)>;
 
 /// Extracts the commands of the reference subscriber, and checks that they include all acknowledged ones.
-fn expected(reference: &[Event], acknowledged: &Seen) -> Result<Commands> {
+fn expected(reference: &[Event], acknowledged: &LoadStats) -> Result<Commands> {
     let mut expected = Commands::new();
     for event in reference.iter().skip(1) {
         let Event::Command {
@@ -176,7 +179,7 @@ fn compare(expected: &[(u64, u64, String)], delivered: &[Event]) -> Findings {
     let upto = |index: u64| expected.partition_point(|command| command.0 <= index);
     for event in delivered {
         match event {
-            Event::Life => {
+            Event::Started => {
                 found.subscriptions += 1;
                 at = None;
             }
@@ -276,7 +279,7 @@ mod test {
     #[test]
     fn gaps_duplicates_and_wrong_events_are_detected() {
         let [a, b, c, d, e] = [2, 3, 5, 6, 8].map(command);
-        let life = Event::Life;
+        let life = Event::Started;
         let (right, wrong) = (snapshot(5, 3), snapshot(5, 2));
         let uncommitted = command(4);
         assert_eq!(counts(&[&life, &a, &b, &c, &d, &e]), (0, 0, 0));

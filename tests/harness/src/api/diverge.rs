@@ -7,11 +7,11 @@ use std::time::{Duration, Instant};
 use anyhow::{Context as _, Result};
 
 use super::replicas;
-use crate::replicas::client::{Trouble, propose};
-use crate::replicas::cluster::{RECOVERY, Replicas};
-use crate::replicas::load::{Pace, proposing};
+use crate::replicas::client::{RequestError, propose};
+use crate::replicas::cluster::{RECOVERY_TIMEOUT, Replicas};
+use crate::replicas::load::{Pace, with_load};
 use crate::replicas::machine::Command;
-use crate::replicas::protocol::{Ask, Name};
+use crate::replicas::protocol::{ProposalName, Request};
 use crate::report::Report;
 
 const TIMEOUT: Duration = Duration::from_secs(10);
@@ -30,11 +30,11 @@ pub(crate) fn run(report: &mut Report) -> Result<()> {
         };
         let others: Vec<_> = replicas.ids().filter(|id| *id != victim).collect();
         let pace = Pace::new(2, Duration::from_millis(2));
-        let (after, _) = proposing(&replicas, &others, &pace, || -> Result<_> {
+        let (after, _) = with_load(&replicas, &others, &pace, || -> Result<_> {
             thread::sleep(Duration::from_millis(500));
             replicas
                 .link(victim)
-                .ask(Ask::Flip, TIMEOUT)
+                .ask(Request::Flip, TIMEOUT)
                 .context("flip")?;
             let flipped = Instant::now();
             let what = format!("{of}, node {victim}, to detect its divergence");
@@ -55,7 +55,7 @@ pub(crate) fn run(report: &mut Report) -> Result<()> {
                 continue;
             }
         };
-        report.say(&format!(
+        report.print(&format!(
             "round {}: {of}, after {} ms: {}",
             round + 1,
             after.as_millis(),
@@ -67,14 +67,20 @@ pub(crate) fn run(report: &mut Report) -> Result<()> {
             served += 1;
             report.fault(&format!("{of}, node {victim}, diverged but serves"));
         }
-        let goes_on = replicas.wait_within(RECOVERY, "the others to continue", || {
+        let goes_on = replicas.wait_within(RECOVERY_TIMEOUT, "the others to continue", || {
             let proposed = |id: &u64| {
-                propose(&replicas.link(*id), &Command::Add(1), Name::Node, TIMEOUT).is_ok()
+                propose(
+                    &replicas.link(*id),
+                    &Command::Add(1),
+                    ProposalName::Node,
+                    TIMEOUT,
+                )
+                .is_ok()
             };
             others.iter().all(proposed).then_some(())
         });
         let is_alone = others.iter().all(|id| {
-            let status = replicas.place(*id).status();
+            let status = replicas.slot(*id).status();
             status.is_ok_and(|status| status.is_running && status.failure.is_none())
         });
         match goes_on {
@@ -100,9 +106,15 @@ pub(crate) fn run(report: &mut Report) -> Result<()> {
 /// Whether a node answers a read, even a stale one, or accepts a proposal.
 fn serves(replicas: &Replicas, id: u64) -> bool {
     let link = replicas.link(id);
-    let counter = |stale| link.ask(Ask::Counter { stale }, TIMEOUT);
-    let proposed = propose(&link, &Command::Add(1), Name::Node, Duration::from_secs(2));
-    let is_refused = |trouble: Option<Trouble>| matches!(trouble, Some(Trouble::Refused(_)));
+    let counter = |stale| link.ask(Request::Counter { stale }, TIMEOUT);
+    let proposed = propose(
+        &link,
+        &Command::Add(1),
+        ProposalName::Node,
+        Duration::from_secs(2),
+    );
+    let is_refused =
+        |trouble: Option<RequestError>| matches!(trouble, Some(RequestError::Refused(_)));
     !(is_refused(counter(true).err())
         && is_refused(counter(false).err())
         && is_refused(proposed.err()))

@@ -67,7 +67,9 @@ pub(crate) fn run(report: &mut Report) -> Result<()> {
     let seconds = times.map(str::parse::<u64>).sum::<Result<u64, _>>()?;
     // The time depends on the machine and its load, and the short form must pass on any machine.
     if report.quick {
-        report.figures.seen("first_build_cpu", seconds as f64, "s");
+        report
+            .figures
+            .without_limit("first_build_cpu", seconds as f64, "s");
     } else {
         report
             .figures
@@ -79,7 +81,7 @@ pub(crate) fn run(report: &mut Report) -> Result<()> {
         cargo.args(["run", "--"]);
         cargo
     })?;
-    report.say("three nodes committed, were killed, and restarted with everything");
+    report.print("three nodes committed, were killed, and restarted with everything");
     fs::remove_dir_all(&folder).with_context(|| format!("remove {}", folder.display()))
 }
 
@@ -160,7 +162,7 @@ fn kill_and_restart(folder: &Path, program: impl Fn() -> Command) -> Result<()> 
             let name = format!("node {id} of the README's program");
             let process = Process::start(&name, command, Some(Capture::in_memory()?))?;
             let waits = || process.log().contains("waiting for the").then_some(());
-            wait_for(TIMEOUT, waits).with_context(|| process.complain("did not start"))?;
+            wait_for(TIMEOUT, waits).with_context(|| process.error_with_log("did not start"))?;
             nodes.push((process, output));
         }
         for (process, output) in &nodes {
@@ -170,7 +172,7 @@ fn kill_and_restart(folder: &Path, program: impl Fn() -> Command) -> Result<()> 
                 let greetings: Vec<_> = greetings.map(str::to_owned).collect();
                 (greetings.len() >= round * NODES).then_some(greetings)
             });
-            let printed = || process.complain(&format!("printed {:?}", output.text()));
+            let printed = || process.error_with_log(&format!("printed {:?}", output.text()));
             let order = order.with_context(printed)?;
             ensure!(order.starts_with(&before), "{}, not {before:?}", printed());
             before = order;

@@ -14,11 +14,11 @@ use processes::lock;
 use super::replicas;
 use crate::linear::{Answer, Call, INITIAL, Limits, Operation, Verdict, check};
 use crate::random::Random;
-use crate::replicas::client::{Session, Trouble, propose};
-use crate::replicas::cluster::{RECOVERY, Replicas};
+use crate::replicas::client::{RequestError, Session, propose};
+use crate::replicas::cluster::{RECOVERY_TIMEOUT, Replicas};
 use crate::replicas::faults::{Fault, fail_leader};
 use crate::replicas::machine::{Command, Response};
-use crate::replicas::protocol::{Ask, Name, Told};
+use crate::replicas::protocol::{ProposalName, Reply, Request};
 use crate::report::Report;
 
 const CLIENTS: u64 = 9;
@@ -79,7 +79,7 @@ pub(crate) fn run(report: &mut Report, mut random: Random) -> Result<()> {
     let history = record_history(report, &scenario, &mut random)?;
     let verdict = check_history(report, "stale", &history);
     if let Verdict::Violated(violation) = &verdict {
-        report.say(&format!("stale read detected: {violation}"));
+        report.print(&format!("stale read detected: {violation}"));
     }
     let found = u64::from(matches!(verdict, Verdict::Violated(_)));
     report
@@ -92,7 +92,7 @@ fn check_history(report: &Report, name: &str, history: &[Operation]) -> Verdict 
     let started = Instant::now();
     let verdict = check(history, Limits::default());
     let unknown = history.iter().filter(|o| o.answer.is_none()).count();
-    report.say(&format!(
+    report.print(&format!(
         "{name}: {} operations, {unknown} with unknown outcome, checked in {} ms",
         history.len(),
         started.elapsed().as_millis()
@@ -135,7 +135,7 @@ fn record_history(
         history: Mutex::new(Vec::new()),
     };
     let sessions: Vec<_> = (0..CLIENTS)
-        .map(|_| Session::open(&replicas.links(), RECOVERY))
+        .map(|_| Session::open(&replicas.links(), RECOVERY_TIMEOUT))
         .collect::<Result<_>>()?;
     thread::scope(|scope| -> Result<()> {
         let shared = &shared;
@@ -160,7 +160,7 @@ fn record_history(
             fail_leader(&replicas, fault, random)?;
             shared.epoch.fetch_add(1, Ordering::Relaxed);
             if (number + 1) % 8 == 0 {
-                report.say(&format!(
+                report.print(&format!(
                     "{}: {} of {} leaders failed",
                     scenario.name,
                     number + 1,
@@ -254,13 +254,13 @@ impl Client<'_> {
 
     fn read(&mut self, key: u64) -> Outcome {
         let link = self.shared.replicas.link(1 + self.random.below(3));
-        let ask = Ask::Read {
+        let ask = Request::Read {
             key,
             stale: self.shared.stale,
             timeout_ms: 1000,
         };
         match link.ask(ask, Duration::from_millis(1500)) {
-            Ok(Told::Value(value)) => Outcome::Answer(Answer::Value(value)),
+            Ok(Reply::Value(value)) => Outcome::Answer(Answer::Value(value)),
             // A failed read has no effect, so it is left out of the history.
             _ => Outcome::NoEffect,
         }
@@ -278,7 +278,7 @@ impl Client<'_> {
                 Ok(Response::Swapped(swapped)) => return Outcome::Answer(Answer::Swapped(swapped)),
                 Ok(Response::Sum(_)) => {}
                 // The command certainly has no effect only if that is true of every attempt.
-                Err(Trouble::Refused(refused)) if refused.for_certain => {}
+                Err(RequestError::Refused(refused)) if refused.for_certain => {}
                 Err(_) => is_certain = false,
             }
             if !retries || Instant::now() > deadline {
@@ -292,7 +292,7 @@ impl Client<'_> {
         }
     }
 
-    fn attempt(&mut self, command: &Command, name: Name) -> Result<Response, Trouble> {
+    fn attempt(&mut self, command: &Command, name: ProposalName) -> Result<Response, RequestError> {
         let link = self.shared.replicas.link(1 + self.random.below(3));
         let timeout = Duration::from_millis(100 + self.random.below(900));
         propose(&link, command, name, timeout).map(|(_, response)| response)

@@ -12,7 +12,7 @@ use anyhow::Result;
 use clap::ValueEnum;
 
 use crate::replicas::cluster::{Network, Replicas};
-use crate::report::{self, Form, Report};
+use crate::report::{self, Report, RunOptions};
 
 /// A part of the test.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
@@ -33,7 +33,7 @@ pub(crate) enum Part {
     First,
 }
 
-pub(crate) fn run(part: Option<Part>, form: Form) -> Result<bool> {
+pub(crate) fn run(part: Option<Part>, form: RunOptions) -> Result<bool> {
     report::run("api", form, |report| {
         let mut parts = Part::value_variants().to_vec();
         parts.retain(|other| part.is_none_or(|part| *other == part));

@@ -12,11 +12,11 @@ use anyhow::{Context as _, Result, ensure};
 
 use super::replicas;
 use crate::random::Random;
-use crate::replicas::client::{Named, Session, Trouble, propose};
-use crate::replicas::cluster::{RECOVERY, Replicas};
+use crate::replicas::client::{RequestError, ReservedName, Session, propose};
+use crate::replicas::cluster::{RECOVERY_TIMEOUT, Replicas};
 use crate::replicas::faults::{Fault, fail_leader};
 use crate::replicas::machine::Command;
-use crate::replicas::protocol::{Ask, Name};
+use crate::replicas::protocol::{ProposalName, Request};
 use crate::report::Report;
 
 /// The maximum number of runs without sessions.
@@ -53,7 +53,7 @@ pub(crate) fn run(report: &mut Report, mut random: Random) -> Result<()> {
         }
         loose = run_clients(report, increments, faults, false, &mut random)?;
     }
-    report.say(&format!(
+    report.print(&format!(
         "without sessions, {increments} increments counted as {}",
         loose.counted
     ));
@@ -80,7 +80,7 @@ fn run_clients(
     let replicas = replicas(report, if sessions { "sessions" } else { "none" }, &[])?;
     replicas.start_all()?;
     let opened: Vec<_> = (0..CLIENTS)
-        .map(|_| Session::open(&replicas.links(), RECOVERY))
+        .map(|_| Session::open(&replicas.links(), RECOVERY_TIMEOUT))
         .collect::<Result<_>>()?;
     let (taken, allowed, attempts) = (AtomicU64::new(0), AtomicU64::new(0), AtomicU64::new(0));
     let (replicas, taken, allowed, attempts) = (&replicas, &taken, &allowed, &attempts);
@@ -112,7 +112,7 @@ fn run_clients(
                 let without = fail_leader(replicas, Fault::number(fault), random)?;
                 longest = longest.max(without);
                 if (fault + 1) % 10 == 0 || fault + 1 == faults {
-                    report.say(&format!(
+                    report.print(&format!(
                         "{} of {faults} leaders failed, at most {} ms without one; {} attempts for {} increments",
                         fault + 1,
                         longest.as_millis(),
@@ -143,7 +143,7 @@ fn run_clients(
 /// Retries one increment on random nodes until one confirms that it is applied.
 fn increment(
     replicas: &Replicas,
-    named: Option<&Named<'_>>,
+    named: Option<&ReservedName<'_>>,
     random: &mut Random,
     attempts: &AtomicU64,
 ) -> Result<()> {
@@ -151,13 +151,13 @@ fn increment(
     loop {
         attempts.fetch_add(1, Ordering::Relaxed);
         let link = replicas.link(1 + random.below(3));
-        let name = named.map_or(Name::Nothing, Named::now);
+        let name = named.map_or(ProposalName::Nothing, ReservedName::now);
         let timeout = Duration::from_millis(40 + random.below(400));
         let trouble = match propose(&link, &Command::Add(1), name, timeout) {
             Ok(_) => return Ok(()),
             Err(trouble) => trouble,
         };
-        if let Trouble::Refused(refused) = &trouble {
+        if let RequestError::Refused(refused) = &trouble {
             ensure!(
                 !refused.for_good,
                 "an increment was permanently refused: {}",
@@ -175,11 +175,11 @@ fn increment(
 /// Reads the counter on all nodes, and checks that they agree.
 fn count(replicas: &Replicas) -> Result<u64> {
     replicas.wait_leader()?;
-    replicas.converge(RECOVERY)?;
+    replicas.converge(RECOVERY_TIMEOUT)?;
     let mut counted = Vec::new();
     for id in replicas.ids() {
         for stale in [false, true] {
-            let ask = Ask::Counter { stale };
+            let ask = Request::Counter { stale };
             counted.push(replicas.link(id).value(ask, Duration::from_secs(10))?);
         }
     }

@@ -11,9 +11,9 @@ use anyhow::{Context as _, Result};
 
 use super::replicas;
 use crate::replicas::cluster::Replicas;
-use crate::replicas::load::{Pace, Seen, proposing};
+use crate::replicas::load::{LoadStats, Pace, with_load};
 use crate::replicas::memory;
-use crate::replicas::protocol::Ask;
+use crate::replicas::protocol::Request;
 use crate::replicas::sink::{self, Event};
 use crate::report::Report;
 
@@ -41,7 +41,7 @@ pub(crate) fn run(report: &mut Report) -> Result<()> {
     let drive = |which: usize| drive(&clusters[which], leaders[which]);
     // Warm up, so that one-time allocations do not count.
     alternate(phase / 4, |which| drop(drive(which)));
-    let (mut with, mut without) = (Seen::default(), Seen::default());
+    let (mut with, mut without) = (LoadStats::default(), LoadStats::default());
     let (mut most_kib, mut lost, mut withheld) = (0, 0, 0);
     // Other load on the machine can affect one side only. If the limit is missed, add more samples.
     for slow in [0, 1].into_iter().cycle().take(2 * MAX_COMPARISONS) {
@@ -53,10 +53,10 @@ pub(crate) fn run(report: &mut Report) -> Result<()> {
         }
         let (replicas, leader) = (&clusters[slow], leaders[slow]);
         let link = replicas.link(leader);
-        let pid = replicas.place(leader).pid()?;
+        let pid = replicas.slot(leader).pid()?;
         let cursor = || "slow".to_owned();
         let file = replicas.folder.join("sink");
-        let ask = Ask::Subscribe {
+        let ask = Request::Subscribe {
             cursor: cursor(),
             file: file.clone(),
             stalled: true,
@@ -76,14 +76,14 @@ pub(crate) fn run(report: &mut Report) -> Result<()> {
         let after = memory::look(pid)?.anonymous;
         most_kib = most_kib.max(after.saturating_sub(before));
         withheld = withheld.max((held_back.len() * COMMAND_BYTES) as u64 >> 20);
-        report.say(&format!(
+        report.print(&format!(
             "{} commands held back for {} s, memory {} -> {} MiB",
             held_back.len(),
             phase.as_secs(),
             before >> 10,
             after >> 10
         ));
-        link.ask(Ask::GoOn { cursor: cursor() }, TIMEOUT)
+        link.ask(Request::GoOn { cursor: cursor() }, TIMEOUT)
             .context("go on")?;
         let delivered = replicas.wait_within(TIMEOUT, "the subscriber to catch up", || {
             let delivered = indexes(&sink::read(&file).ok()?);
@@ -95,14 +95,14 @@ pub(crate) fn run(report: &mut Report) -> Result<()> {
             .windows(2)
             .filter(|pair| pair[0] >= pair[1])
             .count() as u64;
-        link.ask(Ask::Unsubscribe { cursor: cursor() }, TIMEOUT)
+        link.ask(Request::Unsubscribe { cursor: cursor() }, TIMEOUT)
             .context("unsubscribe")?;
     }
     if lost > 0 {
         report.fault(&format!("{lost} commands were lost or out of order"));
     }
     let (slow, fast) = (with.median_micros(), without.median_micros());
-    report.say(&format!(
+    report.print(&format!(
         "median {slow} us ({} commits) with the stalled subscriber, {fast} us ({}) without",
         with.committed.len(),
         without.committed.len()
@@ -122,15 +122,15 @@ pub(crate) fn run(report: &mut Report) -> Result<()> {
 }
 
 /// The median latency with a stalled subscriber, in percent of the latency without one.
-fn latency_percent(with: &Seen, without: &Seen) -> Option<u64> {
+fn latency_percent(with: &LoadStats, without: &LoadStats) -> Option<u64> {
     let seen = !(with.committed.is_empty() || without.committed.is_empty());
     seen.then(|| with.median_micros() * 100 / without.median_micros().max(1))
 }
 
 /// Proposes to a cluster for one time slice.
-fn drive(replicas: &Replicas, leader: u64) -> Seen {
+fn drive(replicas: &Replicas, leader: u64) -> LoadStats {
     let pace = Pace::new(4, Duration::from_millis(4)).bytes(COMMAND_BYTES);
-    proposing(replicas, &[leader], &pace, || thread::sleep(TIME_SLICE)).1
+    with_load(replicas, &[leader], &pace, || thread::sleep(TIME_SLICE)).1
 }
 
 /// Alternates between the two clusters in the order 0, 1, 1, 0 until `length` has passed.

@@ -143,7 +143,7 @@ impl Findings {
 
     /// Prints the findings, and adds the violations to the faults of the report.
     pub(crate) fn report(&self, report: &mut Report) {
-        report.say(&self.to_string());
+        report.print(&self.to_string());
         for kind in KINDS {
             report.count(kind, 0);
         }

@@ -19,10 +19,10 @@ use crate::programs;
 use crate::report::empty;
 
 /// The timeout of operations that normally complete immediately.
-pub const SOON: Duration = Duration::from_secs(10);
+pub const SHORT_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The timeout of a cluster's recovery, including elections, reconnections and replay.
-pub const RECOVERY: Duration = Duration::from_secs(20);
+pub const RECOVERY_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// A set of demo-chat nodes, which can be started and stopped individually.
 #[derive(Debug)]
@@ -100,7 +100,7 @@ impl Cluster {
         for id in self.ids() {
             self.start(id)?;
         }
-        self.wait_leader(RECOVERY)
+        self.wait_leader(RECOVERY_TIMEOUT)
     }
 
     /// Returns node `id`, or an error if it is not running.
@@ -125,7 +125,7 @@ impl Cluster {
             node.kill();
         }
         for node in &nodes {
-            node.wait_exit(SOON)?;
+            node.wait_exit(SHORT_TIMEOUT)?;
             self.nodes.remove(&node.spec.id);
         }
         Ok(nodes)
@@ -148,7 +148,7 @@ impl Cluster {
         let mut transcripts = Vec::new();
         for node in std::mem::take(&mut self.nodes).into_values() {
             expect_clean_exit(&node)?;
-            transcripts.push(node.life());
+            transcripts.push(node.transcript());
         }
         Ok(transcripts)
     }
@@ -224,7 +224,7 @@ impl Drop for Cluster {
 
 /// Waits for a node that was sent SIGTERM to exit, and expects exit code 0.
 fn expect_clean_exit(node: &Node) -> Result<()> {
-    let status = node.wait_exit(RECOVERY)?;
+    let status = node.wait_exit(RECOVERY_TIMEOUT)?;
     ensure!(
         status.code() == Some(0),
         "node {} was sent SIGTERM and exited with {status}\n{}",

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Result, ensure};
 
-use crate::chat::cluster::{Cluster, RECOVERY, SOON};
+use crate::chat::cluster::{Cluster, RECOVERY_TIMEOUT, SHORT_TIMEOUT};
 use crate::chat::output::Delivery;
 use crate::programs;
 use crate::report::empty;
@@ -75,7 +75,7 @@ fn run_script(cluster: &mut Cluster, port: u16) -> Result<bool> {
     println!("demo: {} (node {leader}) is elected leader", name(leader));
     let mut expected = Vec::new();
     for (id, text) in BEFORE_KILL {
-        say(cluster, id, text, &mut expected)?;
+        send_and_wait(cluster, id, text, &mut expected)?;
     }
 
     println!(
@@ -84,7 +84,7 @@ fn run_script(cluster: &mut Cluster, port: u16) -> Result<bool> {
     );
     let killed = cluster.kill(&[leader])?;
     let started = Instant::now();
-    let next = cluster.wait_leader(RECOVERY)?;
+    let next = cluster.wait_leader(RECOVERY_TIMEOUT)?;
     println!(
         "demo: {} (node {next}) is elected leader {} ms later",
         name(next),
@@ -92,11 +92,11 @@ fn run_script(cluster: &mut Cluster, port: u16) -> Result<bool> {
     );
     let alive: Vec<u64> = (1..=3).filter(|id| *id != leader).collect();
     for (text, id) in WHILE_DOWN.iter().zip(alive.iter().cycle()) {
-        say(cluster, *id, text, &mut expected)?;
+        send_and_wait(cluster, *id, text, &mut expected)?;
     }
 
     cluster.start(leader)?;
-    cluster.wait_leader(RECOVERY)?;
+    cluster.wait_leader(RECOVERY_TIMEOUT)?;
     wait_for_all(cluster, expected.len())?;
     println!(
         "demo: {} (node {leader}) is back and has all {} messages",
@@ -104,7 +104,7 @@ fn run_script(cluster: &mut Cluster, port: u16) -> Result<bool> {
         expected.len()
     );
     for (text, id) in AFTER_RESTART.iter().zip([leader, alive[0], leader]) {
-        say(cluster, id, text, &mut expected)?;
+        send_and_wait(cluster, id, text, &mut expected)?;
     }
     wait_for_all(cluster, expected.len())?;
 
@@ -123,7 +123,7 @@ fn run_script(cluster: &mut Cluster, port: u16) -> Result<bool> {
             ok = false;
         }
     }
-    for life in killed.iter().map(|node| node.life()) {
+    for life in killed.iter().map(|node| node.transcript()) {
         if !expected.starts_with(&life.deliveries) {
             println!(
                 "demo: before it was killed, node {leader} delivered {:?}",
@@ -137,8 +137,15 @@ fn run_script(cluster: &mut Cluster, port: u16) -> Result<bool> {
     Ok(ok)
 }
 
-fn say(cluster: &Cluster, id: u64, text: &str, expected: &mut Vec<Delivery>) -> Result<()> {
-    let index = cluster.node(id)?.say(text, SOON + SOON)?;
+fn send_and_wait(
+    cluster: &Cluster,
+    id: u64,
+    text: &str,
+    expected: &mut Vec<Delivery>,
+) -> Result<()> {
+    let index = cluster
+        .node(id)?
+        .send_and_wait(text, SHORT_TIMEOUT + SHORT_TIMEOUT)?;
     println!("  {index:>4}  {:<5} {text}", name(id));
     expected.push(Delivery {
         index,
@@ -151,7 +158,7 @@ fn say(cluster: &Cluster, id: u64, text: &str, expected: &mut Vec<Delivery>) -> 
 fn wait_for_all(cluster: &Cluster, count: usize) -> Result<()> {
     for node in cluster.running() {
         let what = format!("{count} deliveries");
-        node.wait(RECOVERY, &what, |printed| {
+        node.wait(RECOVERY_TIMEOUT, &what, |printed| {
             (printed.deliveries.len() >= count).then_some(())
         })?;
     }

@@ -20,13 +20,13 @@ use processes::{Signal, free_ports};
 use raft_storage::StoreKind;
 
 use crate::chat::audit::Findings;
-use crate::chat::cluster::{Cluster, RECOVERY};
+use crate::chat::cluster::{Cluster, RECOVERY_TIMEOUT};
 use crate::chat::under_load::UnderLoad;
 use crate::programs;
 use crate::random::Random;
-use crate::report::{self, Form, Report};
+use crate::report::{self, Report, RunOptions};
 
-pub(crate) fn run(stores: &[StoreKind], rounds: Option<u64>, form: Form) -> Result<bool> {
+pub(crate) fn run(stores: &[StoreKind], rounds: Option<u64>, form: RunOptions) -> Result<bool> {
     report::run("kill", form, |report| {
         kill(report, stores, rounds.unwrap_or(report.form(50, 5)))
     })
@@ -38,7 +38,7 @@ fn kill(report: &mut Report, stores: &[StoreKind], rounds: u64) -> Result<()> {
     let stores = stores.iter().cycle().skip(report.seed as usize % 2);
     for (id, store) in cluster.ids().into_iter().zip(stores) {
         cluster.spec(id)?.args = vec![format!("--store={store}")];
-        report.say(&format!("node {id} uses {store}"));
+        report.print(&format!("node {id} uses {store}"));
     }
     let mut done = 0;
     let run = Run::start(&mut cluster, report.seed);
@@ -127,7 +127,7 @@ impl<'a> Run<'a> {
     /// Pauses the followers and then kills all nodes, so that the followers never read the leader's last messages. They
     /// restart first and elect a new leader. Anything that the old leader acknowledged without a majority is then lost.
     fn isolate_and_kill_leader(&mut self) -> Result<String> {
-        let leader = self.load.cluster.wait_leader(RECOVERY)?;
+        let leader = self.load.cluster.wait_leader(RECOVERY_TIMEOUT)?;
         let ids = self.load.cluster.ids();
         let others: Vec<_> = ids.iter().copied().filter(|id| *id != leader).collect();
         for id in &others {
@@ -139,7 +139,7 @@ impl<'a> Run<'a> {
         for id in &others {
             self.load.restart(*id)?;
         }
-        self.load.cluster.wait_leader(RECOVERY)?;
+        self.load.cluster.wait_leader(RECOVERY_TIMEOUT)?;
         self.load.restart(leader)?;
         Ok(format!(
             "the leader [{leader}] with its followers paused, then all nodes"

@@ -206,7 +206,7 @@ impl Node {
 
     /// Sends a slash command and waits for its result line, `done …` or `failed …`. Use each command only once per
     /// process, because an earlier result would match too.
-    pub fn wish(&self, command: &str, timeout: Duration) -> Result<String> {
+    pub fn run_command(&self, command: &str, timeout: Duration) -> Result<String> {
         self.command(command);
         let (done, failed) = (format!("done {command}: "), format!("failed {command}: "));
         let is_result = |line: &&String| line.starts_with(&done) || line.starts_with(&failed);
@@ -224,7 +224,7 @@ impl Node {
     }
 
     /// Sends a message, waits until it is acknowledged, and returns its log index.
-    pub fn say(&self, text: &str, timeout: Duration) -> Result<u64> {
+    pub fn send_and_wait(&self, text: &str, timeout: Duration) -> Result<u64> {
         let number = self.send(text);
         match self.outcome(number, timeout)? {
             Outcome::Ack(index) => Ok(index),
@@ -272,12 +272,12 @@ impl Node {
 
     /// Takes the recorded input and output of the process, which must have exited.
     #[must_use]
-    pub fn life(&self) -> Transcript {
+    pub fn transcript(&self) -> Transcript {
         let sent = std::mem::take(&mut lock(&self.input).sent);
         let mut printed = std::mem::take(&mut *self.output.lock());
         let mut faults = Vec::new();
         let name = &self.spec.name;
-        for line in printed.not_deliveries {
+        for line in printed.malformed_lines {
             faults.push(format!("{name} printed a malformed delivery: {line:?}"));
         }
         for number in printed.answered_twice {

@@ -14,7 +14,7 @@ use crate::chat::cluster::Cluster;
 use crate::chat::under_load::{Pace, UnderLoad, replay};
 use crate::programs;
 use crate::random::Random;
-use crate::report::{self, Form, Report};
+use crate::report::{self, Report, RunOptions};
 
 /// Keeps only a small share of the messages in flight, so that most are acknowledged despite a kill.
 fn pace(messages: u64) -> Pace {
@@ -32,7 +32,7 @@ enum Victims {
     All,
 }
 
-pub(crate) fn run(messages: u64, form: Form) -> Result<bool> {
+pub(crate) fn run(messages: u64, form: RunOptions) -> Result<bool> {
     report::run("order", form, |report| {
         order(report, report.form(messages, messages.div_ceil(10)))
     })
@@ -46,7 +46,7 @@ fn order(report: &mut Report, messages: u64) -> Result<()> {
         ("leader", Victims::Leader, "the leader is killed midway"),
         ("all", Victims::All, "all three are killed at once midway"),
     ] {
-        report.say(&format!("{messages} messages from three nodes; {title}"));
+        report.print(&format!("{messages} messages from three nodes; {title}"));
         let folder = report.dir().join(name);
         let mut cluster = Cluster::new(&demo_chat, &folder, &free_ports(3)?)?;
         let found =

@@ -130,7 +130,7 @@ pub struct Printed {
     /// The delivered messages, in order.
     pub deliveries: Vec<Delivery>,
     /// Lines on standard output that could not be parsed as deliveries.
-    pub not_deliveries: Vec<String>,
+    pub malformed_lines: Vec<String>,
     /// The outcome of each message, by message number.
     pub outcomes: BTreeMap<u64, Outcome>,
     /// The numbers of the messages for which more than one outcome was printed.
@@ -167,7 +167,7 @@ impl Printed {
     fn parse_stdout(&mut self, line: &str) {
         match Delivery::parse(line) {
             Some(delivery) => self.deliveries.push(delivery),
-            None => self.not_deliveries.push(line.to_owned()),
+            None => self.malformed_lines.push(line.to_owned()),
         }
     }
 

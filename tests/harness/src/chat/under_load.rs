@@ -12,7 +12,7 @@ use anyhow::{Context as _, Result, ensure};
 use processes::wait_for;
 
 use crate::chat::audit::Audit;
-use crate::chat::cluster::{Cluster, RECOVERY};
+use crate::chat::cluster::{Cluster, RECOVERY_TIMEOUT};
 use crate::chat::node::Node;
 use crate::chat::output::Outcome;
 use crate::random::Random;
@@ -133,7 +133,7 @@ impl<'a> UnderLoad<'a> {
 
     fn audit_exited(&mut self, node: &Node) {
         self.senders.remove(&node.spec.id);
-        self.audit.add(node.life(), true);
+        self.audit.add(node.transcript(), true);
     }
 
     /// Restarts node `id`, and resumes sending to it.
@@ -144,7 +144,7 @@ impl<'a> UnderLoad<'a> {
 
     /// Waits until every running node has acknowledged a message that was sent after this call began.
     pub(crate) fn wait_recovered(&self) -> Result<()> {
-        let deadline = Instant::now() + RECOVERY;
+        let deadline = Instant::now() + RECOVERY_TIMEOUT;
         for node in self.cluster.running() {
             let sent = node.sent();
             let left = deadline
@@ -177,11 +177,11 @@ impl<'a> UnderLoad<'a> {
         for node in self.cluster.running() {
             let sent = node.sent();
             // A timeout is not an error here: the audit reports unanswered messages.
-            let _ = node.output.wait(RECOVERY, |printed| {
+            let _ = node.output.wait(RECOVERY_TIMEOUT, |printed| {
                 (printed.outcomes.len() >= sent).then_some(())
             });
         }
-        self.cluster.converge(RECOVERY)?;
+        self.cluster.converge(RECOVERY_TIMEOUT)?;
         let ended = shut_down_all(self.cluster, &mut self.audit)?;
         ensure!(
             ended == self.cluster.ids().len(),
@@ -197,7 +197,7 @@ pub(crate) fn replay(cluster: &mut Cluster, audit: &mut Audit) -> Result<()> {
     cluster.start_all()?;
     for node in cluster.running() {
         // A timeout is not an error here: the audit reports an incomplete replay.
-        let _ = node.output.wait(RECOVERY, |printed| {
+        let _ = node.output.wait(RECOVERY_TIMEOUT, |printed| {
             (printed.deliveries.len() >= total).then_some(())
         });
     }

@@ -48,7 +48,7 @@ pub(crate) fn run(report: &mut Report, mut random: Random, store: Store) -> Resu
     let mut complete = new.clone();
     complete.write(seed, &RUN)?;
     let (calls, reused) = (complete.disk.calls(), complete.disk.logs_reused());
-    report.say(&format!(
+    report.print(&format!(
         "the run makes {calls} calls, and reuses {reused} log files"
     ));
 

@@ -87,7 +87,7 @@ pub(crate) fn run(report: &mut Report, mut random: Random, store: Store) -> Resu
             Verdict::Faulty(..) => {}
         }
         if round % 50 == 0 || round == rounds {
-            report.say(&format!(
+            report.print(&format!(
                 "{round} of {rounds}: {whole} intact, {refused} refused"
             ));
         }
@@ -189,7 +189,7 @@ fn prepare(
         .flat_map(fs::metadata)
         .map(|file| file.len())
         .sum();
-    report.say(&format!(
+    report.print(&format!(
         "{name}: {} files, {} KiB, the log from {} to {}, a snapshot through {:?}",
         files.len(),
         bytes >> 10,

@@ -93,7 +93,7 @@ pub(crate) fn run(report: &mut Report, mut random: Random, store: Store) -> Resu
                 None => node = Node::new(report, small, &format!("{name}-{nth}-next"))?,
             }
         }
-        report.say(&format!(
+        report.print(&format!(
             "{}: {each} calls failed, {starts} of them at startup",
             kind.call
         ));
@@ -112,7 +112,7 @@ pub(crate) fn run(report: &mut Report, mut random: Random, store: Store) -> Resu
             .is_some(),
         );
     }
-    report.say(&format!("fsync: {extra} calls failed"));
+    report.print(&format!("fsync: {extra} calls failed"));
     // A stall takes long, and the code that waits for it is the same for both stores.
     let stalls = report.form(5, u64::from(!store.has_segments()));
     for nth in 0..stalls {
@@ -221,7 +221,7 @@ impl Node {
         let aborted = ended.stderr.contains("pthread lock: Invalid argument");
         if aborted {
             // This is rare, so the short form prints it without failing.
-            report.say(&format!("ABORTED on exit, {what}: {:?}", ended.stderr));
+            report.print(&format!("ABORTED on exit, {what}: {:?}", ended.stderr));
             report.count("aborted_exits", u64::from(!report.quick));
         }
         let is_reported = by_name && (aborted || matches!(code, Some(FAILED | NOT_STARTED)));
@@ -257,7 +257,7 @@ impl Node {
         right &= self.require(report, during == 0, "acks_after_failure", &message);
         let message = format!("{what}: did not resume: {injected:?} {}", ended.stderr);
         right &= self.require(report, resumed, "other_faults", &message);
-        report.say(&format!(
+        report.print(&format!(
             "{what}: {} acknowledged, none during the stall",
             ended.acks.len()
         ));

@@ -30,7 +30,7 @@ pub(crate) fn run(report: &mut Report, mut random: Random, store: Store) -> Resu
         right += u64::from(is_right);
         while_full += u64::from(opened);
     }
-    report.say(&format!(
+    report.print(&format!(
         "{rounds} disks filled, {while_full} folders opened on a full disk"
     ));
     report.figures.exactly("full_disks", right, "count", rounds);

@@ -57,7 +57,7 @@ pub(crate) fn run(report: &mut Report, mut random: Random, mut store: Store) -> 
             expected = Expected::default();
         }
         if round % 10 == 0 || round == rounds {
-            report.say(&format!(
+            report.print(&format!(
                 "{round} of {rounds}: {within_writes} during a write, {opened} opened; {acks} steps acknowledged, the log ends at {}",
                 expected.acked.last()
             ));

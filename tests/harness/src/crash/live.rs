@@ -52,7 +52,7 @@ pub(crate) fn run(report: &mut Report, mut random: Random, store: Store) -> Resu
             let message = format!("the writer exited early: {}", ended.stderr);
             report.fault_of("other_faults", &message, Some(&dir));
         }
-        report.say(&format!(
+        report.print(&format!(
             "{right} of {rounds} backups are complete; {} steps beside the last ones",
             ended.expected.acks
         ));

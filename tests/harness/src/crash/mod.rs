@@ -46,7 +46,7 @@ use anyhow::Result;
 use clap::{Subcommand, ValueEnum};
 use raft_storage::StoreKind;
 
-use crate::report::{self, Form, Report};
+use crate::report::{self, Report, RunOptions};
 use check::OpenResult;
 use store::Store;
 use verdict::{Fault, Verdict, evaluate};
@@ -159,7 +159,7 @@ pub(crate) fn run(
     stores: &[StoreKind],
     lie: bool,
     rounds: Option<u64>,
-    form: Form,
+    form: RunOptions,
 ) -> Result<bool> {
     let parts = part.map_or(Part::value_variants().to_vec(), |part| vec![part]);
     let mut passed = true;

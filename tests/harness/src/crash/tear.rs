@@ -55,7 +55,7 @@ pub(crate) fn run(report: &mut Report, mut random: Random, store: Store) -> Resu
             }
         }
         fs::remove_dir_all(&killed.dir)?;
-        report.say(&format!(
+        report.print(&format!(
             "{round} of {rounds}: {refused} refused, {} opened, the last record had {} bytes{}",
             right - refused,
             killed.record.range.len(),

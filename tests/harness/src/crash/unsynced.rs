@@ -107,7 +107,7 @@ impl<'r> PowerLossTest<'r> {
                 .iter()
                 .map(|expected| expected.acked.last())
                 .collect();
-            self.report.say(&format!(
+            self.report.print(&format!(
                 "{round} of {rounds}: power lost at call {calls} of {} nodes; {lost}; {}, ending at {ends:?}",
                 self.nodes.len(),
                 if is_intact { "opened" } else { "FAILED THE CHECK" },
@@ -115,7 +115,7 @@ impl<'r> PowerLossTest<'r> {
         }
         reused += lock(&self.disk).logs_reused();
         self.report
-            .say(&format!("{reused} log files were written over old ones"));
+            .print(&format!("{reused} log files were written over old ones"));
         Ok(opened)
     }
 

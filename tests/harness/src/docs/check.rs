@@ -85,7 +85,7 @@ pub(crate) fn run(report: &mut Report, repository: &Repository, only: &[String])
             })
             .and_then(|()| shells.end().map_err(|error| (text.lines().count(), error)));
         match ended {
-            Ok(()) => report.say(&format!(
+            Ok(()) => report.print(&format!(
                 "{name}: {} commands, {} s",
                 done - before,
                 started.elapsed().as_secs()

@@ -14,10 +14,10 @@ mod terminal;
 
 use anyhow::Result;
 
-use crate::report::{self, Form};
+use crate::report::{self, RunOptions};
 use stand_in::Repository;
 
-pub(crate) fn run(documents: &[String], form: Form) -> Result<bool> {
+pub(crate) fn run(documents: &[String], form: RunOptions) -> Result<bool> {
     let repository = Repository::here()?;
     report::run("docs", form, |report| {
         check::run(report, &repository, documents)

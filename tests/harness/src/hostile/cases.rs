@@ -91,7 +91,7 @@ impl Case {
         let replicas = impostor.replicas;
         let leader = replicas.leader(Some(super::impostor::IMPERSONATED));
         let leader = leader.context("no leader")?.number;
-        let status = replicas.place(leader).status()?;
+        let status = replicas.slot(leader).status()?;
         let state = LeaderState {
             term: status.term,
             commit: status.commit,
@@ -102,7 +102,7 @@ impl Case {
         let mut open: Option<TcpStream> = None;
         for number in 0..times as usize {
             let node = nodes[number % nodes.len()];
-            let anonymous = || connect(replicas.place(node).address);
+            let anonymous = || connect(replicas.slot(node).address);
             let (mut stream, bytes) = match self.input {
                 Input::Raw(bytes) => (anonymous()?, bytes(node)),
                 Input::Hello(change) => {

@@ -11,7 +11,7 @@ use super::PACE;
 use super::forge::{connect, frame, kind};
 use super::impostor::{refusal_metric, sum_metric, wait_for_metric};
 use crate::replicas::cluster::Replicas;
-use crate::replicas::load::proposing;
+use crate::replicas::load::with_load;
 use crate::replicas::memory::look;
 use crate::report::Report;
 
@@ -33,7 +33,7 @@ pub(crate) fn slow(report: &mut Report, replicas: &Replicas) -> Result<()> {
     let mut open = Vec::new();
     for number in 0..times {
         let node = 1 + (number % nodes) as u64;
-        let stream = connect(replicas.place(node).address)?;
+        let stream = connect(replicas.slot(node).address)?;
         stream.set_nonblocking(true)?;
         open.push((stream, Instant::now()));
     }
@@ -95,11 +95,11 @@ pub(super) struct Flood<'a> {
 impl Flood<'_> {
     /// Measures a node's memory per connection that sends part of a handshake and then stays silent.
     pub(super) fn memory(&self, report: &mut Report, replicas: &Replicas, node: u64) -> Result<()> {
-        let pid = replicas.place(node).pid()?;
+        let pid = replicas.slot(node).pid()?;
         let before = look(pid)?.anonymous;
         let mut held = Vec::new();
         for _ in 0..OPEN_CONNECTIONS {
-            let mut stream = connect(replicas.place(node).address)?;
+            let mut stream = connect(replicas.slot(node).address)?;
             // The write fails if the node has already closed the connection.
             let _ = stream.write_all(self.held);
             held.push(stream);
@@ -121,19 +121,19 @@ impl Flood<'_> {
     pub(super) fn flood(&self, report: &mut Report, replicas: &Replicas) -> Result<()> {
         let nodes: Vec<u64> = replicas.ids().collect();
         let rest = Duration::from_secs(report.form(20, 4));
-        let quiet = || proposing(replicas, &nodes, &PACE, || thread::sleep(rest)).1;
+        let quiet = || with_load(replicas, &nodes, &PACE, || thread::sleep(rest)).1;
         let attempts = 10_000;
         let (mut failed, mut latency) = (0, u64::MAX);
         // Other load on the machine can spoil one measurement, but a real slowdown appears in all of them.
         for _ in 0..MAX_MEASUREMENTS {
             let before = quiet();
             let (flooded, during) =
-                proposing(replicas, &nodes, &PACE, || self.attack(replicas, attempts));
+                with_load(replicas, &nodes, &PACE, || self.attack(replicas, attempts));
             flooded?;
             let after = quiet();
             // The machine's speed may have changed meanwhile, so compare with the slower of the two quiet phases.
             let calm = before.median_micros().max(after.median_micros()).max(1);
-            report.say(&format!(
+            report.print(&format!(
                 "median commit latency: {} µs before, {} µs during {attempts} attempts, {} µs after",
                 before.median_micros(),
                 during.median_micros(),
@@ -157,7 +157,7 @@ impl Flood<'_> {
         let mut held: Vec<TcpStream> = Vec::new();
         let mut next = Instant::now();
         for number in 0..attempts {
-            let address = replicas.place(nodes[number % nodes.len()]).address;
+            let address = replicas.slot(nodes[number % nodes.len()]).address;
             let stream = TcpStream::connect_timeout(&address, Duration::from_secs(2));
             let mut stream = stream.with_context(|| format!("attempt {number}"))?;
             let _ = stream.write_all((self.attempts)(number));

@@ -10,7 +10,7 @@ use anyhow::{Context as _, Result};
 
 use super::forge::{Body, Introduction, kind, read_frame};
 use super::impostor::{IMPERSONATED, Impostor};
-use crate::replicas::load::{Pace, proposing};
+use crate::replicas::load::{Pace, with_load};
 use crate::replicas::memory::look;
 use crate::report::Report;
 
@@ -25,26 +25,26 @@ pub(crate) fn run(report: &mut Report, impostor: &Impostor<'_>) -> Result<()> {
     let replicas = impostor.replicas;
     let leader = replicas.leader(Some(IMPERSONATED));
     let leader = leader.context("no leader")?.number;
-    let pid = replicas.place(leader).pid()?;
+    let pid = replicas.slot(leader).pid()?;
     let length = Duration::from_secs(report.form(300, 20));
     let nodes = [leader];
     // Measure the baseline under the same load without the hung peer, until the memory use is stable.
     let warm_up = length.min(Duration::from_secs(20)) / 2;
-    let (before, quiet) = proposing(replicas, &nodes, &PACE, || peak_memory(pid, warm_up));
+    let (before, quiet) = with_load(replicas, &nodes, &PACE, || peak_memory(pid, warm_up));
     let before = before?;
     let stop = AtomicBool::new(false);
     let (hung, (during, loud)) = thread::scope(|scope| {
         let hangs = scope.spawn(|| hang(impostor, leader, &stop));
-        let seen = proposing(replicas, &nodes, &PACE, || peak_memory(pid, length));
+        let seen = with_load(replicas, &nodes, &PACE, || peak_memory(pid, length));
         stop.store(true, Ordering::Relaxed);
         (hangs.join(), seen)
     });
     let times = hung.ok().context("the hung peer's thread panicked")??;
     let during = during?;
-    report.say(&format!(
+    report.print(&format!(
         "the leader dialled the peer that reads nothing {times} times"
     ));
-    report.say(&format!(
+    report.print(&format!(
         "commits per second: {} without, {} with a peer that reads nothing; {} and {} MiB",
         quiet.committed.len() as u64 / warm_up.as_secs().max(1),
         loud.committed.len() as u64 / length.as_secs().max(1),
@@ -72,7 +72,7 @@ fn peak_memory(pid: u32, length: Duration) -> Result<u64> {
 /// Acts as the hung peer until `stop` is set. Returns how often the leader connected to it.
 fn hang(impostor: &Impostor<'_>, leader: u64, stop: &AtomicBool) -> Result<u64> {
     let listener =
-        TcpListener::bind(impostor.replicas.place(IMPERSONATED).address).context("its address")?;
+        TcpListener::bind(impostor.replicas.slot(IMPERSONATED).address).context("its address")?;
     listener.set_nonblocking(true)?;
     // Keep all connections open, so that only the leader ever closes one.
     let mut open: Vec<TcpStream> = Vec::new();
@@ -84,7 +84,7 @@ fn hang(impostor: &Impostor<'_>, leader: u64, stop: &AtomicBool) -> Result<u64> 
             dialled += u64::from(from == leader);
             open.push(stream);
         }
-        let status = impostor.replicas.place(leader).status()?;
+        let status = impostor.replicas.slot(leader).status()?;
         let stream = match &mut outgoing {
             Some(stream) => stream,
             None => outgoing.insert(impostor.handshake(leader, kind::HELLO)?),

@@ -32,10 +32,7 @@ pub(crate) struct Impostor<'r> {
 /// Sums the metric `name` over all running nodes.
 pub(crate) fn sum_metric(replicas: &Replicas, name: &str) -> Result<u64> {
     let mut sum = 0;
-    for id in replicas
-        .ids()
-        .filter(|id| replicas.place(*id).pid().is_ok())
-    {
+    for id in replicas.ids().filter(|id| replicas.slot(*id).pid().is_ok()) {
         let metrics = replicas.link(id).metrics();
         let metrics = metrics.with_context(|| format!("the metrics of node {id}"))?;
         sum += metrics.get(name).copied().unwrap_or(0);
@@ -61,10 +58,10 @@ pub(crate) fn wait_for_metric(replicas: &Replicas, name: &str, at_least: u64) ->
 impl<'r> Impostor<'r> {
     /// Kills node 3, and listens on its address until both other nodes have introduced themselves.
     pub(crate) fn replace_node(replicas: &'r Replicas) -> Result<Self> {
-        let status = replicas.place(IMPERSONATED).status()?;
-        replicas.place(IMPERSONATED).kill()?;
+        let status = replicas.slot(IMPERSONATED).status()?;
+        replicas.slot(IMPERSONATED).kill()?;
         let listener =
-            TcpListener::bind(replicas.place(IMPERSONATED).address).context("its address")?;
+            TcpListener::bind(replicas.slot(IMPERSONATED).address).context("its address")?;
         listener.set_nonblocking(true)?;
         let mut received = BTreeMap::new();
         let until = Instant::now() + Duration::from_secs(10);
@@ -126,7 +123,7 @@ impl<'r> Impostor<'r> {
 
     /// Like [`Self::handshake`], but also returns the bytes that were sent.
     pub(crate) fn recorded(&self, to: u64, hello: u8) -> Result<(TcpStream, Vec<u8>)> {
-        let mut stream = connect(self.replicas.place(to).address)?;
+        let mut stream = connect(self.replicas.slot(to).address)?;
         let mut sent = self.introduction(to).frame(hello);
         send(&mut stream, &sent);
         match read_frame(&mut stream)? {

@@ -30,8 +30,8 @@ use std::time::Duration;
 use anyhow::{Result, bail, ensure};
 
 use crate::replicas::cluster::{Network, Replicas};
-use crate::replicas::load::{Pace, proposing};
-use crate::report::{self, Form, Report};
+use crate::replicas::load::{Pace, with_load};
+use crate::report::{self, Report, RunOptions};
 use crowd::Flood;
 use forge::{frame, kind};
 use impostor::{IMPERSONATED, Impostor, sum_metric};
@@ -45,7 +45,7 @@ const QUICK_REPEATS: u64 = 20;
 /// The maximum number of clusters that are started to get one whose leader is not the node to impersonate.
 const MAX_CLUSTER_STARTS: usize = 20;
 
-pub(crate) fn run(form: Form) -> Result<bool> {
+pub(crate) fn run(form: RunOptions) -> Result<bool> {
     report::run("wire hostile", form, attack)
 }
 
@@ -70,9 +70,9 @@ fn attack(report: &mut Report) -> Result<()> {
     }
     let leadership = Leadership::of(&replicas)?;
     let nodes = impostor.nodes();
-    let (tried, seen) = proposing(&replicas, &nodes, &PACE, || run_cases(report, &impostor));
+    let (tried, seen) = with_load(&replicas, &nodes, &PACE, || run_cases(report, &impostor));
     let (refused, sent) = tried?;
-    report.say(&format!(
+    report.print(&format!(
         "{} proposals were committed meanwhile",
         seen.committed.len()
     ));
@@ -144,11 +144,8 @@ struct Leadership {
 impl Leadership {
     fn of(replicas: &Replicas) -> Result<Self> {
         let mut terms = Vec::new();
-        for id in replicas
-            .ids()
-            .filter(|id| replicas.place(*id).pid().is_ok())
-        {
-            terms.push((id, replicas.place(id).status()?.term));
+        for id in replicas.ids().filter(|id| replicas.slot(*id).pid().is_ok()) {
+            terms.push((id, replicas.slot(id).status()?.term));
         }
         Ok(Self {
             terms,
@@ -162,7 +159,7 @@ impl Leadership {
         let changes = sum_metric(replicas, "raft_leader_changes_total")?;
         let mut elections = changes.abs_diff(self.changes);
         for (id, term) in self.terms {
-            elections += replicas.place(id).status()?.term.abs_diff(term);
+            elections += replicas.slot(id).status()?.term.abs_diff(term);
         }
         report.figures.exactly(name, elections, "count", 0);
         Ok(())
@@ -178,12 +175,12 @@ fn check_health(
 ) -> Result<()> {
     let mut hurt = 0;
     for id in nodes {
-        let status = replicas.place(*id).status()?;
+        let status = replicas.slot(*id).status()?;
         if let Some(failure) = status.failure {
             report.fault(&format!("node {id} has failed: {failure}"));
             hurt += 1;
         }
-        let log = replicas.place(*id).log();
+        let log = replicas.slot(*id).log();
         let panics = log.lines().filter(|line| line.contains("panicked")).count();
         if panics > 0 {
             report.fault(&format!("node {id}'s log shows {panics} panics"));

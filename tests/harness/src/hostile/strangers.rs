@@ -104,7 +104,7 @@ fn replayed(
             .uints(&[state.term, 0])
             .frame(kind::HEARTBEAT_RESPONSE),
     );
-    let mut stream = connect(impostor.replicas.place(node).address)?;
+    let mut stream = connect(impostor.replicas.slot(node).address)?;
     send(&mut stream, &bytes);
     wait_end(&mut stream).map(drop)
 }
@@ -114,7 +114,7 @@ fn speaks_tls(
     _: &super::cases::LeaderState,
     node: u64,
 ) -> anyhow::Result<()> {
-    let mut stream = connect(impostor.replicas.place(node).address)?;
+    let mut stream = connect(impostor.replicas.slot(node).address)?;
     send(&mut stream, &super::tls::any_client_hello()?);
     wait_end(&mut stream).map(drop)
 }

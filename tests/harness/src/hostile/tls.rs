@@ -25,7 +25,7 @@ use super::forge::{Introduction, connect, kind, send, wait_end};
 use super::impostor::{refusal_metric, sum_metric, wait_for_metric};
 use super::{Leadership, PACE, REPEATS, timeout_args};
 use crate::replicas::cluster::{Network, Replicas};
-use crate::replicas::load::proposing;
+use crate::replicas::load::with_load;
 use crate::report::Report;
 
 const DAY: Duration = Duration::from_secs(24 * 60 * 60);
@@ -154,7 +154,7 @@ pub(super) fn run(report: &mut Report) -> Result<()> {
 
     let cases = cases(&ca)?;
     let nodes: Vec<u64> = replicas.ids().collect();
-    let (tried, seen) = proposing(&replicas, &nodes, &PACE, || {
+    let (tried, seen) = with_load(&replicas, &nodes, &PACE, || {
         let tried = cases.iter().map(|case| case.run(&replicas, report));
         tried.sum::<Result<u64>>()
     });
@@ -225,7 +225,7 @@ impl Case {
         let before = sum_metric(replicas, &counter)?;
         for number in 0..REPEATS {
             let node = 1 + number % 3;
-            let mut socket = connect(replicas.place(node).address)?;
+            let mut socket = connect(replicas.slot(node).address)?;
             match &self.input {
                 Input::Bytes(bytes) => send(&mut socket, bytes),
                 Input::Client(config) => {

@@ -15,7 +15,7 @@ use crate::random::Random;
 use crate::replicas::cluster::Replicas;
 use crate::replicas::marks::{Timeline, under_load};
 use crate::replicas::program::DEPARTED;
-use crate::replicas::protocol::Ask;
+use crate::replicas::protocol::Request;
 use crate::replicas::slot::Slot;
 use crate::report::Report;
 
@@ -63,7 +63,7 @@ pub(crate) fn run(report: &mut Report) -> Result<()> {
         }
         Ok(())
     })?;
-    report.say(&format!("{killed} steps, {stats}"));
+    report.print(&format!("{killed} steps, {stats}"));
     let figures = &mut report.figures;
     figures.exactly("kill_steps", killed, "count", steps.len() as u64);
     figures.exactly("phantoms", orphan_members as u64, "count", 0);
@@ -140,7 +140,7 @@ impl Cluster<'_> {
     /// Makes the node in `slot` kill itself at `step`.
     fn schedule_kill(&self, slot: &Slot, step: Step) -> Result<()> {
         let step = step.name();
-        let reply = slot.link.ask(Ask::DieAt { step }, REQUEST_TIMEOUT);
+        let reply = slot.link.ask(Request::DieAt { step }, REQUEST_TIMEOUT);
         reply.map(drop).with_context(|| format!("arm {slot}"))
     }
 
@@ -193,7 +193,7 @@ impl Cluster<'_> {
     fn leave_with_kill(&mut self, leaver: Arc<Slot>, victim: Arc<Slot>, step: Step) -> Result<()> {
         self.schedule_kill(&victim, step)?;
         // The kill may prevent a reply, so the result is ignored.
-        let _ = leaver.link.ask(Ask::Leave, REQUEST_TIMEOUT);
+        let _ = leaver.link.ask(Request::Leave, REQUEST_TIMEOUT);
         self.wait_killed(&victim)?;
         self.members.start(&victim, &[])?;
         self.complete_leave(&leaver)?;
@@ -221,7 +221,7 @@ impl Cluster<'_> {
                 Ok(status) if status.is_removed => Some(None),
                 Ok(status) if status.is_running => {
                     // A failed attempt is repeated at the next poll.
-                    let _ = slot.link.ask(Ask::Leave, REQUEST_TIMEOUT);
+                    let _ = slot.link.ask(Request::Leave, REQUEST_TIMEOUT);
                     None
                 }
                 _ => None,

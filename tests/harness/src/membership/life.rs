@@ -28,7 +28,7 @@ pub(crate) fn run(report: &mut Report, runs: u64) -> Result<()> {
         let stats = run_life_cycle(&members, report.quick, Random::new(seed));
         let stats = stats.with_context(|| format!("the run with seed {seed}"))?;
         let seconds = started.elapsed().as_secs_f64();
-        report.say(&format!("seed {seed}, {seconds:.0} s: {stats}"));
+        report.print(&format!("seed {seed}, {seconds:.0} s: {stats}"));
         lost += stats.lost;
         twice += stats.twice;
         worst = worst.max(stats.longest_gap());

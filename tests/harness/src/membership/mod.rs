@@ -12,7 +12,7 @@ use clap::ValueEnum;
 use crate::replicas::cluster::Replicas;
 use crate::replicas::protocol::Membership;
 use crate::replicas::slot::Slot;
-use crate::report::{self, Form, Report};
+use crate::report::{self, Report, RunOptions};
 
 /// The parts of `harness cluster`, which can be run separately.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
@@ -25,7 +25,7 @@ pub(crate) enum Part {
     Refusals,
 }
 
-pub(crate) fn run(part: Option<Part>, runs: Option<u64>, form: Form) -> Result<bool> {
+pub(crate) fn run(part: Option<Part>, runs: Option<u64>, form: RunOptions) -> Result<bool> {
     report::run("cluster", form, |report| {
         let parts = part.map_or(Part::value_variants().to_vec(), |part| vec![part]);
         report.parts(&parts, |part, report, _| match part {

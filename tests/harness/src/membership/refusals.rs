@@ -29,7 +29,7 @@ pub(crate) fn run(report: &mut Report) -> Result<()> {
     let mut check = |what: &str, done: Result<()>| -> Result<()> {
         done.with_context(|| what.to_owned())?;
         refused += 1;
-        report.say(&format!("refused: {what}"));
+        report.print(&format!("refused: {what}"));
         Ok(())
     };
     check("an unreachable joining node", ours.unreachable_joiner())?;

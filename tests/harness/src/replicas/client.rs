@@ -13,11 +13,11 @@ use anyhow::{Context as _, Result};
 use processes::{lock, wait_for};
 
 use super::machine::{Command, Response};
-use super::protocol::{Ask, Name, Refused, ReplyLine, RequestLine, Status, Told};
+use super::protocol::{ProposalName, Refused, Reply, ReplyLine, Request, RequestLine, Status};
 
 /// Why a request to a replica failed.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Trouble {
+pub enum RequestError {
     /// The replica is not running, or closed the connection before it answered.
     Gone,
     /// The replica did not answer within the timeout.
@@ -26,7 +26,7 @@ pub enum Trouble {
     Refused(Refused),
 }
 
-impl std::fmt::Display for Trouble {
+impl std::fmt::Display for RequestError {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match self {
             Self::Gone => f.write_str("the replica is unreachable"),
@@ -36,9 +36,9 @@ impl std::fmt::Display for Trouble {
     }
 }
 
-impl std::error::Error for Trouble {}
+impl std::error::Error for RequestError {}
 
-type PendingReplies = Arc<Mutex<HashMap<u64, SyncSender<Result<Told, Refused>>>>>;
+type PendingReplies = Arc<Mutex<HashMap<u64, SyncSender<Result<Reply, Refused>>>>>;
 
 /// The control connection to one replica. It reconnects after a restart, and many threads may use it at once.
 #[derive(Debug)]
@@ -67,55 +67,55 @@ impl Link {
     }
 
     /// Sends a request, and waits up to `timeout` for the reply.
-    pub fn ask(&self, ask: Ask, timeout: Duration) -> Result<Told, Trouble> {
+    pub fn ask(&self, ask: Request, timeout: Duration) -> Result<Reply, RequestError> {
         let number = self.number.fetch_add(1, Ordering::Relaxed);
         let line =
-            serde_json::to_string(&RequestLine { number, ask }).map_err(|_| Trouble::Gone)?;
+            serde_json::to_string(&RequestLine { number, ask }).map_err(|_| RequestError::Gone)?;
         let (answer, answered) = sync_channel(1);
         let waiting = {
             let mut open = lock(&self.open);
             if open.as_ref().is_none_or(|o| o.lost.load(Ordering::Relaxed)) {
-                *open = Some(connect(self.address).ok_or(Trouble::Gone)?);
+                *open = Some(connect(self.address).ok_or(RequestError::Gone)?);
             }
-            let connection = open.as_mut().ok_or(Trouble::Gone)?;
+            let connection = open.as_mut().ok_or(RequestError::Gone)?;
             lock(&connection.waiting).insert(number, answer);
             let written = connection.stream.write_all((line + "\n").as_bytes());
             if written.is_err() {
                 *open = None;
-                return Err(Trouble::Gone);
+                return Err(RequestError::Gone);
             }
             Arc::clone(&connection.waiting)
         };
         let answered = answered.recv_timeout(timeout);
         lock(&waiting).remove(&number);
         match answered {
-            Ok(reply) => reply.map_err(Trouble::Refused),
-            Err(RecvTimeoutError::Timeout) => Err(Trouble::Late),
-            Err(RecvTimeoutError::Disconnected) => Err(Trouble::Gone),
+            Ok(reply) => reply.map_err(RequestError::Refused),
+            Err(RecvTimeoutError::Timeout) => Err(RequestError::Late),
+            Err(RecvTimeoutError::Disconnected) => Err(RequestError::Gone),
         }
     }
 
     /// Requests the node's status.
-    pub fn status(&self) -> Result<Status, Trouble> {
-        match self.ask(Ask::Status, Duration::from_secs(2))? {
-            Told::Status(status) => Ok(status),
-            _ => Err(Trouble::Gone),
+    pub fn status(&self) -> Result<Status, RequestError> {
+        match self.ask(Request::Status, Duration::from_secs(2))? {
+            Reply::Status(status) => Ok(status),
+            _ => Err(RequestError::Gone),
         }
     }
 
     /// Requests the node's metrics, keyed by name and labels.
-    pub fn metrics(&self) -> Result<BTreeMap<String, u64>, Trouble> {
-        match self.ask(Ask::Metrics, Duration::from_secs(2))? {
-            Told::Metrics(metrics) => Ok(metrics),
-            _ => Err(Trouble::Gone),
+    pub fn metrics(&self) -> Result<BTreeMap<String, u64>, RequestError> {
+        match self.ask(Request::Metrics, Duration::from_secs(2))? {
+            Reply::Metrics(metrics) => Ok(metrics),
+            _ => Err(RequestError::Gone),
         }
     }
 
     /// Sends a request whose reply is a number.
-    pub fn value(&self, ask: Ask, timeout: Duration) -> Result<u64, Trouble> {
+    pub fn value(&self, ask: Request, timeout: Duration) -> Result<u64, RequestError> {
         match self.ask(ask, timeout)? {
-            Told::Value(value) => Ok(value),
-            _ => Err(Trouble::Gone),
+            Reply::Value(value) => Ok(value),
+            _ => Err(RequestError::Gone),
         }
     }
 }
@@ -170,7 +170,7 @@ struct Sequences {
 
 /// A sequence number that is reserved for one proposal. All attempts of that proposal use it.
 #[derive(Debug)]
-pub struct Named<'s> {
+pub struct ReservedName<'s> {
     session: &'s Session,
     sequence: u64,
 }
@@ -178,46 +178,46 @@ pub struct Named<'s> {
 impl Session {
     /// Opens a session, trying each replica in turn until `timeout`.
     pub fn open(links: &[Arc<Link>], timeout: Duration) -> Result<Self> {
-        let mut last = Trouble::Gone;
+        let mut last = RequestError::Gone;
         let mut open = |link: &Arc<Link>| Self::open_at(link).map_err(|error| last = error).ok();
         let session = wait_for(timeout, || links.iter().find_map(&mut open));
         session.with_context(|| format!("no session could be opened: {last}"))
     }
 
     /// Opens a session at this replica, with a single attempt.
-    pub fn open_at(link: &Link) -> Result<Self, Trouble> {
-        match link.ask(Ask::OpenSession, Duration::from_secs(2))? {
-            Told::Session(id) => Ok(Self {
+    pub fn open_at(link: &Link) -> Result<Self, RequestError> {
+        match link.ask(Request::OpenSession, Duration::from_secs(2))? {
+            Reply::Session(id) => Ok(Self {
                 id,
                 sequences: Mutex::new(Sequences {
                     next: 1,
                     outstanding: BTreeSet::new(),
                 }),
             }),
-            _ => Err(Trouble::Gone),
+            _ => Err(RequestError::Gone),
         }
     }
 
     /// Reserves the next sequence number.
-    pub fn name(&self) -> Named<'_> {
+    pub fn name(&self) -> ReservedName<'_> {
         let mut sequences = lock(&self.sequences);
         let sequence = sequences.next;
         sequences.next += 1;
         sequences.outstanding.insert(sequence);
-        Named {
+        ReservedName {
             session: self,
             sequence,
         }
     }
 }
 
-impl Named<'_> {
+impl ReservedName<'_> {
     /// The name to send with an attempt, including the session's current `done_below`.
     #[must_use]
-    pub fn now(&self) -> Name {
+    pub fn now(&self) -> ProposalName {
         let sequences = lock(&self.session.sequences);
         let done_below = sequences.outstanding.first().copied();
-        Name::Client {
+        ProposalName::Client {
             session: self.session.id,
             sequence: self.sequence,
             done_below: done_below.unwrap_or(self.sequence),
@@ -226,7 +226,7 @@ impl Named<'_> {
 }
 
 /// Releases the sequence number, which allows the cluster to forget the proposal's response.
-impl Drop for Named<'_> {
+impl Drop for ReservedName<'_> {
     fn drop(&mut self) {
         lock(&self.session.sequences)
             .outstanding
@@ -238,17 +238,17 @@ impl Drop for Named<'_> {
 pub fn propose(
     link: &Link,
     command: &Command,
-    name: Name,
+    name: ProposalName,
     timeout: Duration,
-) -> Result<(u64, Response), Trouble> {
-    let ask = Ask::Propose {
+) -> Result<(u64, Response), RequestError> {
+    let ask = Request::Propose {
         command: command.clone(),
         name,
         timeout_ms: timeout.as_millis() as u64,
     };
     // Wait a little longer than the node does, so that its own timeout error can arrive.
     match link.ask(ask, timeout + Duration::from_millis(50))? {
-        Told::Applied { index, response } => Ok((index, response)),
-        _ => Err(Trouble::Gone),
+        Reply::Applied { index, response } => Ok((index, response)),
+        _ => Err(RequestError::Gone),
     }
 }

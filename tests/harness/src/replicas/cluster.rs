@@ -7,15 +7,15 @@ use std::time::Duration;
 use anyhow::{Context as _, Result};
 use processes::{Hosts, Proxy, wait_for};
 
-use super::client::{Link, Trouble};
-use super::protocol::{Ask, Membership, Status, Told};
+use super::client::{Link, RequestError};
+use super::protocol::{Membership, Reply, Request, Status};
 use super::slot::Slot;
 use crate::report::empty;
 
 /// The default timeout when waiting for something that must happen.
 pub const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
 /// How long a cluster may take to elect a leader and to catch up.
-pub const RECOVERY: Duration = Duration::from_secs(30);
+pub const RECOVERY_TIMEOUT: Duration = Duration::from_secs(30);
 /// The timeout of one request that the node may have to forward to the leader.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(15);
 /// An address on which nothing listens.
@@ -115,14 +115,14 @@ impl Replicas {
 
     /// The slot with number `id`.
     #[must_use]
-    pub fn place(&self, id: u64) -> Arc<Slot> {
+    pub fn slot(&self, id: u64) -> Arc<Slot> {
         Arc::clone(&self.slots()[id as usize - 1])
     }
 
     /// The control connection to node `id`.
     #[must_use]
     pub fn link(&self, id: u64) -> Arc<Link> {
-        Arc::clone(&self.place(id).link)
+        Arc::clone(&self.slot(id).link)
     }
 
     /// The control connections to all nodes.
@@ -141,7 +141,7 @@ impl Replicas {
 
     /// Starts node `id`.
     pub fn start_node(&self, id: u64) -> Result<()> {
-        self.start(&self.place(id), &[])
+        self.start(&self.slot(id), &[])
     }
 
     /// Starts a replica in `slot` with the slot's usual arguments, followed by `more`.
@@ -280,11 +280,11 @@ impl Replicas {
     }
 
     /// Requests the list of members from the leader.
-    pub fn membership(&self) -> Result<Membership, Trouble> {
-        let leader = self.leader(None).ok_or(Trouble::Gone)?;
-        match leader.link.ask(Ask::Members, REQUEST_TIMEOUT)? {
-            Told::Members(members) => Ok(members),
-            _ => Err(Trouble::Gone),
+    pub fn membership(&self) -> Result<Membership, RequestError> {
+        let leader = self.leader(None).ok_or(RequestError::Gone)?;
+        match leader.link.ask(Request::Members, REQUEST_TIMEOUT)? {
+            Reply::Members(members) => Ok(members),
+            _ => Err(RequestError::Gone),
         }
     }
 
@@ -300,19 +300,19 @@ impl Replicas {
 
     /// Asks the node in `slot` to leave the cluster, and expects its process to exit successfully.
     pub fn leave(&self, slot: &Slot) -> Result<()> {
-        self.retry_request(slot, &Ask::Leave)?;
+        self.retry_request(slot, &Request::Leave)?;
         slot.expect_exit(0, "")
     }
 
     /// Removes member `id` with a request to the node in `via`.
     pub fn remove(&self, via: &Slot, id: u64) -> Result<()> {
         let (remove, forced) = (vec![id], false);
-        self.retry_request(via, &Ask::Change { remove, forced })
+        self.retry_request(via, &Request::Change { remove, forced })
             .map(drop)
     }
 
     /// Repeats a request to the node in `slot` until it succeeds, for up to [`WAIT_TIMEOUT`].
-    pub fn retry_request(&self, slot: &Slot, ask: &Ask) -> Result<Told> {
+    pub fn retry_request(&self, slot: &Slot, ask: &Request) -> Result<Reply> {
         let mut last = None;
         let reply = wait_for(WAIT_TIMEOUT, || {
             let reply = slot.link.ask(ask.clone(), REQUEST_TIMEOUT);

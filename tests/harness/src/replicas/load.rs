@@ -10,7 +10,7 @@ use processes::lock;
 use super::client::{Link, Session, propose};
 use super::cluster::Replicas;
 use super::machine::Command;
-use super::protocol::Name;
+use super::protocol::ProposalName;
 use crate::workers::Workers;
 
 /// How long a client waits for the outcome of one proposal.
@@ -68,14 +68,14 @@ pub struct Committed {
 
 /// The results of the clients' proposals.
 #[derive(Debug, Default)]
-pub struct Seen {
+pub struct LoadStats {
     /// All proposals that were committed.
     pub committed: Vec<Committed>,
     /// The number of proposals that were refused or not answered.
     pub failed: u64,
 }
 
-impl Seen {
+impl LoadStats {
     /// The latency quantile, such as 990 for p99. Failed proposals count as infinitely slow.
     #[must_use]
     pub fn latency(&self, permille: usize) -> Duration {
@@ -118,7 +118,7 @@ pub fn percentile(sorted: &[Duration], permille: usize) -> Duration {
 /// Running clients, which stop on drop.
 #[derive(Debug)]
 pub struct Load {
-    stats: Arc<Mutex<Seen>>,
+    stats: Arc<Mutex<LoadStats>>,
     clients: Workers,
 }
 
@@ -126,7 +126,7 @@ impl Load {
     /// Starts clients that are spread over `nodes`. After a failure, a client moves to the next node.
     #[must_use]
     pub fn start(replicas: &Replicas, nodes: &[u64], pace: &Pace) -> Self {
-        let stats = Arc::<Mutex<Seen>>::default();
+        let stats = Arc::<Mutex<LoadStats>>::default();
         let mut clients = Workers::default();
         let links: Vec<_> = nodes.iter().map(|id| replicas.link(*id)).collect();
         for mut target in 0..pace.clients {
@@ -176,18 +176,18 @@ impl Load {
 
     /// Takes the results since the last call.
     #[must_use]
-    pub fn take(&self) -> Seen {
+    pub fn take(&self) -> LoadStats {
         std::mem::take(&mut lock(&self.stats))
     }
 }
 
 /// Runs `work` while clients propose at `nodes`, and returns its result and theirs.
-pub fn proposing<T>(
+pub fn with_load<T>(
     replicas: &Replicas,
     nodes: &[u64],
     pace: &Pace,
     work: impl FnOnce() -> T,
-) -> (T, Seen) {
+) -> (T, LoadStats) {
     let Load { stats, clients } = Load::start(replicas, nodes, pace);
     let done = work();
     drop(clients);
@@ -196,14 +196,14 @@ pub fn proposing<T>(
 
 /// Proposes one command at `link`, and returns whether it was committed. With [`Pace::twice`], a duplicate goes to
 /// `other` first.
-fn propose_once([link, other]: [&Link; 2], pace: &Pace, stats: &Mutex<Seen>) -> bool {
+fn propose_once([link, other]: [&Link; 2], pace: &Pace, stats: &Mutex<LoadStats>) -> bool {
     let command = match pace.bytes {
         0 => Command::Add(1),
         bytes => Command::Note("x".repeat(bytes)),
     };
     let begun = Instant::now();
     let name = pace.twice.as_ref().map(|session| session.name());
-    let name = || name.as_ref().map_or(Name::Node, |name| name.now());
+    let name = || name.as_ref().map_or(ProposalName::Node, |name| name.now());
     if pace.twice.is_some() {
         // The duplicate's outcome does not matter.
         let _ = propose(other, &command, name(), DUPLICATE_TIMEOUT);

@@ -12,10 +12,10 @@ use std::time::{Duration, Instant};
 use anyhow::{Context as _, Result, bail, ensure};
 use processes::lock;
 
-use super::client::{Session, Trouble, propose};
+use super::client::{RequestError, Session, propose};
 use super::cluster::{Replicas, WAIT_TIMEOUT};
 use super::machine::{Command, Marks};
-use super::protocol::{Ask, Told};
+use super::protocol::{Reply, Request};
 use crate::random::Random;
 
 const CLIENTS: usize = 8;
@@ -133,8 +133,8 @@ pub fn under_load(
     let (mut lost, mut twice) = (0, 0);
     let mut first: Option<Marks> = None;
     for slot in replicas.running() {
-        let found = match slot.link.ask(Ask::Marks { below: marks }, WAIT_TIMEOUT) {
-            Ok(Told::Marks(found)) => found,
+        let found = match slot.link.ask(Request::Marks { below: marks }, WAIT_TIMEOUT) {
+            Ok(Reply::Marks(found)) => found,
             other => bail!("{slot}: {other:?}"),
         };
         lost = lost.max(found.missing.len() as u64);
@@ -167,7 +167,7 @@ fn run_client(
         loop {
             let running = replicas.running();
             let error = match running.len() {
-                0 => Trouble::Gone,
+                0 => RequestError::Gone,
                 count => {
                     let slot = &running[random.below(count as u64) as usize];
                     match propose(
@@ -181,7 +181,7 @@ fn run_client(
                     }
                 }
             };
-            if let Trouble::Refused(refused) = &error {
+            if let RequestError::Refused(refused) = &error {
                 ensure!(!refused.for_good, "mark refused for good: {}", refused.why);
             }
             ensure!(

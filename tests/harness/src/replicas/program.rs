@@ -30,7 +30,7 @@ use tokio::sync::{mpsc, watch};
 
 use super::machine::{Command, Machine};
 use super::protocol::{
-    Ask, Member, Membership, Name, Refused, ReplyLine, RequestLine, Status, Told,
+    Member, Membership, ProposalName, Refused, Reply, ReplyLine, Request, RequestLine, Status,
 };
 use super::sink::Sink;
 
@@ -58,7 +58,7 @@ pub struct Arguments {
     /// Keeps this node a learner.
     #[arg(long)]
     pub learner: bool,
-    /// Delays the cluster's version switch until it is [allowed](Ask::AllowUpgrade), so that a rollback is possible.
+    /// Delays the cluster's version switch until it is [allowed](Request::AllowUpgrade), so that a rollback is possible.
     #[arg(long)]
     pub no_automatic_upgrade: bool,
     /// Refuses all joins.
@@ -293,7 +293,7 @@ async fn serve_connection(replica: Rc<Replica>, stream: TcpStream, end: mpsc::Se
         };
         let (replica, replies, end) = (Rc::clone(&replica), replies.clone(), end.clone());
         actix::spawn(async move {
-            let ends = matches!(ask, Ask::Shutdown | Ask::Leave);
+            let ends = matches!(ask, Request::Shutdown | Request::Leave);
             let result = replica.answer(ask).await;
             let is_done = result.is_ok();
             if let Ok(line) = serde_json::to_string(&ReplyLine { number, result }) {
@@ -308,21 +308,21 @@ async fn serve_connection(replica: Rc<Replica>, stream: TcpStream, end: mpsc::Se
     }
 }
 
-type ReplyResult = Result<Told, Refused>;
+type ReplyResult = Result<Reply, Refused>;
 
 impl Replica {
-    async fn answer(&self, ask: Ask) -> ReplyResult {
+    async fn answer(&self, ask: Request) -> ReplyResult {
         match ask {
-            Ask::OpenSession => {
+            Request::OpenSession => {
                 let session = self.raft.send(OpenSession::new()).await??;
-                Ok(Told::Session(session.0))
+                Ok(Reply::Session(session.0))
             }
-            Ask::Propose {
+            Request::Propose {
                 command,
                 name,
                 timeout_ms,
             } => self.propose(&command, name, timeout_ms).await,
-            Ask::Read {
+            Request::Read {
                 key,
                 stale,
                 timeout_ms,
@@ -331,87 +331,87 @@ impl Replica {
                 let timeout = Duration::from_millis(timeout_ms);
                 self.read(read.timeout(timeout), stale).await
             }
-            Ask::Counter { stale } => self.read(Read::new(Machine::counter), stale).await,
-            Ask::BulkHash => self.read(Read::new(Machine::bulk_hash), true).await,
-            Ask::Status => self.status().await,
-            Ask::Subscribe {
+            Request::Counter { stale } => self.read(Read::new(Machine::counter), stale).await,
+            Request::BulkHash => self.read(Read::new(Machine::bulk_hash), true).await,
+            Request::Status => self.status().await,
+            Request::Subscribe {
                 cursor,
                 file,
                 stalled,
             } => self.subscribe(cursor, file, stalled).await.map_err(failed),
-            Ask::GoOn { cursor } => match self.subscriptions.borrow().get(&cursor) {
+            Request::GoOn { cursor } => match self.subscriptions.borrow().get(&cursor) {
                 Some(subscription) => {
                     subscription.resume.send_replace(true);
-                    Ok(Told::Done)
+                    Ok(Reply::Done)
                 }
                 None => Err(failed("no such subscription")),
             },
-            Ask::Unsubscribe { cursor } => {
+            Request::Unsubscribe { cursor } => {
                 let subscription = self.subscriptions.borrow_mut().remove(&cursor);
                 let subscription = subscription.ok_or_else(|| failed("no such subscription"))?;
                 // Stop abruptly, so that the subscriber may be interrupted in the middle of a batch.
                 subscription.arbiter.stop();
                 subscription.subscribed.cancel();
                 subscription.subscribed.ended().await;
-                Ok(Told::Done)
+                Ok(Reply::Done)
             }
-            Ask::Snapshot => {
+            Request::Snapshot => {
                 let taken = self.raft.send(TakeSnapshot).await?;
-                taken.map(|last| Told::Value(last.index.0)).map_err(failed)
+                taken.map(|last| Reply::Value(last.index.0)).map_err(failed)
             }
-            Ask::Metrics => Ok(Told::Metrics(parse_metrics(
+            Request::Metrics => Ok(Reply::Metrics(parse_metrics(
                 &self.raft.send(GetMetrics).await?,
             ))),
-            Ask::Flip => {
+            Request::Flip => {
                 self.flip.store(true, Ordering::Relaxed);
-                Ok(Told::Done)
+                Ok(Reply::Done)
             }
-            Ask::Marks { below } => {
+            Request::Marks { below } => {
                 let read = Read::new(move |machine: &Machine| machine.marks(below));
                 let read = self.raft.send(read.consistency(Consistency::Stale)).await?;
-                Ok(Told::Marks(read.map_err(failed)?.value))
+                Ok(Reply::Marks(read.map_err(failed)?.value))
             }
-            Ask::Members => self.members().await,
-            Ask::Change { remove, forced } => {
+            Request::Members => self.members().await,
+            Request::Change { remove, forced } => {
                 let nothing = ChangeMembership::new();
                 let remove = remove.into_iter().map(NodeId);
                 let change = remove.fold(nothing, ChangeMembership::remove);
                 let change = if forced { change.forced() } else { change };
                 let changed = self.raft.send(change).await?;
-                changed.map(|_| Told::Done).map_err(failed)
+                changed.map(|_| Reply::Done).map_err(failed)
             }
-            Ask::Transfer { to } => {
+            Request::Transfer { to } => {
                 let to = to.map(NodeId);
                 let transferred = self.raft.send(TransferLeadership { to }).await?;
-                transferred.map(|node| Told::Value(node.0)).map_err(failed)
+                transferred.map(|node| Reply::Value(node.0)).map_err(failed)
             }
-            Ask::Leave => {
+            Request::Leave => {
                 let left = self.raft.send(Leave::default()).await?;
-                left.map(|()| Told::Done).map_err(failed)
+                left.map(|()| Reply::Done).map_err(failed)
             }
-            Ask::LibraryVersion => {
+            Request::LibraryVersion => {
                 let versions = self.raft.send(GetVersions).await?;
-                Ok(Told::Value(versions.library.into()))
+                Ok(Reply::Value(versions.library.into()))
             }
-            Ask::AllowUpgrade => {
+            Request::AllowUpgrade => {
                 self.raft.send(AllowUpgrade).await?;
-                Ok(Told::Done)
+                Ok(Reply::Done)
             }
-            Ask::DieAt { step } => set_die_at(&step).map(|()| Told::Done).map_err(failed),
-            Ask::Shutdown => {
+            Request::DieAt { step } => set_die_at(&step).map(|()| Reply::Done).map_err(failed),
+            Request::Shutdown => {
                 let ended = self.raft.send(Shutdown).await?;
-                ended.map(|()| Told::Done).map_err(failed)
+                ended.map(|()| Reply::Done).map_err(failed)
             }
         }
     }
 
-    async fn propose(&self, command: &Command, name: Name, timeout_ms: u64) -> ReplyResult {
+    async fn propose(&self, command: &Command, name: ProposalName, timeout_ms: u64) -> ReplyResult {
         let propose = Propose::of(command).map_err(failed)?;
         let propose = propose.timeout(Duration::from_millis(timeout_ms));
         let propose = match name {
-            Name::Node => propose,
-            Name::Nothing => propose.without_session(),
-            Name::Client {
+            ProposalName::Node => propose,
+            ProposalName::Nothing => propose.without_session(),
+            ProposalName::Client {
                 session,
                 sequence,
                 done_below,
@@ -422,7 +422,7 @@ impl Replica {
             }
         };
         let committed = self.raft.send(propose).await??;
-        Ok(Told::Applied {
+        Ok(Reply::Applied {
             index: committed.index.0,
             response: committed.response_as().map_err(failed)?,
         })
@@ -434,7 +434,7 @@ impl Replica {
             false => Consistency::Linearizable,
         };
         match self.raft.send(read.consistency(consistency)).await? {
-            Ok(read) => Ok(Told::Value(read.value)),
+            Ok(read) => Ok(Reply::Value(read.value)),
             Err(error @ ReadError::Panicked(_)) => Err(failed(error)),
             Err(error) => Err(Refused {
                 for_certain: true,
@@ -453,7 +453,7 @@ impl Replica {
             healthy: member.healthy == Some(true),
         };
         let is_leaving = |member: &&MemberStatus| member.role == Some(MemberRole::Leaving);
-        Ok(Told::Members(Membership {
+        Ok(Reply::Members(Membership {
             leader: all.leader.0,
             term: all.term.0,
             index: all.index.0,
@@ -470,7 +470,7 @@ impl Replica {
             _ => None,
         };
         let others = status.members.iter().filter(|m| m.id != status.id);
-        Ok(Told::Status(Status {
+        Ok(Reply::Status(Status {
             id: status.id.0,
             connected: others.filter(|m| m.connected).count() as u64,
             is_leader: status.role == Role::Leader,
@@ -486,7 +486,7 @@ impl Replica {
         }))
     }
 
-    async fn subscribe(&self, cursor: String, file: PathBuf, stalled: bool) -> Result<Told> {
+    async fn subscribe(&self, cursor: String, file: PathBuf, stalled: bool) -> Result<Reply> {
         let opened = File::options().create(true).append(true).open(&file);
         let file = opened.with_context(|| format!("open {}", file.display()))?;
         let (resume, resumed) = watch::channel(!stalled);
@@ -504,7 +504,7 @@ impl Replica {
         };
         let previous = self.subscriptions.borrow_mut().insert(cursor, subscription);
         ensure!(previous.is_none(), "two subscriptions use one cursor");
-        Ok(Told::Subscribed(next))
+        Ok(Reply::Subscribed(next))
     }
 }
 

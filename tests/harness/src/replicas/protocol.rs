@@ -18,7 +18,7 @@ pub struct RequestLine {
     /// The number that the reply will carry.
     pub number: u64,
     /// The operation to perform.
-    pub ask: Ask,
+    pub ask: Request,
 }
 
 /// A reply with the number of its request, as a replica sends it.
@@ -28,12 +28,12 @@ pub struct ReplyLine {
     pub number: u64,
     /// The reply, or the reason why the request failed.
     #[serde(rename = "told")]
-    pub result: Result<Told, Refused>,
+    pub result: Result<Reply, Refused>,
 }
 
 /// A request to a replica.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub enum Ask {
+pub enum Request {
     /// Opens a client session.
     OpenSession,
     /// Proposes a command, and waits until it is applied.
@@ -41,7 +41,7 @@ pub enum Ask {
         /// The command for the state machine.
         command: Command,
         /// The id by which retries of this proposal are recognized.
-        name: Name,
+        name: ProposalName,
         /// The node's timeout for the proposal.
         timeout_ms: u64,
     },
@@ -67,7 +67,7 @@ pub enum Ask {
         cursor: String,
         /// The file to which the events are appended.
         file: PathBuf,
-        /// Whether the subscriber handles no commands until [`Ask::GoOn`].
+        /// Whether the subscriber handles no commands until [`Request::GoOn`].
         stalled: bool,
     },
     /// Lets a stalled subscriber start handling commands.
@@ -124,7 +124,7 @@ pub enum Ask {
 
 /// How a proposal is identified, so that a retry is not applied twice.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Name {
+pub enum ProposalName {
     /// By a sequence number in the client's own session.
     Client {
         /// The id of the client's session.
@@ -142,7 +142,7 @@ pub enum Name {
 
 /// The reply to a successful request.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Told {
+pub enum Reply {
     /// The id of the new session.
     Session(u64),
     /// The proposed command was applied.

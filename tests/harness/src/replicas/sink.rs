@@ -93,7 +93,7 @@ impl Handler<Compacted> for Sink {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Event {
     /// A subscription began.
-    Life,
+    Started,
     /// A command was delivered.
     Command {
         /// The log index of the command.
@@ -137,7 +137,7 @@ pub fn read(file: &Path) -> Result<Vec<Event>> {
 fn parse(line: &str) -> Result<Event> {
     let words: Vec<_> = line.split(' ').collect();
     Ok(match words[..] {
-        ["life"] => Event::Life,
+        ["life"] => Event::Started,
         ["snapshot", index, chunks, hash, counter] => Event::Snapshot {
             index: index.parse()?,
             chunks: chunks.parse()?,

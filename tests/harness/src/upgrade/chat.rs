@@ -14,7 +14,7 @@ use processes::{command, free_ports};
 
 use super::{Run, Version};
 use crate::chat::audit::Findings;
-use crate::chat::cluster::{Cluster, RECOVERY};
+use crate::chat::cluster::{Cluster, RECOVERY_TIMEOUT};
 use crate::chat::under_load::{UnderLoad, replay};
 use crate::random::Random;
 use crate::replicas::cluster::WAIT_TIMEOUT;
@@ -103,7 +103,7 @@ impl RollingUpgrade<'_> {
     /// Changes all nodes to version `to`, one at a time and the leader last.
     fn change_all(&mut self, to: Version) -> Result<()> {
         for changed in 1..=self.versions.len() {
-            let leader = self.load.cluster.wait_leader(RECOVERY)?;
+            let leader = self.load.cluster.wait_leader(RECOVERY_TIMEOUT)?;
             let mut left = self.versions.iter().filter(|(_, version)| **version != to);
             let next = left.clone().find(|(id, _)| **id != leader);
             let (&id, _) = next.or_else(|| left.next()).context("a node")?;
@@ -142,7 +142,7 @@ impl RollingUpgrade<'_> {
         self.versions.insert(id, to);
         self.load.restart(id)?;
         self.load.wait_recovered()?;
-        self.say(&format!("node {id} {how}, started with the {to} version"));
+        self.print(&format!("node {id} {how}, started with the {to} version"));
         Ok(())
     }
 
@@ -151,25 +151,25 @@ impl RollingUpgrade<'_> {
         let leader = self.transfer_to_version(version)?;
         thread::sleep(self.run.form(LEAD_TIME, QUICK_LEAD_TIME));
         self.load.kill(&[leader])?;
-        self.load.cluster.wait_leader(RECOVERY)?;
+        self.load.cluster.wait_leader(RECOVERY_TIMEOUT)?;
         self.load.restart(leader)?;
         self.load.wait_recovered()?;
-        self.say(&format!("leader {leader} ({version} version) was killed"));
+        self.print(&format!("leader {leader} ({version} version) was killed"));
         Ok(())
     }
 
     /// Transfers the leadership to a node of this version, and returns its id.
     fn transfer_to_version(&self, version: Version) -> Result<u64> {
-        let deadline = Instant::now() + RECOVERY;
+        let deadline = Instant::now() + RECOVERY_TIMEOUT;
         loop {
-            let leader = self.load.cluster.wait_leader(RECOVERY)?;
+            let leader = self.load.cluster.wait_leader(RECOVERY_TIMEOUT)?;
             if self.versions[&leader] == version {
                 return Ok(leader);
             }
             let node = self.load.cluster.node(leader)?;
             ensure!(
                 Instant::now() < deadline,
-                "timed out after {RECOVERY:?} waiting for a leader of the {version} version\n{}",
+                "timed out after {RECOVERY_TIMEOUT:?} waiting for a leader of the {version} version\n{}",
                 node.tail(15)
             );
             let target = self.versions.iter().find(|(_, of)| **of == version);
@@ -179,7 +179,7 @@ impl RollingUpgrade<'_> {
         }
     }
 
-    fn say(&self, what: &str) {
+    fn print(&self, what: &str) {
         println!(
             "upgrade: {:>5.1} s: {what}; {} sent",
             self.started.elapsed().as_secs_f64(),

@@ -12,7 +12,7 @@ use crate::replicas::client::{Session, propose};
 use crate::replicas::cluster::{Replicas, WAIT_TIMEOUT};
 use crate::replicas::machine::Command;
 use crate::replicas::program::NOT_STARTED;
-use crate::replicas::protocol::{Ask, Told};
+use crate::replicas::protocol::{Reply, Request};
 use crate::replicas::slot::Slot;
 
 /// Which version opens the folder, the store to which it is converted first, and whether the cluster has switched
@@ -41,7 +41,7 @@ pub(super) fn run(run: &Run) -> Result<u64> {
         if number == marks / 2 {
             let fill = Command::Fill { chunks: 2, seed: 3 };
             propose(link, &fill, session.name().now(), WAIT_TIMEOUT)?;
-            link.value(Ask::Snapshot, WAIT_TIMEOUT)?;
+            link.value(Request::Snapshot, WAIT_TIMEOUT)?;
         }
         for command in [Command::Mark(number), Command::Add(number)] {
             recorded.push(Recorded::propose(&slot, &session, command)?);
@@ -93,10 +93,13 @@ fn expect_released_cannot_join(run: &Run, members: &Replicas) -> Result<()> {
 fn state_of(slot: &Slot, marks: u64) -> Result<(u64, u64, u64)> {
     let counter = slot
         .link
-        .value(Ask::Counter { stale: false }, WAIT_TIMEOUT)?;
-    let bulk = slot.link.value(Ask::BulkHash, WAIT_TIMEOUT)?;
-    match slot.link.ask(Ask::Marks { below: marks }, WAIT_TIMEOUT)? {
-        Told::Marks(found) if found.missing.is_empty() && found.twice.is_empty() => {
+        .value(Request::Counter { stale: false }, WAIT_TIMEOUT)?;
+    let bulk = slot.link.value(Request::BulkHash, WAIT_TIMEOUT)?;
+    match slot
+        .link
+        .ask(Request::Marks { below: marks }, WAIT_TIMEOUT)?
+    {
+        Reply::Marks(found) if found.missing.is_empty() && found.twice.is_empty() => {
             Ok((counter, bulk, found.all))
         }
         other => bail!("{slot}: {other:?}"),

@@ -25,9 +25,9 @@ use anyhow::{Result, ensure};
 use crate::programs;
 use crate::replicas::cluster::{Replicas, WAIT_TIMEOUT};
 use crate::replicas::program::NOT_STARTED;
-use crate::replicas::protocol::Ask;
+use crate::replicas::protocol::Request;
 use crate::replicas::slot::Slot;
-use crate::report::{self, Form, Report};
+use crate::report::{self, Report, RunOptions};
 
 /// A released commit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
@@ -121,7 +121,7 @@ impl Run {
     }
 }
 
-pub(crate) fn run(released: &Path, release: Release, form: Form) -> Result<bool> {
+pub(crate) fn run(released: &Path, release: Release, form: RunOptions) -> Result<bool> {
     let name = match release {
         Release::First => "upgrade",
         Release::Second => "upgrade_fcc1f02",
@@ -170,7 +170,7 @@ fn upgrade(report: &mut Report, released: &Path, release: Release) -> Result<()>
 /// Allows these nodes to switch the cluster beyond the released library version, and waits until they have.
 fn switch(run: &Run, members: &Replicas, slots: &[Arc<Slot>]) -> Result<()> {
     for slot in slots {
-        members.retry_request(slot, &Ask::AllowUpgrade)?;
+        members.retry_request(slot, &Request::AllowUpgrade)?;
     }
     wait_for_version(members, slots, run.release.library_version() + 1)
 }
@@ -179,7 +179,10 @@ fn switch(run: &Run, members: &Replicas, slots: &[Arc<Slot>]) -> Result<()> {
 fn wait_for_version(members: &Replicas, slots: &[Arc<Slot>], wanted: u64) -> Result<()> {
     for slot in slots {
         members.wait(&format!("{slot} to switch to version {wanted}"), || {
-            let version = slot.link.value(Ask::LibraryVersion, WAIT_TIMEOUT).ok()?;
+            let version = slot
+                .link
+                .value(Request::LibraryVersion, WAIT_TIMEOUT)
+                .ok()?;
             (version >= wanted).then_some(())
         })?;
     }

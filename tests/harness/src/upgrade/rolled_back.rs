@@ -11,7 +11,7 @@ use super::{Run, Version, roll_back_after_switch, wait_for_version};
 use crate::replicas::client::{Session, propose};
 use crate::replicas::cluster::{Replicas, WAIT_TIMEOUT};
 use crate::replicas::machine::Command;
-use crate::replicas::protocol::Ask;
+use crate::replicas::protocol::Request;
 use crate::replicas::slot::Slot;
 
 /// The timeout of a proposal, which is not retried.
@@ -49,7 +49,7 @@ pub(super) fn run(run: &Run) -> Result<()> {
             leader.kill()?;
             "was killed"
         } else {
-            members.retry_request(&leader, &Ask::Shutdown)?;
+            members.retry_request(&leader, &Request::Shutdown)?;
             leader.wait_exit()?;
             "shut down"
         };
@@ -63,7 +63,9 @@ pub(super) fn run(run: &Run) -> Result<()> {
     old.kill()?;
     run.start(&members, &old, Version::Current)?;
     members.converge(WAIT_TIMEOUT)?;
-    let counter = old.link.value(Ask::Counter { stale: true }, WAIT_TIMEOUT)?;
+    let counter = old
+        .link
+        .value(Request::Counter { stale: true }, WAIT_TIMEOUT)?;
     ensure!(
         counter == rounds,
         "{old} has applied {counter} of {rounds} commands after its second upgrade"

@@ -13,11 +13,11 @@ use anyhow::{Context as _, Result, ensure};
 
 use super::{Run, Version, expect_released_refuses, switch};
 use crate::random::Random;
-use crate::replicas::client::{Named, Session, propose};
+use crate::replicas::client::{ReservedName, Session, propose};
 use crate::replicas::cluster::{Replicas, WAIT_TIMEOUT};
 use crate::replicas::machine::{Command, Response};
 use crate::replicas::marks::{Timeline, under_load};
-use crate::replicas::protocol::Ask;
+use crate::replicas::protocol::Request;
 use crate::replicas::slot::Slot;
 use crate::report::Report;
 
@@ -53,7 +53,7 @@ pub(super) fn run(run: &Run, report: &mut Report) -> Result<()> {
         }
         Ok(())
     })?;
-    report.say(&format!("state: {joined} joined and left, {stats}"));
+    report.print(&format!("state: {joined} joined and left, {stats}"));
     let figures = &mut report.figures;
     figures.exactly("state_lost", stats.lost, "count", 0);
     figures.exactly("state_twice", stats.twice, "count", 0);
@@ -89,7 +89,7 @@ fn add_node(run: &Run, members: &Replicas, version: Version) -> Result<Arc<Slot>
 
 /// A committed proposal whose id stays in use, so that the cluster must keep its response.
 pub(super) struct Recorded<'a> {
-    name: Named<'a>,
+    name: ReservedName<'a>,
     command: Command,
     response: (u64, Response),
 }
@@ -195,7 +195,7 @@ impl<'a> RollingUpgrade<'a> {
         if random.below(2) == 0 {
             slot.kill()?;
         } else {
-            self.members.retry_request(&slot, &Ask::Shutdown)?;
+            self.members.retry_request(&slot, &Request::Shutdown)?;
             slot.expect_exit(0, "")?;
         }
         self.slots[at].1 = to;
@@ -254,7 +254,7 @@ impl<'a> RollingUpgrade<'a> {
                     return Some(());
                 }
                 // A transfer may fail under load; the next poll then retries it.
-                let transfer = Ask::Transfer { to: Some(id) };
+                let transfer = Request::Transfer { to: Some(id) };
                 let _ = leader.link.ask(transfer, Duration::from_secs(5));
                 thread::sleep(Duration::from_millis(100));
                 None

@@ -1,5 +1,5 @@
-use crate::liar;
 use crate::random::Random;
+use crate::run_fuzz_input;
 
 #[path = "../../../fuzz/corpus.rs"]
 mod corpus;
@@ -8,7 +8,7 @@ mod corpus;
 #[test]
 fn fuzz_corpus_passes() {
     let inputs = include_bytes!("../../../fuzz/corpus/step.tar");
-    corpus::replay(inputs, liar);
+    corpus::replay(inputs, run_fuzz_input);
 }
 
 #[test]
@@ -17,6 +17,6 @@ fn ten_thousand_random_inputs_pass() {
     for _ in 0..10_000 {
         let len = random.below(600);
         let bytes: Vec<u8> = (0..len).map(|_| random.below(256) as u8).collect();
-        liar(&bytes);
+        run_fuzz_input(&bytes);
     }
 }

@@ -6,29 +6,29 @@ const FROZEN: &str = include_str!("../../../../../fixtures/visit.hex");
 
 const FOLDER: Incarnation = Incarnation(0x0102_0304_0506_0708_090a_0b0c_0d0e_0f10);
 
-fn questions() -> Vec<(&'static str, VisitRequest)> {
+fn questions() -> Vec<(&'static str, InquiryRequest)> {
     let (address, name) = ("10.0.0.2:7001".to_owned(), "two.example".to_owned());
     let voter = JoinRequest::new(FOLDER, address.clone(), String::new(), false, None);
     let learner = JoinRequest::new(FOLDER, address.clone(), name, true, Some(NodeId(300)));
     vec![
-        ("join", VisitRequest::Join(voter)),
-        ("join_as_learner", VisitRequest::Join(learner)),
-        ("reach", VisitRequest::reach(FOLDER)),
+        ("join", InquiryRequest::Join(voter)),
+        ("join_as_learner", InquiryRequest::Join(learner)),
+        ("reach", InquiryRequest::reach(FOLDER)),
         (
             "invite",
-            VisitRequest::Invite {
+            InquiryRequest::Invite {
                 cluster: number(u128::MAX),
                 addresses: vec![address, "10.0.0.3:7001".to_owned()],
                 learner: true,
                 replacing: u64::MAX,
             },
         ),
-        ("who", VisitRequest::who(ClusterId(9))),
-        ("reach_upgraded", VisitRequest::reach_upgraded(FOLDER)),
+        ("who", InquiryRequest::find_nodes(ClusterId(9))),
+        ("reach_upgraded", InquiryRequest::reach_upgraded(FOLDER)),
     ]
 }
 
-fn answers() -> Vec<(&'static str, VisitAnswer)> {
+fn answers() -> Vec<(&'static str, InquiryAnswer)> {
     let address = "10.0.0.2:7001".to_owned();
     let mut configuration = Configuration::of([1, 2].map(NodeId));
     let member = Member {
@@ -39,20 +39,20 @@ fn answers() -> Vec<(&'static str, VisitAnswer)> {
     configuration.about.insert(NodeId(2), member);
     let welcome = Welcome::new(NodeId(2), ClusterId(5), &configuration);
     vec![
-        ("welcome", VisitAnswer::Welcome(welcome)),
+        ("welcome", InquiryAnswer::Welcome(welcome)),
         (
             "redirect",
-            VisitAnswer::Redirect {
+            InquiryAnswer::Redirect {
                 addresses: vec![address.clone()],
             },
         ),
-        ("wait", VisitAnswer::wait(500, "later")),
-        ("here", VisitAnswer::here(FOLDER)),
-        ("not_here", VisitAnswer::NotHere),
-        ("other", VisitAnswer::Other),
+        ("wait", InquiryAnswer::wait(500, "later")),
+        ("here", InquiryAnswer::here(FOLDER)),
+        ("not_here", InquiryAnswer::NotHere),
+        ("other", InquiryAnswer::Other),
         (
             "nodes",
-            VisitAnswer::Nodes(vec![(1, address), (300, String::new())]),
+            InquiryAnswer::Nodes(vec![(1, address), (300, String::new())]),
         ),
     ]
 }
@@ -62,12 +62,12 @@ fn the_encoding_of_join_requests_does_not_change() {
     let mut now = String::new();
     for (name, question) in questions() {
         let bytes = question.encode();
-        assert_eq!(VisitRequest::decode(&bytes), Some(question), "{name}");
+        assert_eq!(InquiryRequest::decode(&bytes), Some(question), "{name}");
         now += &format!("{name} {bytes:x}\n");
     }
     for (name, answer) in answers() {
         let bytes = answer.encode();
-        assert_eq!(VisitAnswer::decode(&bytes), Some(answer), "{name}");
+        assert_eq!(InquiryAnswer::decode(&bytes), Some(answer), "{name}");
         now += &format!("{name} {bytes:x}\n");
     }
     assert!(now == FROZEN, "the format has changed to:\n{now}");
