@@ -1,7 +1,7 @@
 //! Serializes fields of public types if the types of these fields do not support serde.
 
 use std::collections::BTreeSet;
-use std::sync::{Mutex, PoisonError};
+use std::sync::Mutex;
 
 use raft_core::membership::ChangeError;
 use serde::{Deserialize, Deserializer, Serialize};
@@ -17,7 +17,7 @@ pub(crate) fn static_text<'de, D: Deserializer<'de>>(
 ) -> Result<&'static str, D::Error> {
     static TEXTS: Mutex<BTreeSet<&'static str>> = Mutex::new(BTreeSet::new());
     let text = String::deserialize(deserializer)?;
-    let mut texts = TEXTS.lock().unwrap_or_else(PoisonError::into_inner);
+    let mut texts = raft_net::lock(&TEXTS);
     if let Some(known) = texts.get(text.as_str()) {
         return Ok(*known);
     }

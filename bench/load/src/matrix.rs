@@ -64,7 +64,7 @@ pub(crate) fn run(options: &Options) -> Result<bool> {
             pause_budget: Duration::from_secs(if options.quick { 20 } else { 600 }),
         },
     };
-    let settings = format!("{} {}", options.quick, matrix.window_ms);
+    let settings = format!("{} {} {}", options.quick, options.rounds, matrix.window_ms);
     let mut rounds = Rounds::resume(&target.join("bench-matrix"), &settings, &[])?;
     let machine = Machine::detect(&matrix.data)?;
     println!("{machine}");

@@ -63,7 +63,7 @@ impl DiskCheck {
 
     pub(crate) fn is_over(&mut self, now: Instant) -> bool {
         if !self.pending_peers.is_empty() && now >= self.until {
-            tracing::debug!(pending_peers = ?self.pending_peers, "taking part before all peers have answered");
+            tracing::debug!(unasked = ?self.pending_peers, "taking part before all peers have answered");
             self.pending_peers.clear();
         }
         self.pending_peers.is_empty()

@@ -37,7 +37,9 @@ impl<P: Ports> Group<P> {
     pub(crate) fn check_parts(&mut self) {
         self.drain();
         if let Lifecycle::Failed {
-            since, told: false, ..
+            since,
+            is_reported: false,
+            ..
         } = self.view.life
             && self.view.now.instant >= since + STORE_CLOSE_TIMEOUT
         {
@@ -87,8 +89,8 @@ impl<P: Ports> Group<P> {
         self.view.life = Lifecycle::Failed {
             why: why.clone(),
             since: self.view.now.instant,
-            released: false,
-            told: false,
+            is_closed: false,
+            is_reported: false,
         };
         self.end_proposals(&ProposeError::Failed(why.clone()));
         self.pending_reads.end(&ReadError::Failed(why.clone()));
@@ -101,8 +103,11 @@ impl<P: Ports> Group<P> {
 
     /// Answers the callers that wait for the end of a failed node, now and from now on.
     fn report_failure(&mut self) {
-        if let Lifecycle::Failed { why, told, .. } = &mut self.view.life {
-            *told = true;
+        if let Lifecycle::Failed {
+            why, is_reported, ..
+        } = &mut self.view.life
+        {
+            *is_reported = true;
             answer_all(&mut self.end_callers.node, &Err(why.clone()));
         }
     }
@@ -119,7 +124,7 @@ impl<P: Ports> Group<P> {
         let now = self.view.now.instant;
         if let Lifecycle::Failed {
             why,
-            released: true,
+            is_closed: true,
             ..
         } = &self.view.life
         {
@@ -153,8 +158,8 @@ impl<P: Ports> Group<P> {
         if let Err(error) = &result {
             tracing::error!("could not close the node cleanly: {error}");
         }
-        if let Lifecycle::Failed { why, released, .. } = &mut self.view.life {
-            *released = true;
+        if let Lifecycle::Failed { why, is_closed, .. } = &mut self.view.life {
+            *is_closed = true;
             answer_all(&mut self.end_callers.parts, &Err(why.clone()));
             return self.report_failure();
         }

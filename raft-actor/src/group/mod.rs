@@ -159,7 +159,9 @@ impl<P: Ports> Group<P> {
             }
             Event::WaitForEnd(answer) => match &self.view.life {
                 Lifecycle::Failed {
-                    why, told: true, ..
+                    why,
+                    is_reported: true,
+                    ..
                 } => answer.give(Err(why.clone())),
                 _ => self.end_callers.node.push(answer),
             },

@@ -5,7 +5,7 @@
 //!
 //! Invariant: every caller is answered. If a [`Reply`] is dropped, it sends its fallback.
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 
 use actix::dev::{MessageResponse, OneshotSender};
 use actix::{Actor, Message};
@@ -74,7 +74,7 @@ impl<R> Reply<R> {
             Destination::Caller(caller) => return drop(caller.send(answer)),
             Destination::None => return,
         };
-        let mut slot = slot.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut slot = raft_net::lock(&slot);
         match std::mem::replace(&mut *slot, Slot::Done) {
             Slot::CallerWaiting(caller) => drop(caller.send(answer)),
             Slot::Empty => *slot = Slot::Answered(answer),
@@ -107,7 +107,7 @@ where
 impl<R> DeferredReply<R> {
     /// Answers `caller`, now or later.
     pub(crate) fn answer(self, caller: OneshotSender<R>) {
-        let mut slot = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut slot = raft_net::lock(&self.0);
         match std::mem::replace(&mut *slot, Slot::Done) {
             Slot::Empty => *slot = Slot::CallerWaiting(caller),
             Slot::Answered(answer) => drop(caller.send(answer)),

@@ -6,7 +6,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 use ::metrics::Unit;
@@ -152,8 +152,7 @@ impl Registry {
     }
 
     fn values(&self) -> MutexGuard<'_, Values> {
-        // Nothing panics while it holds the lock.
-        self.0.values.lock().unwrap_or_else(PoisonError::into_inner)
+        raft_net::lock(&self.0.values)
     }
 }
 

@@ -1,7 +1,7 @@
 //! The parts of a node that must end with it.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 use actix::Addr;
@@ -37,8 +37,7 @@ pub(crate) struct Senders(Arc<Mutex<BTreeMap<NodeId, PeerSender>>>);
 
 impl Senders {
     fn all(&self) -> MutexGuard<'_, BTreeMap<NodeId, PeerSender>> {
-        // Nothing panics while it holds the lock.
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        raft_net::lock(&self.0)
     }
 
     pub(crate) fn of(&self, id: NodeId) -> Option<PeerSender> {

@@ -14,7 +14,7 @@
 //! Limit: the report has at most one item for each write that the node has handed over.
 
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Instant;
 
 use actix::prelude::*;
@@ -50,8 +50,7 @@ struct ReportState {
 
 impl SharedReport {
     fn state(&self) -> MutexGuard<'_, ReportState> {
-        // Nothing panics while it holds the lock.
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        raft_net::lock(&self.state)
     }
 }
 

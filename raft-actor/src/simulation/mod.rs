@@ -227,11 +227,11 @@ impl Node {
             GroupStart::recover(config, addresses, Some(machine), opened, cluster, now)?;
         let shared = start.handles(store.as_ref(), unapplied_bytes, now.instant);
         let (reader, snapshots) = (store.reader(), store.snapshots());
-        let above = SharedQueues::new(replica.progress());
-        let world = SimPorts::new(start.local_node(None, &BTreeMap::new()), Rc::clone(&queues));
+        let queues = SharedQueues::new(replica.progress());
+        let ports = SimPorts::new(start.local_node(None, &BTreeMap::new()), Rc::clone(&queues));
         let replica = Rc::new(RefCell::new(replica));
         let subscribers = Subscribers::new(&start, store.as_ref(), &replica);
-        let of_applier = SimApplierPorts::new(queues, now, subscribers);
+        let applier_ports = SimApplierPorts::new(queues, now, subscribers);
         Ok(Self {
             applier: Applier::new(
                 id,
@@ -240,10 +240,10 @@ impl Node {
                 Arc::clone(&shared.lag),
                 Arc::clone(&snapshots),
                 false,
-                of_applier,
+                applier_ports,
             ),
             abilities: start.abilities(),
-            group: start.group(world, &shared, now),
+            group: start.group(ports, &shared, now),
             queue: shared.queue,
             reading,
             disk: Disk::new(store),
@@ -256,9 +256,9 @@ impl Node {
 
     /// Enables a deliberate bug in this node.
     pub fn break_with(&mut self, bug: Bug) {
-        let world = &mut self.group.ports;
-        world.queues.loses_answers.set(bug == Bug::LostAnswer);
-        world.bug = Some(bug);
+        let ports = &mut self.group.ports;
+        ports.queues.loses_answers.set(bug == Bug::LostAnswer);
+        ports.bug = Some(bug);
     }
 
     /// The id of the node.
@@ -276,18 +276,18 @@ impl Node {
     /// [`gathers_for`](Self::gathers_for) returns.
     #[must_use]
     pub fn has(&self, work: Work) -> bool {
-        let world = &self.group.ports;
+        let ports = &self.group.ports;
         match work {
-            Work::Event => !world.queues.events().is_empty(),
+            Work::Event => !ports.queues.events().is_empty(),
             Work::Applied => self.busy_until().is_some(),
             Work::Apply | Work::ApplyMore | Work::ApplyRead if self.busy_until().is_some() => false,
-            Work::Apply => !world.delivery.is_empty(),
+            Work::Apply => !ports.delivery.is_empty(),
             Work::ApplyRead => self.applier_ports().read.is_some(),
             // The applier handles the waiting messages first.
-            Work::ApplyMore => self.applier_ports().goes_on && world.delivery.is_empty(),
-            Work::Sync => !world.writes.is_empty(),
-            Work::Task => !world.tasks.is_empty(),
-            Work::Gathered => world.gather.is_some(),
+            Work::ApplyMore => self.applier_ports().goes_on && ports.delivery.is_empty(),
+            Work::Sync => !ports.writes.is_empty(),
+            Work::Task => !ports.tasks.is_empty(),
+            Work::Gathered => ports.gather.is_some(),
         }
     }
 
@@ -347,13 +347,13 @@ impl Node {
     }
 
     fn track_connection(&mut self, event: &PeerEvent) {
-        let world = &mut self.group.ports;
+        let ports = &mut self.group.ports;
         match event {
             PeerEvent::Connected { peer, .. } => {
-                world.connected.insert(*peer);
+                ports.connected.insert(*peer);
             }
             PeerEvent::Lost { peer, .. } => {
-                world.connected.remove(peer);
+                ports.connected.remove(peer);
             }
             _ => {}
         }

@@ -3,7 +3,7 @@
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeSet, VecDeque};
 use std::rc::Rc;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::{Duration, Instant};
 
 use raft_core::{LogIndex, NodeId, Persist};
@@ -42,7 +42,7 @@ impl SharedQueues {
     }
 
     pub(super) fn events(&self) -> MutexGuard<'_, VecDeque<Event>> {
-        self.events.lock().unwrap_or_else(PoisonError::into_inner)
+        raft_net::lock(&self.events)
     }
 
     pub(super) fn push(&self, event: Event) {
@@ -84,7 +84,7 @@ pub(crate) struct SimPorts {
     /// What the peers of a replay support, which has no handshakes.
     pub(super) replayed: Option<Abilities>,
     /// Whether the node has stopped sending frames.
-    pub(super) silent: bool,
+    pub(super) is_muted: bool,
     pub(super) bug: Option<Bug>,
 }
 
@@ -101,7 +101,7 @@ impl SimPorts {
             connected: BTreeSet::new(),
             local,
             replayed: None,
-            silent: false,
+            is_muted: false,
             bug: None,
         }
     }
@@ -195,7 +195,7 @@ impl Ports for SimPorts {
                 self.tasks.push_back(task);
             }
             task => {
-                self.silent |= matches!(task, Task::Close);
+                self.is_muted |= matches!(task, Task::Close);
                 self.tasks.push_back(task);
             }
         }
@@ -204,7 +204,7 @@ impl Ports for SimPorts {
     fn own_session_reply(&mut self) -> OwnSessionReply {
         let events = Arc::clone(&self.queues.events);
         Box::new(move |opened| {
-            let mut events = events.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut events = raft_net::lock(&events);
             events.push_back(Event::OwnSessionOpened(opened));
         })
     }

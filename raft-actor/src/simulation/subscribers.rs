@@ -135,7 +135,7 @@ impl Node {
     /// Runs the subscriptions, unless the state machine keeps their thread busy. With `reads`, they first receive what
     /// they have requested from the log.
     pub fn run_subscriptions(&mut self, reads: bool) {
-        if self.group.ports.silent {
+        if self.group.ports.is_muted {
             return; // A node that ends stops its subscriptions before it closes its store.
         }
         let ports = self.applier_ports_mut();

@@ -77,23 +77,23 @@ impl Node {
 
     /// Hands everything that waits to the storage, and sends the messages that it releases.
     fn sync(&mut self, now: Now) {
-        let world = &mut self.group.ports;
-        self.disk.write(std::mem::take(&mut world.writes));
+        let ports = &mut self.group.ports;
+        self.disk.write(std::mem::take(&mut ports.writes));
         while let Some(WriteResult(result)) = self.disk.result() {
             match result {
                 Ok(DurableWrites { through, messages }) => {
-                    world.written.durable.push((through, now.instant));
+                    ports.written.durable.push((through, now.instant));
                     for (to, message) in messages {
-                        if !world.silent && world.connected.contains(&to) {
+                        if !ports.is_muted && ports.connected.contains(&to) {
                             let frame = Frame::Raft(message.into());
-                            world.queues.output(Output::Frame { to, frame });
+                            ports.queues.output(Output::Frame { to, frame });
                         }
                     }
                 }
-                Err(error) => world.written.failed = Some(error),
+                Err(error) => ports.written.failed = Some(error),
             }
-            if world.awaited || world.written.failed.is_some() {
-                world.queues.push(Event::WriteCompleted);
+            if ports.awaited || ports.written.failed.is_some() {
+                ports.queues.push(Event::WriteCompleted);
             }
         }
     }

@@ -10,7 +10,7 @@
 //! Invariant: neither the whole file nor the whole state is ever in memory here. The ledger is, but it has a limit.
 
 use std::io::{self, Read, Write};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 
 use bytes::{Buf, Bytes};
 use raft_core::{
@@ -254,8 +254,7 @@ pub(crate) struct Incoming {
 
 impl Incoming {
     pub(crate) fn filter(&self) -> MutexGuard<'_, SnapshotFilter> {
-        // Nothing panics while it holds the lock.
-        self.filter.lock().unwrap_or_else(PoisonError::into_inner)
+        raft_net::lock(&self.filter)
     }
 }
 

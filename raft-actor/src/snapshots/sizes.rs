@@ -1,6 +1,6 @@
 //! The sizes of applied entries, to the nearest MiB, so that the log behind a snapshot can be limited in bytes.
 
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Mutex, MutexGuard};
 
 use raft_core::{Entry, LogIndex};
 use raft_storage::LogReader;
@@ -13,8 +13,7 @@ pub(crate) struct LogSizes(Mutex<Vec<LogIndex>>);
 
 impl LogSizes {
     fn marks(&self) -> MutexGuard<'_, Vec<LogIndex>> {
-        // Nothing panics while it holds the lock.
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        raft_net::lock(&self.0)
     }
 
     /// Adds entries that follow `offset` bytes of earlier ones. Returns the offset after them.

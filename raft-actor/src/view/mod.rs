@@ -86,9 +86,9 @@ pub(crate) enum Lifecycle {
         why: NodeFailure,
         since: Instant,
         /// Whether all parts have ended.
-        released: bool,
+        is_closed: bool,
         /// Whether the callers that wait for the end were answered.
-        told: bool,
+        is_reported: bool,
     },
 }
 

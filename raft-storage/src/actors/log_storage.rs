@@ -62,39 +62,20 @@ pub struct Write(pub Vec<Persist>);
 
 /// Receives the results of writes, on the thread that writes and after the sync. The next batch waits until it returns.
 /// Every recipient of [`WriteResult`] is a listener.
-///
-/// Implement both methods. Their default implementations only serve listeners that use their earlier names.
-#[allow(deprecated)]
 pub trait WriteListener: Send {
     /// Handles a result. After an error, there are no more results.
-    fn on_result(&mut self, result: WriteResult) {
-        self.hear(result);
-    }
+    fn hear(&mut self, result: WriteResult);
 
     /// Returns whether results are still needed. If not, the actor ends.
-    fn is_connected(&self) -> bool {
-        self.is_there()
-    }
-
-    #[doc(hidden)]
-    #[deprecated(note = "use `on_result`")]
-    fn hear(&mut self, result: WriteResult) {
-        self.on_result(result);
-    }
-
-    #[doc(hidden)]
-    #[deprecated(note = "use `is_connected`")]
-    fn is_there(&self) -> bool {
-        self.is_connected()
-    }
+    fn is_there(&self) -> bool;
 }
 
 impl WriteListener for Recipient<WriteResult> {
-    fn on_result(&mut self, result: WriteResult) {
+    fn hear(&mut self, result: WriteResult) {
         self.do_send(result);
     }
 
-    fn is_connected(&self) -> bool {
+    fn is_there(&self) -> bool {
         self.connected()
     }
 }
@@ -264,7 +245,7 @@ impl LogStorage {
     }
 
     fn report(&mut self, result: Result<DurableWrites, StorageError>) {
-        self.listener.on_result(WriteResult(result));
+        self.listener.hear(WriteResult(result));
     }
 
     /// Closes and drops the store.
@@ -286,7 +267,7 @@ impl LogStorage {
     /// Ends the actor if the listener no longer needs it, or if its last address was dropped. The latter alone does not
     /// end an actor with a timer.
     fn end_if_unneeded(&mut self, ctx: &mut Context<Self>) {
-        if !self.listener.is_connected() || !ctx.connected() {
+        if !self.listener.is_there() || !ctx.connected() {
             // The mailbox may still contain writes, which come first.
             ctx.address().do_send(Close);
         }

@@ -95,7 +95,7 @@ fn demo_chat_ends_as_documented() {
         log: folder.path().join("log"),
     };
     let node = Node::start(spec("data")).unwrap();
-    node.say("first", WAIT).unwrap();
+    node.send_and_wait("first", WAIT).unwrap();
     // The folder is in use.
     let second = Node::start(spec("data")).unwrap();
     assert_eq!(second.wait_exit(WAIT).unwrap().code(), Some(2));

@@ -11,8 +11,8 @@ use std::time::Duration;
 
 use harness::chat::node::{Node, Spec};
 use harness::chat::output::Delivery;
-use harness::replicas::cluster::{PATIENCE, Replicas};
-use harness::replicas::protocol::{Ask, Refused, Told};
+use harness::replicas::cluster::{Replicas, WAIT_TIMEOUT};
+use harness::replicas::protocol::{Refused, Reply, Request};
 use processes::free_ports;
 use serde_json::Value;
 use tempfile::TempDir;
@@ -137,7 +137,7 @@ fn assert_delivers(node: &Node, then: &[String]) {
 fn check_nodes(nodes: &[Arc<Node>], then: &[String]) {
     for node in nodes {
         assert_delivers(node, then);
-        node.say(&format!("node {} is back", node.spec.id), WAIT)
+        node.send_and_wait(&format!("node {} is back", node.spec.id), WAIT)
             .unwrap();
     }
     for node in nodes.iter().rev() {
@@ -256,20 +256,20 @@ fn open_snapshot(folder: &TempDir) {
     for place in [&first, &second] {
         members.wait_running(place).unwrap();
         for pair in answers.chunks(2) {
-            let ask: Ask = serde_json::from_value(pair[0].clone()).unwrap();
-            let then: Result<Told, Refused> = serde_json::from_value(pair[1].clone()).unwrap();
-            let now = place.link.ask(ask, PATIENCE);
+            let ask: Request = serde_json::from_value(pair[0].clone()).unwrap();
+            let then: Result<Reply, Refused> = serde_json::from_value(pair[1].clone()).unwrap();
+            let now = place.link.ask(ask, WAIT_TIMEOUT);
             assert_eq!(now.ok(), then.ok(), "{}", pair[0]);
         }
     }
     // The subscriber resumes directly after its stored cursor.
     let status = recorded(folder, "node1.status");
     let cursor = status[0]["content"]["cursors"]["worker"].as_u64().unwrap();
-    let subscribe = Ask::Subscribe {
+    let subscribe = Request::Subscribe {
         cursor: "worker".into(),
         file: folder.join("delivered"),
         stalled: false,
     };
     let from = first.link.ask(subscribe, Duration::from_secs(10)).unwrap();
-    assert_eq!(from, Told::Subscribed(cursor + 1));
+    assert_eq!(from, Reply::Subscribed(cursor + 1));
 }

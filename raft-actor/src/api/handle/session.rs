@@ -8,7 +8,7 @@
 //!   confirmed this.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::{Duration, Instant};
 
 use super::{CommandError, RETRY_PAUSE, Raft};
@@ -131,10 +131,7 @@ impl Session {
     }
 
     fn numbers(&self) -> MutexGuard<'_, SequenceNumbers> {
-        self.0
-            .numbers
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
+        raft_net::lock(&self.0.numbers)
     }
 
     fn proposal_id(&self, sequence: u64) -> ProposalId {

@@ -515,11 +515,11 @@ fn writes_that_are_dropped_with_the_system_are_reported() {
     struct Results(mpsc::Sender<WriteResult>);
 
     impl WriteListener for Results {
-        fn on_result(&mut self, written: WriteResult) {
+        fn hear(&mut self, written: WriteResult) {
             self.0.send(written).unwrap();
         }
 
-        fn is_connected(&self) -> bool {
+        fn is_there(&self) -> bool {
             true
         }
     }
