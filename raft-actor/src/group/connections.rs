@@ -100,7 +100,7 @@ impl<P: Ports> Group<P> {
             return;
         };
         happened(&mut peer.departure);
-        if peer.departure.is_complete() && self.view.early_campaign {
+        if peer.departure.is_complete() && self.view.config.early_campaign {
             tracing::debug!(peer = %id, "the process of node {id} has ended");
             self.step(raft_core::Input::PeerGone(id));
         }

@@ -45,7 +45,6 @@ use crate::{Config, NodeFailure, StartError};
 /// A group that is recovered and does not run yet. `L` is the connection to a peer.
 pub(crate) struct GroupStart<L> {
     pub(crate) view: GroupView<L>,
-    pub(crate) config: Config,
     /// The term and the last entry that the disk contained.
     disk_state: DiskState,
     /// The first entry of the log, and the snapshot before it.
@@ -164,12 +163,10 @@ impl<L: Link> GroupStart<L> {
             serving: Serving::new(progress, last),
             took_part: false,
             is_reading_first_entry: false,
-            early_campaign: config.early_campaign,
-            steps: config.steps,
+            config,
         };
         let start = Self {
             view,
-            config,
             disk_state,
             first,
             snapshot: snapshot.unwrap_or(LogId::ZERO),
@@ -188,7 +185,7 @@ impl<L: Link> GroupStart<L> {
     ) -> GroupHandles {
         let metrics = Registry::new(self.view.id);
         GroupHandles {
-            queue: Rc::new(ProposalQueue::new(&self.config, &metrics, now)),
+            queue: Rc::new(ProposalQueue::new(&self.view.config, &metrics, now)),
             metrics,
             observed: PublishedState::new(),
             lag: Arc::new(Lag::new(max_unapplied_bytes)),
@@ -203,7 +200,7 @@ impl<L: Link> GroupStart<L> {
     /// The features, limits and versions that this node announces in handshakes.
     pub(crate) fn abilities(&self) -> Abilities {
         let mut abilities = Abilities::default();
-        abilities.max_command_bytes = self.config.max_command_bytes as u64;
+        abilities.max_command_bytes = self.view.config.max_command_bytes as u64;
         let supported = self.view.serving.progress.supported;
         supported.announce_in(&mut abilities);
         abilities
@@ -247,8 +244,9 @@ impl<L: Link> GroupStart<L> {
         shared: &GroupHandles,
         now: Now,
     ) -> Group<P> {
-        let (mut view, config) = (self.view, &self.config);
+        let mut view = self.view;
         let recovered_at = std::mem::replace(&mut view.now, now).boot;
+        let config = &view.config;
         // With leases on, no tick may count time that passed before a message that was handed over earlier.
         let max_ticks = match view.core_config.lease_drift_ticks {
             Some(_) => 1,

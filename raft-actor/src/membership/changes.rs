@@ -280,7 +280,7 @@ impl Changes {
                     .push_back((origin, RequestKind::Transfer, Err(failure)));
             }
             InProgress::TransferBeforeChange => match (ended_transfer, self.queue.front_mut()) {
-                (Some((_, false)), _) => view.steps.at(Step::LeaveTransferred),
+                (Some((_, false)), _) => view.config.steps.at(Step::LeaveTransferred),
                 (Some((to, true)), Some(first)) => {
                     tracing::warn!(
                         "node {to} did not take over the leadership: stepping down without transferring it"

@@ -82,7 +82,7 @@ impl<P: Ports> Group<P> {
             return; // All callers receive the same result.
         }
         tracing::info!("leaving the cluster");
-        self.view.steps.at(Step::LeaveAsked);
+        self.view.config.steps.at(Step::LeaveAsked);
         let now = self.view.now.instant;
         let timeout = message.timeout.unwrap_or(DEFAULT_TIMEOUT);
         self.leaving.stage = Stage::Draining {
@@ -165,7 +165,7 @@ impl<P: Ports> Group<P> {
     fn depart(&mut self, without: Configuration) {
         self.leaving.stage = Stage::RecordingRemoval;
         tracing::info!("this node is no longer a member: {without}");
-        self.view.steps.at(Step::LeaveCommitted);
+        self.view.config.steps.at(Step::LeaveCommitted);
         let record = MetadataUpdate {
             known: Some(without),
             ..MetadataUpdate::default()
@@ -176,7 +176,7 @@ impl<P: Ports> Group<P> {
 
     /// Stops the node, now that its removal is recorded on disk.
     pub(crate) fn stop_after_removal(&mut self) {
-        self.view.steps.at(Step::LeaveRecorded);
+        self.view.config.steps.at(Step::LeaveRecorded);
         if self.view.raft().is_none() {
             return; // The node has failed in the meantime.
         }

@@ -315,7 +315,7 @@ impl<P: Ports> Group<P> {
             Origin::Local(request) => self.handle_leader_answer(self.view.id, request, answer),
             Origin::Peer { node, request } => {
                 if answer == LeaderAnswer::NotLeader {
-                    self.view.steps.at(Step::Redirecting);
+                    self.view.config.steps.at(Step::Redirecting);
                 }
                 if let Some(data) = answer.encode() {
                     // If this is lost, the peer asks again.

@@ -250,7 +250,7 @@ fn assemble(
     bound: BoundListener,
     tls: Option<Tls>,
 ) -> RaftActor {
-    let (id, config) = (start.view.id, start.config.clone());
+    let (id, config) = (start.view.id, start.view.config.clone());
     let shared = start.handles(store.as_ref(), config.max_unapplied_bytes, Instant::now());
     let has_machine = replica.has_machine();
     if has_machine {

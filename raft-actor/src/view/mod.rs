@@ -15,14 +15,13 @@ use raft_core::{ClusterId, Incarnation, NodeId, Raft, Recovered, Role};
 use raft_net::Abilities;
 use tokio::sync::Semaphore;
 
-use crate::NodeFailure;
 use crate::config::TICK;
-use crate::config::step::StepHook;
 use crate::formation::Forming;
 use crate::serving::{Reported, Serving};
 use crate::view::departure::Departure;
 use crate::view::log_clock::LogClock;
 use crate::view::members::KnownMembers;
+use crate::{Config, NodeFailure};
 
 pub(crate) use link::{Link, NotSent, Urgency};
 
@@ -44,6 +43,7 @@ pub(crate) struct GroupView<L> {
     pub(crate) incarnation: Incarnation,
     pub(crate) cluster: Option<ClusterId>,
     pub(crate) own_address: String,
+    pub(crate) config: Config,
     pub(crate) core_config: raft_core::Config,
     pub(crate) life: Lifecycle,
     pub(crate) peers: BTreeMap<NodeId, Peer<L>>,
@@ -56,9 +56,6 @@ pub(crate) struct GroupView<L> {
     pub(crate) took_part: bool,
     /// Whether the first entry, which names the cluster, is being read from the log.
     pub(crate) is_reading_first_entry: bool,
-    /// Whether the protocol learns when the process of a peer has ended.
-    pub(crate) early_campaign: bool,
-    pub(crate) steps: StepHook,
 }
 
 /// What a node is doing.

@@ -50,8 +50,7 @@ pub(crate) fn view(id: NodeId) -> View {
         serving: Serving::default(),
         took_part: false,
         is_reading_first_entry: false,
-        early_campaign: false,
-        steps: StepHook::default(),
+        config: crate::Config::without_id(),
     }
 }
 

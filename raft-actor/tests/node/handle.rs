@@ -412,12 +412,14 @@ async fn a_busy_node_opens_several_sessions() {
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
     };
-    soon(all_wait).await;
+    // The batches need several seconds of CPU time in a debug build, and much longer on a busy machine.
+    let limit = Duration::from_secs(200);
+    tokio::time::timeout(limit, all_wait).await.unwrap();
     plan.disks[0].release();
     let mut all = BTreeSet::new();
     for batch in batches {
         let mut last = LogIndex(0);
-        for outcome in soon(batch).await.unwrap() {
+        for outcome in tokio::time::timeout(limit, batch).await.unwrap().unwrap() {
             let index = outcome.unwrap().index;
             assert!(index > last && all.insert(index));
             last = index;

@@ -106,7 +106,7 @@ impl<P: Ports> Group<P> {
         match self.step(Input::ChangeMembership(change)) {
             Some(Proposed::Appended { first, term, .. }) => {
                 if removes {
-                    self.view.steps.at(Step::LeaveAppended);
+                    self.view.config.steps.at(Step::LeaveAppended);
                 }
                 let origin = self.changes.queue.pop_front().map(|pending| pending.origin);
                 self.changes.in_progress = origin.map(|origin| InProgress::Change {

@@ -169,14 +169,14 @@ impl<P: Ports> Group<P> {
             return wait(200, NO_LEADER);
         };
         if leader != view.id {
-            view.steps.at(Step::Redirecting);
+            view.config.steps.at(Step::Redirecting);
             let addresses = self.addresses_of(leader);
             if addresses.is_empty() {
                 return wait(200, "it does not know the address of the leader");
             }
             return Some(Ok(InquiryAnswer::Redirect { addresses }));
         }
-        view.steps.at(Step::HostAsked);
+        view.config.steps.at(Step::HostAsked);
         match self.admissions.check_request(request, certificate, view) {
             Err(JoinObstacle::Wait(why)) => return wait(100, why),
             Err(JoinObstacle::Refused(refusal)) => return Some(Err(refusal)),
@@ -202,7 +202,7 @@ impl<P: Ports> Group<P> {
         let (folder, address) = (request.incarnation(), request.address.clone());
         let (why, refusal) = match found {
             Reachability::Reached => {
-                self.view.steps.at(Step::HostReached);
+                self.view.config.steps.at(Step::HostReached);
                 let goal = Goal::Admit(request, certificate);
                 return self.changes.enqueue(
                     Origin::JoiningNode(folder),
@@ -279,7 +279,7 @@ impl Admissions {
     ) {
         let answer = match result {
             Ok(_) => {
-                view.steps.at(Step::HostCommitted);
+                view.config.steps.at(Step::HostCommitted);
                 let committed = view.raft().map(|raft| raft.committed_configuration());
                 match committed.and_then(|members| super::member_with(incarnation, members)) {
                     Some(id) => {

@@ -148,7 +148,7 @@ impl Admissions {
 
     /// Calls the test hook for the steps of a join that show as changes of the configuration.
     pub(crate) fn report_steps<L>(&mut self, view: &GroupView<L>) {
-        if view.steps.0.is_none() {
+        if view.config.steps.0.is_none() {
             return;
         }
         let Some(raft) = view.raft() else {
@@ -160,7 +160,7 @@ impl Admissions {
         if now == before {
             return;
         }
-        let steps = view.steps;
+        let steps = view.config.steps;
         let names = now.contains(view.id);
         let (more, votes) = (
             now.learners.difference(&before.learners).next().is_some(),
