@@ -20,6 +20,7 @@ pub use membership::MembershipError;
 
 /// Why a node did not start. The node has released its threads, its data folder and its address.
 #[derive(Debug, thiserror::Error)]
+#[allow(clippy::manual_non_exhaustive)] // The hidden variant is only deprecated.
 pub enum StartError {
     /// No actix system runs on this thread. Start the node in a function with `#[actix::main]`, or use
     /// [`Raft`](crate::Raft), which needs none.
