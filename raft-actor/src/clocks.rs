@@ -6,7 +6,7 @@ use rustix::time::{ClockId, clock_gettime};
 
 use crate::view::Now;
 
-/// On Linux, the monotonic clock stands still while the machine is suspended.
+/// The clock that includes suspended time. On Linux, the monotonic clock stops while the machine is suspended.
 #[cfg(any(
     target_os = "linux",
     target_os = "android",
@@ -14,7 +14,7 @@ use crate::view::Now;
     target_os = "openbsd"
 ))]
 const CLOCK: ClockId = ClockId::Boottime;
-/// On Apple's systems, the monotonic clock goes on.
+/// On Apple systems, the monotonic clock keeps running while the machine is suspended.
 #[cfg(not(any(
     target_os = "linux",
     target_os = "android",
@@ -24,7 +24,7 @@ const CLOCK: ClockId = ClockId::Boottime;
 const CLOCK: ClockId = ClockId::Monotonic;
 
 impl Now {
-    /// Reads the clocks.
+    /// Returns the current time of each clock.
     pub(crate) fn read() -> Self {
         Self {
             instant: Instant::now(),
@@ -33,7 +33,7 @@ impl Now {
     }
 }
 
-/// The time since the machine was started, including the time that it was suspended. Leases end in this time.
+/// The time since the machine booted, including time spent suspended. Lease expiry is measured with this clock.
 pub(crate) fn boot_time() -> Duration {
     let time = clock_gettime(CLOCK);
     let seconds = u64::try_from(time.tv_sec).unwrap_or(0);

@@ -1,7 +1,7 @@
-//! The names that parts of the API had before they were renamed. Programs that use them compile with a warning.
+//! The old names of renamed API items. Code that uses them still compiles, with a warning.
 //!
-//! Invariant: nothing else in this repository uses them, except for the programs in `tests/released`. The old names of
-//! the methods of state machines are in their traits, because programs implement them.
+//! Invariant: nothing else in this repository uses these names, except for the code in `tests/released`. The old names
+//! of state machine methods are declared in the traits, because applications implement them.
 
 use std::io;
 use std::time::Duration;
@@ -15,8 +15,8 @@ use crate::{
     ReplicationProgress, SnapshotPolicy, SnapshotWriter, Subscription, WaitForEnd,
 };
 
-// Enums are re-exported, although this causes no warning, because `use raft_actor::Why::Silent` does not compile with a
-// type alias.
+// Enums are re-exported instead of aliased, because `use raft_actor::Why::Silent` does not compile with a type alias.
+// The drawback is that a re-export causes no deprecation warning.
 #[cfg(feature = "cli")]
 pub use crate::SettingSource as Origin;
 pub use crate::{
@@ -75,7 +75,7 @@ pub fn capture<T: Serialize + Send + 'static>(value: T) -> SnapshotWriter {
 /// The old name of [`read_snapshot`](crate::read_snapshot).
 ///
 /// # Errors
-/// Those of [`read_snapshot`](crate::read_snapshot).
+/// The same errors as [`read_snapshot`](crate::read_snapshot).
 #[deprecated(note = "use `read_snapshot`")]
 pub fn restored<T: DeserializeOwned>(from: &mut dyn io::Read) -> io::Result<T> {
     crate::read_snapshot(from)
@@ -140,7 +140,7 @@ impl Config {
     }
 }
 
-/// Settings that had another name in flags, environment variables and files: the new name and the old one.
+/// The renamed settings of flags, environment variables and files, as pairs of the new name and the old name.
 #[cfg(feature = "cli")]
 const SETTINGS: [(&str, &str); 7] = [
     ("accept_joins", "joins"),
@@ -152,7 +152,7 @@ const SETTINGS: [(&str, &str); 7] = [
     ("pending_member_timeout", "joiner_timeout"),
 ];
 
-/// The old name of a setting, if it had another one.
+/// Returns the old name of a setting, if the setting was renamed.
 #[cfg(feature = "cli")]
 pub(crate) fn old_name_of(setting: &str) -> Option<&'static str> {
     let found = SETTINGS.iter().find(|(new, _)| *new == setting);
@@ -167,11 +167,11 @@ mod tests {
     use super::*;
     use crate::{ApplyError, BytesStateMachine, StateMachine};
 
-    /// A state machine that implements the old names, as existing programs do.
+    /// A state machine that implements the old names, as existing applications do.
     #[derive(Default)]
-    struct Old(Vec<u8>);
+    struct OldNamesMachine(Vec<u8>);
 
-    impl StateMachine for Old {
+    impl StateMachine for OldNamesMachine {
         type Command = ();
         type Response = ();
 
@@ -203,7 +203,7 @@ mod tests {
 
     #[test]
     fn a_state_machine_with_the_old_names_keeps_its_state() {
-        let machine: &mut dyn BytesStateMachine = &mut Old::default();
+        let machine: &mut dyn BytesStateMachine = &mut OldNamesMachine::default();
         assert!(machine.is_persistent());
         machine.persist(LogIndex(1), b"ledger").unwrap();
         let loaded = machine.load_persisted().unwrap();

@@ -7,7 +7,7 @@
 //! replica of the state.
 //!
 //! You need four items to start: [`Config`] describes a node, [`Raft`] runs it, [`Raft::propose`] appends a command to
-//! the log, and [`Raft::subscribe`] returns the committed commands. This program runs one node of a three-node cluster.
+//! the log, and [`Raft::subscribe`] returns the committed commands. This example runs one node of a three-node cluster.
 //! Start it three times, with the arguments 1, 2 and 3:
 //!
 //! ```no_run
@@ -16,7 +16,7 @@
 //!
 //! There are two interfaces to the same node. [`Raft`] is a handle with async methods, which work with any executor,
 //! such as tokio or [`block_on`].
-//! [`RaftActor`] is an actor that accepts messages, for programs that use actix.
+//! [`RaftActor`] is an actor that accepts messages, for applications that use actix.
 //!
 //! | task | handle | message |
 //! |---|---|---|
@@ -44,15 +44,15 @@
 //! # Features
 //! - `rocksdb` (on by default): adds RocksDB as a [store](Config::store), and makes it the default for new data
 //!   folders. It needs a C++20 compiler and libclang. Without it, data folders use segments, a log that is written in
-//!   Rust. Cargo allows only one version of the crate `rocksdb` in a program, so this crate re-exports the version that
-//!   it uses.
+//!   Rust. Cargo allows only one version of the crate `rocksdb` in an application, so this crate re-exports the version
+//!   that it uses.
 //! - `metrics-0-25` (on by default): also reports [`metrics`] to a recorder for version 0.25 of the crate `metrics`.
 //!   Version 0.24 is always supported.
 //! - `cli`: adds `ConfigArgs`, which reads the configuration from flags, environment variables and a file.
 //!
 //! # Other crates
 //! The protocol is in the crate `raft-actor-core`, the storage in `raft-actor-storage` and the network in
-//! `raft-actor-net`. This crate re-exports the types that programs need. Some comments cite *In Search of an
+//! `raft-actor-net`. This crate re-exports the types that applications need. Some comments cite *In Search of an
 //! Understandable Consensus Algorithm* (extended version) as "paper", and Ongaro's dissertation as "thesis".
 #![cfg_attr(test, allow(clippy::unwrap_used))]
 
@@ -104,7 +104,7 @@ pub use error::{
     SnapshotError, StartError, SubscribeError, UnknownCause,
 };
 pub use formation::ClusterFormation;
-/// For programs without an async runtime, which can wait for the methods of [`Raft`] with it.
+/// Lets applications without an async runtime call the async methods of [`Raft`].
 pub use futures_executor::block_on;
 pub use group::leaderless::{GetMissingLeader, MissingLeader, MissingVoter};
 #[cfg(feature = "fuzzing")]
@@ -138,8 +138,8 @@ pub use raft_net::{
     CertificateProblem, ListenError, PeerStats, Refusal, RoundTrip, TlsFile, TlsFileError,
     TlsFileProblem,
 };
-/// The version of the crate `rocksdb` that this crate uses. Cargo allows only one version of it in a program, so use
-/// this one if your program stores data in RocksDB too.
+/// The version of the crate `rocksdb` that this crate uses. Cargo allows only one version of `rocksdb` in a binary, so
+/// use this re-export if your application also stores data in RocksDB.
 #[cfg(feature = "rocksdb")]
 pub use raft_storage::rocksdb;
 pub use raft_storage::{MemoryDisk, OpenError, StorageError, StoreKind};

@@ -1,4 +1,4 @@
-//! Serializes fields of public types if the types of these fields do not support serde.
+//! Serde helpers for fields of public types whose own types do not implement `Serialize` or `Deserialize`.
 
 use std::collections::BTreeSet;
 use std::sync::Mutex;
@@ -6,10 +6,11 @@ use std::sync::Mutex;
 use raft_core::membership::ChangeError;
 use serde::{Deserialize, Deserializer, Serialize};
 
-/// The longest text that [`static_text`] keeps, in bytes, and the number of texts. Both are limited, because the texts
-/// are never freed.
-const MAX_TEXT_BYTES: usize = 256;
-const MAX_TEXTS: usize = 64;
+/// The maximum length of a string that [`static_text`] leaks, in bytes. It is limited because the memory is never
+/// freed.
+const MAX_LEAKED_STRING_BYTES: usize = 256;
+/// The maximum number of distinct strings that [`static_text`] leaks.
+const MAX_LEAKED_STRINGS: usize = 64;
 
 /// Deserializes a `&'static str`, such as the name of a component, by leaking one copy of each distinct text.
 pub(crate) fn static_text<'de, D: Deserializer<'de>>(
@@ -21,7 +22,7 @@ pub(crate) fn static_text<'de, D: Deserializer<'de>>(
     if let Some(known) = texts.get(text.as_str()) {
         return Ok(*known);
     }
-    if texts.len() >= MAX_TEXTS || text.len() > MAX_TEXT_BYTES {
+    if texts.len() >= MAX_LEAKED_STRINGS || text.len() > MAX_LEAKED_STRING_BYTES {
         return Ok("something that this program does not know");
     }
     let text: &'static str = text.leak();

@@ -1,4 +1,4 @@
-//! The parts for a log store of your own, which a node uses with [`Config::custom_store`](crate::Config::custom_store).
+//! Building blocks for a custom log store; see [`Config::custom_store`](crate::Config::custom_store).
 //!
 //! Implement [`LogStore`] and [`LogReader`], and write a function that returns the store as an [`OpenedStore`].
 //! [`StoreState`] checks each write and keeps everything except the entries, and [`SnapshotFiles`] stores the

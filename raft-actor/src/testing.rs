@@ -1,4 +1,4 @@
-//! Helpers for the tests of programs that use this library.
+//! Helpers for the tests of applications that use this library.
 
 use std::fs::DirBuilder;
 use std::io;
@@ -84,7 +84,7 @@ impl TestCluster {
 
 impl Drop for TestCluster {
     fn drop(&mut self) {
-        // If this fails, the files stay in the folder for temporary files.
+        // Errors are ignored: the files then just remain in the system's temporary folder.
         let _ = std::fs::remove_dir_all(&self.folder);
     }
 }

@@ -1,12 +1,12 @@
-//! `RaftActor`: the actor to which programs send their requests.
+//! `RaftActor`: the actor to which applications send their requests.
 //!
-//! It protects the [`Node`] from a flood of messages: it counts proposals and reads, and refuses those that exceed the
+//! The actor protects the [`Node`] from overload: it counts proposals and reads, and refuses those that exceed the
 //! limits, so the protocol, its timers and its connections are not delayed.
 //!
 //! Invariants:
-//! - Actix lets the other tasks of the thread run after 256 messages in a row, so a flood delays them only for a
-//!   moment.
-//! - If the node's actor dies, this one notices, answers all callers, and ends the other parts.
+//! - Actix lets the other tasks of the thread run after 256 consecutive messages, so a burst of messages delays those
+//!   tasks only briefly.
+//! - If the node's actor dies, `RaftActor` detects this, answers all callers, and stops the node's other components.
 
 use std::rc::Rc;
 use std::time::{Duration, Instant};
@@ -38,8 +38,8 @@ use crate::{
 const LIVENESS_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The actor of a node. Start it with [`spawn`](Self::spawn), [`lead`](Self::lead) or [`join`](Self::join), and send it
-/// the messages of this crate. Programs without actix use [`Raft`](crate::Raft) instead, which has methods for these
-/// requests.
+/// the messages of this crate. Applications without actix use [`Raft`](crate::Raft) instead, which has methods for
+/// these requests.
 pub struct RaftActor {
     pub(crate) node: Addr<Node>,
     pub(crate) delivery: Addr<Delivery>,
@@ -54,7 +54,7 @@ pub struct RaftActor {
     pub(crate) has_own_thread: bool,
 }
 
-/// Stops the actors of a node that has ended, and their thread unless they share it with the program.
+/// Stops the actors of a node that has ended. Also stops their thread, unless it is shared with the application.
 #[derive(Message)]
 #[rtype(result = "()")]
 struct StopActors;
@@ -63,16 +63,16 @@ impl Actor for RaftActor {
     type Context = Context<Self>;
 
     fn started(&mut self, ctx: &mut Self::Context) {
-        // `ProposalQueue` has limits, so the mailbox needs none. A limit of the mailbox would refuse nothing, but make
-        // each sender wait, with two allocations for every proposal.
+        // `ProposalQueue` has limits, so the mailbox needs none. A bounded mailbox would not refuse messages. It would
+        // only make senders wait, at the cost of two allocations for every proposal.
         ctx.set_mailbox_capacity(0);
         ctx.run_interval(LIVENESS_CHECK_INTERVAL, |actor, _| actor.check_node_alive());
     }
 }
 
 impl RaftActor {
-    /// Reports the failure of a node whose actor has died. During a shutdown, the actor ends by itself, and the handler
-    /// of [`Shutdown`] does the rest.
+    /// Reports a node failure if the node's actor has died. During a shutdown, that actor is expected to stop, and the
+    /// [`Shutdown`] handler does the cleanup.
     pub(crate) fn check_node_alive(&mut self) {
         if self.node.connected() || !self.queue.is_open() {
             return;
@@ -128,7 +128,7 @@ impl Handler<Propose> for RaftActor {
     }
 }
 
-/// Implements the handlers of messages that become proposals. A row has the message and its method of the queue.
+/// Implements the handlers of messages that become proposals. Each row names a message and the queue method to call.
 macro_rules! proposals {
     ($($message:ty => $method:ident;)*) => {$(
         impl Handler<$message> for RaftActor {
@@ -149,8 +149,8 @@ proposals! {
     Cancel => cancel;
 }
 
-/// Implements the handlers of messages that another actor answers. A row has the message, the field with that actor's
-/// address, and the response if that actor has stopped.
+/// Implements the handlers of messages that another actor answers. Each row names a message, the field that holds
+/// that actor's address, and the response to send if that actor has stopped.
 macro_rules! forward {
     ($($message:ty => $actor:ident, $fallback:expr;)*) => {$(
         impl Handler<$message> for RaftActor {
@@ -236,7 +236,7 @@ impl Handler<LeaveWithChannel> for RaftActor {
                 Ok(()) => drop(node.send(message).await),
                 late => drop(message.0.send(late)),
             }
-            // The caller may have stopped waiting, so it cannot be relied on for this.
+            // If the node stays, accept commands again here, because the caller may have stopped waiting.
             let after = views.wait_for(|view| view.phase != Phase::Leaving).await;
             if after.is_ok_and(|view| matches!(view.phase, Phase::Running | Phase::Forming { .. }))
             {
@@ -289,7 +289,7 @@ impl Handler<Shutdown> for RaftActor {
             let _ = unconfirmed.drain().await;
             let ending = match node.send(message).await {
                 Ok(ending) => ending.and_then(|()| unconfirmed.check()),
-                // If the actor has died, its parts must end here, unless they have ended already.
+                // The node's actor has died, so stop any of its components that are still running.
                 Err(_) => parts.release().await.and_then(|()| died()),
             };
             actor.do_send(StopActors);

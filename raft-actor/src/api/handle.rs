@@ -1,11 +1,11 @@
-//! `Raft`: a node for programs without actix.
+//! `Raft`: a node for applications without actix.
 //!
 //! The actors of the node run in an actix system on a separate thread. The handle only sends them messages, as any
-//! actor could, and contains no behaviour of the node.
+//! actor could, and contains none of the node's logic.
 //!
 //! Invariants:
 //! - No method needs a runtime or blocks its thread. Timers run in the actix system.
-//! - Every wait ends: with the response, or because the actor that should have sent it has ended.
+//! - No call waits forever: it returns when the response arrives, or when the responding actor has stopped.
 
 mod adding;
 mod channels;
@@ -43,12 +43,12 @@ use crate::{
     SubscribeError, TakeSnapshot, UnknownCause, VersionStatus, Watch,
 };
 
-/// The pause before a request is repeated that was refused temporarily.
+/// The delay before retrying a request that was temporarily refused.
 const RETRY_PAUSE: Duration = Duration::from_millis(20);
 
 /// A handle to a node. Its async methods work with any executor.
 ///
-/// The node runs on threads of its own. If your program uses actix, you can send messages to [`RaftActor`] instead.
+/// The node runs on threads of its own. If your application uses actix, you can send messages to [`RaftActor`] instead.
 ///
 /// ```
 /// use raft_actor::{Config, Event, MemoryDisk, NodeId, Position, Raft};
@@ -75,7 +75,7 @@ const RETRY_PAUSE: Duration = Duration::from_millis(20);
 ///
 /// Clones refer to the same node. The node keeps running as long as there is a clone, or a [`Session`], [`Events`] or
 /// [`CommandSender`] that was made from one. When the last of them is dropped, the node shuts down in the background.
-/// This usually takes milliseconds, and at most 30 s. Before you exit the program or reuse the data folder, call
+/// This usually takes milliseconds, and at most 30 s. Before you exit the application or reuse the data folder, call
 /// [`shutdown`](Self::shutdown). Exiting without this call is like a crash: no committed command is lost.
 #[derive(Clone)]
 pub struct Raft {
@@ -140,8 +140,8 @@ impl Raft {
     /// Starts a node with a state machine; see [`RaftActor::spawn_with`].
     ///
     /// # Errors
-    /// Those of [`start`](Self::start), and [`StartError::Restore`] or [`StartError::OwnDisk`] if the state cannot be
-    /// restored.
+    /// The same errors as [`start`](Self::start), and [`StartError::Restore`] or [`StartError::OwnDisk`] if the state
+    /// cannot be restored.
     pub async fn start_with(
         config: Config,
         machine: impl BytesStateMachine,
@@ -170,7 +170,7 @@ impl Raft {
     /// ```
     ///
     /// # Errors
-    /// Those of [`RaftActor::lead`].
+    /// The same errors as [`RaftActor::lead`].
     pub async fn lead(config: Config) -> Result<Self, StartError> {
         Self::start_system(config, MachineKind::None, async |config| {
             RaftActor::lead(config).await
@@ -182,7 +182,7 @@ impl Raft {
     /// [`lead`](Self::lead).
     ///
     /// # Errors
-    /// Those of [`RaftActor::lead_with`].
+    /// The same errors as [`RaftActor::lead_with`].
     pub async fn lead_with(
         config: Config,
         machine: impl BytesStateMachine,
@@ -201,7 +201,7 @@ impl Raft {
     /// configuration.
     ///
     /// # Errors
-    /// Those of [`RaftActor::join`].
+    /// The same errors as [`RaftActor::join`].
     pub async fn join<A: Into<String>>(
         config: Config,
         addresses: impl IntoIterator<Item = A>,
@@ -217,7 +217,7 @@ impl Raft {
     /// [`join`](Self::join).
     ///
     /// # Errors
-    /// Those of [`RaftActor::join_with`].
+    /// The same errors as [`RaftActor::join_with`].
     pub async fn join_with<A: Into<String>>(
         config: Config,
         addresses: impl IntoIterator<Item = A>,
@@ -361,7 +361,7 @@ impl Raft {
     /// Closes a session; see [`CloseSession`].
     ///
     /// # Errors
-    /// Those of any proposal. Closing a session that has expired or was closed before is not an error.
+    /// The same errors as any proposal. Closing a session that has expired or was closed before is not an error.
     pub async fn close_session(&self, id: SessionId) -> Result<(), ProposeError> {
         self.send_proposal(None, |node| node.send(CloseSession(id)))
             .await?
@@ -454,7 +454,7 @@ impl Raft {
     /// ```
     ///
     /// # Errors
-    /// Those of [`subscribe`](Self::subscribe).
+    /// The same errors as [`subscribe`](Self::subscribe).
     pub async fn channels(
         &self,
         from: Position,
@@ -543,7 +543,7 @@ impl Raft {
     /// Waits until the node has stopped. Returns `Ok` after a shutdown, or after the node has left the cluster.
     ///
     /// # Errors
-    /// The reason, if the node failed. A program that cannot work without its node should then exit.
+    /// The reason, if the node failed. An application that cannot work without its node should then exit.
     pub async fn ended(&self) -> Result<(), NodeFailure> {
         self.system.ended().await
     }
@@ -554,8 +554,8 @@ impl Raft {
     /// [`MembershipError`]. The node has stopped after [`MembershipError::Failed`] and [`MembershipError::NodeEnded`].
     /// After any other error, it continues as before, and you can repeat the request.
     pub async fn leave(&self) -> Result<(), MembershipError> {
-        // The response has its own channel, because the actix system ends with the node, possibly before it delivers
-        // the response of an actor.
+        // The response uses a separate channel, because the actix system stops together with the node, possibly before
+        // it has delivered the actor's response.
         let (sender, result) = oneshot::channel();
         self.addr().do_send(LeaveWithChannel(sender));
         let left = result.await.unwrap_or(Err(MembershipError::NodeEnded));

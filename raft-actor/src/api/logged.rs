@@ -28,8 +28,8 @@ pub enum LogEntryData {
 }
 
 impl LogEntryData {
-    /// Decodes the data of such a log entry. Returns the [log time](crate::EntryContext::log_time_ms) of the entry, in
-    /// milliseconds, and its content. Returns `None` if the data is invalid or has a format that this program does not
+    /// Decodes the data of a command entry. Returns the [log time](crate::EntryContext::log_time_ms) of the entry, in
+    /// milliseconds, and its content. Returns `None` if the data is invalid or has a format that this version does not
     /// know, or if the entry is a [`VersionSwitch`](crate::VersionSwitch).
     #[must_use]
     pub fn decode(data: &Bytes) -> Option<(u64, Self)> {

@@ -11,7 +11,7 @@ use crate::{Raft, RaftActor};
 #[rtype(result = "String")]
 pub struct GetMetrics;
 
-/// Asks for the registry itself, for a handle that reads it without the node.
+/// Asks for the metrics registry, so that a handle can read the metrics without sending a message to the node.
 #[derive(Message)]
 #[rtype(result = "Registry")]
 pub(crate) struct GetRegistry;
@@ -19,7 +19,7 @@ pub(crate) struct GetRegistry;
 impl Raft {
     /// Returns the [metrics](crate::metrics) of this node in the [text format] of Prometheus.
     ///
-    /// Serve the text from an HTTP endpoint of your program, with the content type `text/plain; version=0.0.4`, or
+    /// Serve the text from an HTTP endpoint of your application, with the content type `text/plain; version=0.0.4`, or
     /// append it to your other metrics. No exporter is needed.
     ///
     /// ```
@@ -36,7 +36,7 @@ impl Raft {
     /// # }).unwrap();
     /// ```
     ///
-    /// Each node returns only its own metrics. If several nodes run in your program, give each its own endpoint,
+    /// Each node returns only its own metrics. If several nodes run in your application, give each its own endpoint,
     /// because the format allows each metric to be declared only once.
     ///
     /// This method does not wait for the node, and works even if the node is busy, has failed or was shut down.

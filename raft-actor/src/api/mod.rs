@@ -1,4 +1,4 @@
-//! The two interfaces for programs: the actor `RaftActor` and the handle `Raft`.
+//! The two interfaces for applications: the actor `RaftActor` and the handle `Raft`.
 
 pub(crate) mod actor;
 pub(crate) mod handle;

@@ -1,6 +1,6 @@
 //! The commands that [`CommandSender`](crate::CommandSender)s have accepted. No caller waits for their outcomes.
 //!
-//! Invariant: such a command is committed before the node ends, or the end of the node is reported as a failure.
+//! Invariant: every accepted command is committed before the node stops, or else the node reports a failure.
 
 use std::time::Duration;
 
@@ -10,10 +10,10 @@ use tokio::sync::watch;
 use crate::group::Ending;
 use crate::{MembershipError, NodeFailure, RaftActor};
 
-/// The maximum wait for pending commands. It leaves time for the rest of a shutdown.
+/// How long to wait at most for pending commands. The limit leaves time for the rest of a shutdown.
 const MAX_DRAIN_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// See the [module](self). Clones share the counts.
+/// Counts the accepted commands that are still pending or have failed. Clones share the counts.
 #[derive(Clone, Default)]
 pub(crate) struct Unconfirmed {
     counts: watch::Sender<Counts>,
@@ -55,7 +55,7 @@ impl Unconfirmed {
         });
     }
 
-    /// Refuses further commands. Returns whether earlier ones are pending.
+    /// Refuses further commands. Returns whether any accepted commands are still pending.
     pub(crate) fn close(&self) -> bool {
         self.counts.send_modify(|counts| counts.is_closed = true);
         self.counts.borrow().pending > 0

@@ -1,9 +1,9 @@
-//! The settings of a program's node, from its command line, its environment and a file.
+//! Reads a node's settings from the command line, the environment and a configuration file.
 //!
 //! Invariants:
 //! - The table [`SETTINGS`] contains every setting once. The same function parses the value from every source.
 //! - For each setting, a flag takes precedence over a variable, a variable over the file, and the file over the
-//!   program's defaults.
+//!   application's defaults.
 //! - An error names the source of the value.
 
 use std::collections::BTreeMap;
@@ -37,8 +37,8 @@ impl Setting {
     }
 }
 
-/// The value name of a setting that a flag without a value turns on.
-pub(super) const SWITCH: &str = "on|off";
+/// The `--help` placeholder of boolean settings. Passing such a flag without a value turns the setting on.
+pub(super) const ON_OFF_PLACEHOLDER: &str = "on|off";
 
 /// Parses `text`, and assigns the result to `field`.
 pub(super) fn parse_into<'a, T, V: Into<T>>(
@@ -51,7 +51,7 @@ pub(super) fn parse_into<'a, T, V: Into<T>>(
 }
 
 /// The configuration of a node from the command line, the environment and a file. Add it to the [`clap`] arguments of
-/// your program.
+/// your application.
 ///
 /// Each setting has one name in three forms: the flag `--session-timeout`, the environment variable
 /// `RAFT_SESSION_TIMEOUT`, and the key `session_timeout` in a TOML file. `--config` or `RAFT_CONFIG` sets the path of
@@ -60,7 +60,7 @@ pub(super) fn parse_into<'a, T, V: Into<T>>(
 ///
 /// `--help` lists all settings. An unknown key in the file is an error. In the file, `peers` can be a table, as in the
 /// example below, which must come after all other settings. A path that begins with `~/` is relative to the home
-/// folder. If your program has flags with the same names, use [`PrefixedConfigArgs`].
+/// folder. If your application has flags with the same names, use [`PrefixedConfigArgs`].
 ///
 /// ```
 /// use clap::Parser;
@@ -103,7 +103,7 @@ pub struct ConfigArgs {
     prefix: &'static str,
 }
 
-/// [`ConfigArgs`] whose flags begin with `--raft-`, for a program that has flags with the same names.
+/// [`ConfigArgs`] whose flags begin with `--raft-`, for an application that has flags with the same names.
 ///
 /// The environment variables (`RAFT_LISTEN`) and the keys of the file (`listen`) are the same as those of
 /// [`ConfigArgs`]. `--raft-config` or `RAFT_CONFIG` sets the path of the file.
@@ -141,15 +141,15 @@ impl PrefixedConfigArgs {
     /// Returns the configuration from all sources, as [`ConfigArgs::config`] does.
     ///
     /// # Errors
-    /// Those of [`ConfigArgs::config`].
+    /// The same errors as [`ConfigArgs::config`].
     pub fn config(&self) -> Result<Config, ConfigArgsError> {
         self.0.config()
     }
 
-    /// Returns the configuration, with your program's own defaults; see [`ConfigArgs::config_over`].
+    /// Returns the configuration, with your application's own defaults; see [`ConfigArgs::config_over`].
     ///
     /// # Errors
-    /// Those of [`ConfigArgs::config`].
+    /// The same errors as [`ConfigArgs::config`].
     pub fn config_over(
         &self,
         defaults: impl FnOnce(Config) -> Config,
@@ -175,7 +175,7 @@ pub enum SettingSource {
         /// The line number, starting at 1.
         line: usize,
     },
-    /// The program's default, because the setting was not given. This is the name of the setting.
+    /// The application's default, because the setting was not given. This is the name of the setting.
     #[error("the default of {0}")]
     Default(&'static str),
 }
@@ -202,7 +202,7 @@ pub enum ConfigArgsError {
     /// A required setting is missing.
     #[error(
         "{setting} is not set: give --{}, {}, or {setting} in the file that --{} names{}",
-        flag(.setting), variable(.setting), flag(FILE_SETTING), missing_setting_hint(.setting)
+        flag(.setting), variable_name(.setting), flag(FILE_SETTING), missing_setting_hint(.setting)
     )]
     Missing {
         /// The name that the setting has in a configuration file: `id`, `peers` or `data`.
@@ -236,7 +236,7 @@ pub enum ConfigArgsError {
     },
 }
 
-/// Returns a sentence for the error that names an alternative to a missing setting, if there is one.
+/// Returns a hint for the error message that names an alternative to the missing setting, if there is one.
 fn missing_setting_hint(setting: &str) -> String {
     match setting {
         "id" => format!(
@@ -257,7 +257,7 @@ fn unknown_key_hint(key: &str) -> String {
     }
 }
 
-/// The name of the flag and the variable for the path of the file. A file cannot contain it as a setting.
+/// The name of the flag and the variable that give the configuration file's path. It is not a valid key in the file.
 const FILE_SETTING: &str = "config";
 
 impl ConfigArgs {
@@ -270,11 +270,11 @@ impl ConfigArgs {
         self.config_over(|config| config)
     }
 
-    /// Returns the configuration from all sources, with your program's own defaults. `defaults` receives the
+    /// Returns the configuration from all sources, with your application's own defaults. `defaults` receives the
     /// configuration with the library's defaults, and returns it with your changes.
     ///
     /// # Errors
-    /// Those of [`config`](Self::config).
+    /// The same errors as [`config`](Self::config).
     pub fn config_over(
         &self,
         defaults: impl FnOnce(Config) -> Config,
@@ -293,7 +293,7 @@ impl ConfigArgs {
         Wording::use_flags(!self.prefix.is_empty());
         let flag = |name: &str| SettingSource::Flag(prefixed_flag(self.prefix, name));
         let variable_of = |name: &str| {
-            let variable = variable(name);
+            let variable = variable_name(name);
             let value = environment(&variable).filter(|value| !value.is_empty())?;
             Some((SettingSource::Variable(variable), value))
         };
@@ -356,7 +356,7 @@ impl ConfigArgs {
     }
 }
 
-/// Returns the value of a setting in one source, where it can have its current or its old name.
+/// Looks up the value of a setting in one source, under the setting's current or old name.
 ///
 /// # Errors
 /// The source contains both names.
@@ -385,7 +385,8 @@ fn similar_setting(key: &str) -> Option<&'static str> {
     let mut best = (0.85, None);
     for setting in SETTINGS {
         for name in setting.names() {
-            // Prefer a name whose words are all in the key (`node_id`), or with the same first word (`lease_reads`).
+            // Prefer a setting whose words all occur in the key (as for `node_id`), or that starts with the same word
+            // as the key (as for `lease_reads`).
             let has_word = |word| key.split('_').any(|own| own == word);
             let is_related =
                 name.split('_').all(has_word) || name.split('_').next() == key.split('_').next();
@@ -399,11 +400,11 @@ fn similar_setting(key: &str) -> Option<&'static str> {
 }
 
 /// The environment variable of a setting.
-fn variable(name: &str) -> String {
+fn variable_name(name: &str) -> String {
     format!("RAFT_{}", name.to_uppercase())
 }
 
-/// The flag of a setting with the prefix that this program uses, without the leading dashes.
+/// Returns the flag of a setting, with the application's flag prefix and without the leading dashes.
 fn flag(name: &str) -> String {
     prefixed_flag(Wording::flag_prefix(), name)
 }
@@ -413,7 +414,7 @@ fn prefixed_flag(prefix: &str, name: &str) -> String {
     format!("{prefix}{}", name.replace('_', "-"))
 }
 
-/// Reads the file. Returns the line and the value of each setting in it.
+/// Reads the configuration file. Returns the line number and the value of each setting in it.
 fn read_file(
     origin: SettingSource,
     path: &Path,
@@ -494,10 +495,10 @@ fn add_flags(command: Command, prefix: &str) -> Command {
         .long(prefixed_flag(prefix, FILE_SETTING))
         .value_name("FILE")
         .value_parser(clap::value_parser!(PathBuf))
-        .help(format!("{help} [env: {}]", variable(FILE_SETTING)));
+        .help(format!("{help} [env: {}]", variable_name(FILE_SETTING)));
     let settings = SETTINGS.iter().flat_map(|setting| {
         setting.names().map(move |name| {
-            let mut help = format!("{} [env: {}]", setting.help, variable(name));
+            let mut help = format!("{} [env: {}]", setting.help, variable_name(name));
             if !setting.default.is_empty() {
                 help += &format!(" [default: {}]", setting.default);
             }
@@ -507,7 +508,7 @@ fn add_flags(command: Command, prefix: &str) -> Command {
                 .hide(name != setting.name)
                 .hide_short_help(!setting.default.is_empty())
                 .help(help);
-            if setting.value_name != SWITCH {
+            if setting.value_name != ON_OFF_PLACEHOLDER {
                 return arg;
             }
             arg.num_args(0..=1).default_missing_value("on")

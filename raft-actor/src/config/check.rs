@@ -108,7 +108,7 @@ impl Config {
     }
 
     /// Whether other nodes can connect to `address`. An address such as `0.0.0.0:7001` is valid only if this node
-    /// `listens` on it and advertises another one.
+    /// listens on it (`listens`) and advertises a different address.
     fn is_valid_address(&self, address: &str, listens: bool) -> bool {
         match AddressProblem::of(address) {
             None => true,
@@ -117,7 +117,7 @@ impl Config {
         }
     }
 
-    /// Checks that no address is inside this process, where TLS is not available.
+    /// Checks that no address is an in-process (`memory/`) address, because those do not support TLS.
     fn check_tls_addresses(&self) -> Result<(), ConfigError> {
         let peers = self.peers.iter().map(|(_, address)| address);
         let own = [&self.listen, &self.at].into_iter().flatten();
@@ -255,7 +255,7 @@ pub enum ConfigError {
     },
     /// An address in the list of peers is not of the form `host:port`, or other nodes cannot connect to it, as with
     /// `0.0.0.0:7001`.
-    #[error("{}", Wording::current().listed_address(*.id, .address))]
+    #[error("{}", Wording::current().listed_address_error(*.id, .address))]
     Address {
         /// The node with this address.
         id: NodeId,

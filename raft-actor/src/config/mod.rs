@@ -1,6 +1,6 @@
 //! The configuration of a node, with defaults for production.
 //!
-//! `settings.rs` has the table from which [`Config`], its ranges and the flags follow. `check.rs` validates a
+//! `settings.rs` has the table from which [`Config`], its ranges and the flags are generated. `check.rs` validates a
 //! configuration. `args.rs` (feature `cli`) reads the settings from flags, environment variables and a file.
 
 use std::collections::BTreeMap;
@@ -79,7 +79,7 @@ pub(crate) enum Store {
     Folder(PathBuf),
     /// A simulated disk in memory, for tests.
     Memory(MemoryDisk),
-    /// A store that the program implements. `AssertUnwindSafe` keeps `Config` unwind safe.
+    /// A store that the application implements. `AssertUnwindSafe` keeps `Config` unwind safe.
     Custom(Arc<AssertUnwindSafe<Box<OpenStore>>>),
 }
 
@@ -96,10 +96,10 @@ impl std::fmt::Debug for Store {
     }
 }
 
-/// The TLS files, and the names that differ from `node-<id>`.
+/// The TLS files, and the certificate names of the nodes that do not use the default `node-<id>`.
 type TlsSettings = (TlsFiles, BTreeMap<NodeId, TlsName>);
 
-/// The interval at which a node checks its timeouts. Timeouts are multiples of it.
+/// The interval at which a node checks its timeouts. Timeouts are multiples of this interval.
 pub(crate) const TICK: Duration = Duration::from_millis(10);
 
 /// The bytes that a frame reserves for headers, in addition to a batch of entries.
@@ -192,12 +192,12 @@ impl Config {
         self
     }
 
-    /// Runs the node on the thread that starts it, instead of a thread of its own. This is useful only for programs
+    /// Runs the node on the thread that starts it, instead of a thread of its own. This is useful only for applications
     /// with actix actors: [`Raft`](crate::Raft) never runs the node on the caller's thread.
     ///
     /// Callers and subscribers on the node's thread do not have to wake another thread, which makes commits faster. But
-    /// code that blocks this thread also keeps the node from answering its peers, so use this only in programs that do
-    /// not block.
+    /// code that blocks this thread also keeps the node from answering its peers, so use this only in applications that
+    /// do not block.
     ///
     /// Some parts of the node still have their own threads: the log in a data folder (unless
     /// [`sync_inline`](Self::sync_inline) is on), the state machine (unless
@@ -329,7 +329,7 @@ impl Config {
             })?;
             names.insert(*node, name);
         }
-        // If two nodes have the same name, a certificate with this name fits both.
+        // If two nodes had the same name, either node could use its certificate to impersonate the other.
         let mut all = names.clone();
         for (id, _) in &self.peers {
             all.entry(*id).or_insert_with(|| TlsName::of(*id));
@@ -377,7 +377,8 @@ impl Config {
         announced.or_else(listed)
     }
 
-    /// The maximum length of a frame between peers. A batch of entries can exceed its limit by one command.
+    /// The maximum length of a frame between peers, in bytes. It allows for a batch of entries that exceeds the batch
+    /// size limit by one command.
     pub(crate) fn frame_len_max(&self, append_bytes_max: usize) -> usize {
         append_bytes_max + self.max_command_bytes + FRAME_MARGIN_BYTES
     }
@@ -404,7 +405,7 @@ impl Config {
     }
 
     /// The highest clock drift that leaves time for a lease. `raft-core` counts in ticks: one tick is lost to the
-    /// resolution of its clock, and the lease needs at least one.
+    /// resolution of its clock, and the lease must last at least one tick.
     fn max_clock_drift(&self) -> Duration {
         TICK * Self::ticks(self.election_timeout_min).saturating_sub(2)
     }
@@ -415,7 +416,7 @@ impl Config {
     }
 }
 
-/// How long the only voter waits in addition to its election timeout. `max` is the longest election timeout.
+/// The extra delay before the sole voter of a cluster starts an election. `max` is the longest election timeout.
 fn sole_voter_delay(max: Duration) -> Duration {
     max.clamp(Duration::from_secs(1), Duration::from_secs(5))
 }

@@ -1,7 +1,7 @@
 //! The table of all settings.
 //!
-//! To add a setting, add a row and read its field where it is needed. The manual lists the same rows; a test prints the
-//! line to add there. A row has these parts:
+//! To add a setting, add a row and read its field where it is needed. The manual lists the same settings, and a test
+//! prints the line that you need to add to the manual. A row has these parts:
 //!
 //! - `field: Type = default`: the field of [`Config`]. The key in the file, the flag and the environment variable are
 //!   named after it, unless `as "name"` follows the field. `field.part` refers to a part of an existing field.
@@ -24,7 +24,7 @@ use raft_core::NodeId;
 use raft_storage::StoreKind;
 
 #[cfg(feature = "cli")]
-use super::args::{SWITCH, Setting, parse_into};
+use super::args::{ON_OFF_PLACEHOLDER, Setting, parse_into};
 use super::check::{Range, SettingValue};
 use super::step::StepHook;
 #[cfg(feature = "cli")]
@@ -32,10 +32,10 @@ use super::text;
 use super::{SnapshotPolicy, Store, TICK};
 
 const DAY: Duration = Duration::from_secs(24 * 60 * 60);
-/// A larger number of entries is certainly a mistake, for example a wrong unit.
-const MAX_ENTRIES: u64 = 1 << 40;
-/// A larger amount of memory, or of bytes per second, is certainly a mistake.
-const MAX_BYTES: u64 = 1 << 40;
+/// The upper limit for settings that count entries. A larger value is certainly a mistake, such as a wrong unit.
+const MAX_ENTRIES_SETTING: u64 = 1 << 40;
+/// The upper limit for settings in bytes or bytes per second. A larger value is certainly a mistake.
+const MAX_BYTES_SETTING: u64 = 1 << 40;
 
 /// Defines [`Config`] with its defaults, methods and ranges, and the list `SETTINGS` for flags, variables and files.
 macro_rules! settings {
@@ -127,7 +127,7 @@ settings! {
     /// # let _ = config;
     /// ```
     pub struct Config {
-        // The fields without a row of their own.
+        // These fields have no row in the table below.
         current_thread: bool = false,
         delivery_arbiter: Option<ArbiterHandle> = None,
         snapshots: SnapshotPolicy = SnapshotPolicy::default(),
@@ -225,7 +225,7 @@ settings! {
     }
 
     early_campaign: bool = true => {
-        flag: SWITCH, text::on_or_off, default "on";
+        flag: ON_OFF_PLACEHOLDER, text::on_or_off, default "on";
         help: "Start an election at once when the leader's process has died, instead of waiting for the election \
                timeout";
         /// Sets whether a follower starts an election at once when the leader's process has died. On by default.
@@ -237,7 +237,7 @@ settings! {
     }
 
     sync_inline: bool = false => {
-        flag: SWITCH, text::on_or_off, default "off";
+        flag: ON_OFF_PLACEHOLDER, text::on_or_off, default "off";
         help: "Write the log without a separate thread. This is faster for up to 16 concurrent callers, but while the \
                disk does not respond, the node does not respond either";
         /// Sets whether the node's main thread also writes and syncs the log. Off by default: a separate thread does
@@ -274,7 +274,7 @@ settings! {
     max_pending_proposal_bytes: usize = 64 << 20 => {
         flag: "SIZE", text::usize_bytes, default "64MiB";
         help: "How many bytes of proposals can wait for their outcome. Further ones fail as busy";
-        range: Bytes(config.max_command_bytes as u64, MAX_BYTES), "the longest command must fit";
+        range: Bytes(config.max_command_bytes as u64, MAX_BYTES_SETTING), "the longest command must fit";
     }
 
     propose_timeout: Duration = Duration::from_secs(10) => {
@@ -306,26 +306,26 @@ settings! {
     snapshots.every_entries as "snapshot_every_entries" => {
         flag: "COUNT", text::number, default "100000";
         help: "Take a snapshot after this many entries. 0 turns this threshold off";
-        range: Count(0, MAX_ENTRIES), "0 turns the threshold off, and a higher one would never be reached";
+        range: Count(0, MAX_ENTRIES_SETTING), "0 turns the threshold off, and a higher one would never be reached";
     }
 
     snapshots.every_bytes as "snapshot_every_bytes" => {
         flag: "SIZE", text::bytes, default "256MiB";
         help: "Take a snapshot after this many bytes of entries. 0 turns this threshold off";
-        range: Bytes(0, MAX_BYTES), "0 turns the threshold off, and a higher one would never be reached";
+        range: Bytes(0, MAX_BYTES_SETTING), "0 turns the threshold off, and a higher one would never be reached";
     }
 
     snapshots.margin_entries as "snapshot_margin_entries" => {
         flag: "COUNT", text::number, default "10000";
         help: "How many entries before the snapshot stay in the log, so that a node that was offline briefly does not \
                need the snapshot";
-        range: Count(0, MAX_ENTRIES), "with more, the log would never be compacted";
+        range: Count(0, MAX_ENTRIES_SETTING), "with more, the log would never be compacted";
     }
 
     retention as "retention_entries": Option<u64> = None => {
         flag: "COUNT|off", text::or_off(text::number), default "off";
         help: "About how many entries the log keeps, for programs without a state machine. off keeps all of them";
-        range: Count(1, MAX_ENTRIES), "the log always keeps its last entry; without this setting, it keeps all entries";
+        range: Count(1, MAX_ENTRIES_SETTING), "the log always keeps its last entry; without this setting, it keeps all entries";
         /// Sets the approximate number of log entries to keep on a node without a state machine. The minimum is 1. The
         /// default is `None`: the log keeps all entries and grows without limit. With a state machine, this setting has
         /// no effect; use [`snapshots`](Self::snapshots).
@@ -363,7 +363,7 @@ settings! {
         flag: "SIZE", text::usize_bytes, default "64MiB";
         help: "How many bytes of committed entries can wait for the state machine. While the leader exceeds this, \
                proposals fail as busy";
-        range: Bytes(config.max_command_bytes as u64, MAX_BYTES), "the longest command must fit";
+        range: Bytes(config.max_command_bytes as u64, MAX_BYTES_SETTING), "the longest command must fit";
         /// Sets how many bytes of committed entries this node keeps in memory until they are applied. Entries beyond
         /// this limit are read back from disk when they are needed. While a leader is at this limit, it refuses
         /// proposals with [`ProposeError::Busy`](crate::ProposeError::Busy). The default is 64 MiB, the range
@@ -374,7 +374,7 @@ settings! {
     max_snapshot_bytes_per_second: Option<u64> = Some(32 << 20) => {
         flag: "SIZE|off", text::or_off(text::bytes), default "32MiB";
         help: "How many bytes of snapshots this node sends per second, to all other nodes together. off sets no limit";
-        range: Bytes(64 << 10, MAX_BYTES), "at a lower rate, a node might never catch up with the log";
+        range: Bytes(64 << 10, MAX_BYTES_SETTING), "at a lower rate, a node might never catch up with the log";
         /// Limits the total rate at which this node sends snapshots to other nodes, in bytes per second. The default is
         /// 32 MiB, the range 64 KiB to 1 TiB; a value below 128 KiB is treated as 128 KiB. `None` removes the limit,
         /// but then a transfer can slow down commits, which need the same disks and processors.
@@ -416,7 +416,7 @@ settings! {
     }
 
     learner: bool = false => {
-        flag: SWITCH, text::on_or_off, default "off";
+        flag: ON_OFF_PLACEHOLDER, text::on_or_off, default "off";
         help: "When the node joins: stay a learner, which receives the log but never votes";
         /// Sets whether a node that [joins](crate::RaftActor::join) remains a learner, which receives the log and does
         /// not vote. Off by default: the leader then promotes the node to a voter as soon as this lets the cluster
@@ -442,7 +442,7 @@ settings! {
     }
 
     accept_joins: bool = true => {
-        flag: SWITCH, text::on_or_off, default "on";
+        flag: ON_OFF_PLACEHOLDER, text::on_or_off, default "on";
         help: "Let new nodes join while this node leads";
         /// Sets whether new nodes can join the cluster while this node is the leader. On by default. If it is off, they
         /// are refused with [`Refusal::NoJoins`](crate::Refusal::NoJoins). Without TLS, anyone who can reach the port
@@ -477,7 +477,7 @@ settings! {
     }
 
     automatic_upgrade: bool = true => {
-        flag: SWITCH, text::on_or_off, default "on";
+        flag: ON_OFF_PLACEHOLDER, text::on_or_off, default "on";
         help: "Switch the cluster to a newer version as soon as all members support it. With off, nodes can still \
                return to the older program";
         /// Sets whether this node, as the leader, switches the cluster to a newer version as soon as all members
@@ -485,14 +485,14 @@ settings! {
         /// ([`supported_version`](crate::StateMachine::supported_version)) and to the [library
         /// version](crate::VersionStatus::library). On by default.
         ///
-        /// After the switch, no node can be rolled back to the older program. To choose the time yourself, start the
-        /// new program on every node with this setting off. Later, call
+        /// After the switch, no node can be rolled back to the older version. To choose the time yourself, start the
+        /// new version on every node with this setting off. Later, call
         /// [`Raft::allow_upgrade`](crate::Raft::allow_upgrade) on every node, or restart the nodes with the setting on.
         pub fn automatic_upgrade(on: bool) => on;
     }
 
     insecure: bool = false => {
-        flag: SWITCH, text::on_or_off, default "off";
+        flag: ON_OFF_PLACEHOLDER, text::on_or_off, default "off";
         help: "Listen beyond loopback without TLS, which is safe only if everybody in the network is trusted";
         /// Allows this node to listen without TLS on an address that other hosts can reach. Without this setting, the
         /// node does not start on such an address ([`StartError::Insecure`](crate::StartError::Insecure)).

@@ -1,9 +1,9 @@
-//! The steps of joining and leaving, for tests that end a process at each of them.
+//! The steps of joining and leaving a cluster. Crash tests use them to kill a process at each step.
 //!
 //! The configured function is called at each step, before the next one begins.
 
-/// A step of joining or leaving. The leader takes the steps whose names begin with `Host`, and the node that joins or
-/// leaves takes most others.
+/// A step of joining or leaving a cluster. Steps whose names begin with `Host` happen on the leader. Most other steps
+/// happen on the node that joins or leaves.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Step {
     /// The node is about to ask a member to admit it.
@@ -39,7 +39,7 @@ pub enum Step {
 }
 
 impl Step {
-    /// Every step, for tests that end a process at each of them.
+    /// All steps, for tests that kill a process at each step.
     pub const ALL: [Self; 15] = [
         Self::JoinAsked,
         Self::JoinTold,
@@ -58,7 +58,7 @@ impl Step {
         Self::Redirecting,
     ];
 
-    /// The name of the step, as test programs receive it.
+    /// Returns the name by which tests pass this step to a child process.
     #[must_use]
     pub fn name(self) -> String {
         format!("{self:?}")

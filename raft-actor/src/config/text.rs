@@ -11,14 +11,14 @@ use bytesize::ByteSize;
 use raft_core::NodeId;
 use raft_storage::StoreKind;
 
-/// Decodes the text of a file. Editors on Windows may save it with a byte order mark, or as UTF-16, which is refused.
+/// Decodes a file as UTF-8. Accepts a byte order mark, which Windows editors may add, but refuses UTF-16.
 pub(super) fn decode_utf_8(bytes: Vec<u8>) -> io::Result<String> {
     let wrong = |what: String| io::Error::new(io::ErrorKind::InvalidData, what);
     let bytes = match bytes.strip_prefix(b"\xef\xbb\xbf") {
         Some(rest) => rest.to_vec(),
         None => bytes,
     };
-    // Without a mark, every other byte of a UTF-16 text that is mostly ASCII is 0.
+    // Detect UTF-16 even without a byte order mark: in mostly ASCII text, every other byte is 0.
     let is_utf_16 = matches!(
         bytes[..],
         [0xff, 0xfe, ..] | [0xfe, 0xff, ..] | [0, _, ..] | [_, 0, ..]
@@ -82,9 +82,9 @@ pub(super) fn usize_bytes(text: &str) -> Result<usize, String> {
     usize::try_from(bytes(text)?).map_err(|_| format!("{text:?} is too large"))
 }
 
-/// Parses a path, in which a leading `~` is the home folder. A shell expands it neither in a file nor in `--data=~/a`.
+/// Parses a path and expands a leading `~` to the home folder. The shell does not do this in a file or in `--data=~/a`.
 ///
-/// A path that exists as it is written keeps its meaning, because a node may have its data there.
+/// If the literal path exists, it is not expanded, because a node may already have its data there.
 pub(super) fn path(text: impl AsRef<Path>) -> Result<PathBuf, String> {
     let path = text.as_ref();
     if !path.to_string_lossy().starts_with(['~', '$']) || path.exists() {
@@ -206,7 +206,7 @@ mod tests {
     }
 
     #[test]
-    fn the_error_for_a_malformed_item_names_it_and_the_problem() {
+    fn the_error_names_the_malformed_item_and_the_problem() {
         for (list, expected) in [
             ("", "item 1 (\"\"): it is empty"),
             ("1=a:1,", "item 2 (\"\"): it is empty"),

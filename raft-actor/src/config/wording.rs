@@ -1,5 +1,5 @@
-//! How messages name a setting: by its flag in a program that reads its settings from flags, and by the method of
-//! [`Config`](crate::Config) in every other program.
+//! Chooses how error messages refer to a setting: by its flag if the application reads its settings from flags, and
+//! otherwise by its [`Config`](crate::Config) method.
 
 use std::io;
 use std::net::SocketAddr;
@@ -10,7 +10,7 @@ use raft_net::{AddressProblem, ListenError, LookupError};
 /// Whether [`ConfigArgs`](crate::ConfigArgs) has read the settings of a node in this process.
 static USES_FLAGS: AtomicBool = AtomicBool::new(false);
 
-/// Whether the flags of this program have the [`PREFIX`].
+/// Whether the flags of this application have the [`PREFIX`].
 static USES_PREFIX: AtomicBool = AtomicBool::new(false);
 
 /// The prefix of the flags of [`PrefixedConfigArgs`](crate::PrefixedConfigArgs).
@@ -32,14 +32,14 @@ impl Wording {
         }
     }
 
-    /// Makes all later messages name flags, with [`PREFIX`] if `is_prefixed` has ever been true.
+    /// Makes all later messages refer to flags. The flags include [`PREFIX`] if any call has set `is_prefixed`.
     #[cfg(feature = "cli")]
     pub(crate) fn use_flags(is_prefixed: bool) {
         USES_FLAGS.store(true, Ordering::Relaxed);
         USES_PREFIX.fetch_or(is_prefixed, Ordering::Relaxed);
     }
 
-    /// The prefix of this program's flags, which can be empty.
+    /// The prefix of this application's flags, which can be empty.
     pub(crate) fn flag_prefix() -> &'static str {
         match USES_PREFIX.load(Ordering::Relaxed) {
             true => PREFIX,
@@ -87,7 +87,7 @@ impl Wording {
     }
 
     /// Explains why node `id` cannot be listed at `address`, and what to write instead.
-    pub(super) fn listed_address(self, id: raft_core::NodeId, address: &str) -> String {
+    pub(super) fn listed_address_error(self, id: raft_core::NodeId, address: &str) -> String {
         let problem = AddressProblem::of(address).unwrap_or(AddressProblem::Form);
         let text = format!("the address of node {id}, {address:?}, {problem}");
         if problem != AddressProblem::Unspecified {
@@ -117,7 +117,7 @@ impl Wording {
     }
 
     /// Adds advice to `error` if the node cannot listen because its own host name does not resolve yet.
-    pub(crate) fn cannot_listen(self, error: ListenError) -> ListenError {
+    pub(crate) fn add_listen_advice(self, error: ListenError) -> ListenError {
         let ListenError::Bind { address, source } = error else {
             return error;
         };

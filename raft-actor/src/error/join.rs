@@ -68,9 +68,9 @@ pub enum JoinError {
 pub(crate) const ANSWER_JOINING: &str = "this node is joining, and is in no cluster yet";
 /// The answer of a node that is about to create a cluster.
 pub(crate) const ANSWER_ABOUT_TO_LEAD: &str = "this node is about to lead, and does not yet";
-/// The beginning of the answer that names the leader.
+/// The prefix of an answer that gives the leader's address.
 pub(crate) const ANSWER_LEADER_AT: &str = "the leader is at ";
-/// The advice for the case that all nodes wait to join.
+/// The advice that is added to the error message if all nodes are waiting to join.
 pub(crate) const NO_LEADER_ADVICE: &str = "nodes that answered are waiting to join as well: if there is no cluster yet, start one of \
                                them with `lead` instead of `join`";
 

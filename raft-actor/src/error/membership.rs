@@ -9,9 +9,9 @@ use raft_net::Refusal;
 use crate::NodeFailure;
 use crate::config::check::ids;
 
-/// Why a membership or leadership request failed. You can repeat every such request: what has already been done is not
-/// done again. The only exception is [`TransferLeadership`](crate::TransferLeadership) without a target node, which can
-/// transfer the leadership a second time.
+/// Why a membership or leadership request failed. These requests are idempotent, so you can always retry them. The
+/// only exception is [`TransferLeadership`](crate::TransferLeadership) without a target node, which can transfer the
+/// leadership a second time.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum MembershipError {
     /// There is no member with this id.

@@ -93,7 +93,8 @@ pub enum StartError {
     #[error("the state that the state machine stores itself cannot be used: {0}")]
     OwnDisk(String),
     /// Never returned. A folder that needs RocksDB is reported as [`OpenError::NoRocksDb`].
-    // Only without the feature: programs that have it match this enum exhaustively, and do not list this variant.
+    // Exists only without the feature `rocksdb`: applications with the feature match this enum exhaustively, and do not
+    // list this variant.
     #[cfg(not(feature = "rocksdb"))]
     #[doc(hidden)]
     #[deprecated = "data folders no longer need the feature `rocksdb`: see `OpenError::NoRocksDb`"]
@@ -105,7 +106,7 @@ pub enum StartError {
 
 impl From<ListenError> for StartError {
     fn from(error: ListenError) -> Self {
-        Self::Listen(Wording::current().cannot_listen(error))
+        Self::Listen(Wording::current().add_listen_advice(error))
     }
 }
 
@@ -319,7 +320,7 @@ pub enum SnapshotError {
     /// Another snapshot is being written.
     #[error("another snapshot is being written")]
     UnderWay,
-    /// The snapshot could not be written or did not pass its [check](crate::SnapshotCheck), or this program does not
+    /// The snapshot could not be written or did not pass its [check](crate::SnapshotCheck), or this node does not
     /// support the version that the cluster uses. The text is the reason.
     #[error("the snapshot cannot be written: {0}")]
     Write(String),
@@ -402,7 +403,7 @@ pub enum NodeFailure {
     /// missing from the log. The disk is fine then.
     #[error("storage: {0}")]
     Storage(String),
-    /// A safety rule of Raft was violated, because a disk, another node or this program is faulty.
+    /// A safety rule of Raft was violated, because a disk, another node or this node's software is faulty.
     #[error("protocol violation: {0}")]
     Violation(#[from] Violation),
     /// A majority of the other nodes refuses this node permanently, and this node has not known a leader since it was
@@ -486,7 +487,7 @@ pub enum NodeFailure {
     #[error("entry {0}, the first one of the log, does not name its cluster")]
     Birth(LogIndex),
     /// The state machine panicked while it applied a command. It will panic again after a restart, and on every other
-    /// node, until you start a corrected program.
+    /// node, until you deploy a fixed version of the application.
     #[error("the state machine panicked at entry {index}: {message}")]
     StateMachinePanicked {
         /// The log index of the command.

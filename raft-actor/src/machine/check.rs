@@ -1,7 +1,7 @@
 //! Checks that a new snapshot can be read back.
 //!
 //! Some types can be written but not read, such as an enum with `#[serde(tag = "kind")]` around an
-//! [`IpAddr`](std::net::IpAddr). The log must not remove entries that only such a snapshot covers.
+//! [`IpAddr`](std::net::IpAddr). A node must not remove log entries if the snapshot that replaces them is unreadable.
 //!
 //! Invariant: a check never uses the state machine that applies commands.
 
@@ -125,9 +125,8 @@ enum WrittenValues {
     Several,
 }
 
-/// Functions that read values, by the name of their type, for each type that this process has read. Names of types are
-/// not always unique, but this matters only if a program reads one of two types with the same name and writes the
-/// other.
+/// A reader function for each type that this process has read from a snapshot, keyed by type name. Type names are not
+/// always unique, but this matters only if an application reads one type and writes another type with the same name.
 static READERS: Mutex<BTreeMap<&'static str, Reader>> = Mutex::new(BTreeMap::new());
 
 type Reader = fn(&mut dyn Read) -> io::Result<()>;

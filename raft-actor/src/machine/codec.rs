@@ -1,19 +1,18 @@
-//! The encoding of commands, responses and snapshots that have types of the program's own: MessagePack, with structs as
-//! maps.
+//! Encodes the application's typed commands, responses and snapshots as MessagePack, with structs as maps.
 //!
 //! `rmp-serde` writes both `None` and `Some(None)` as nil, so a command that clears a field looks like one that leaves
-//! it unchanged. From version [`NESTED_OPTIONS_VERSION`] of the library on, a `Some` around nil is written as an extension of one byte
-//! that counts the `Some`s (`d4 6e 01` is `Some(None)`, `d4 6e 02` is `Some(Some(None))`). All other values have the
-//! same bytes in both versions.
+//! it unchanged. Since library version [`NESTED_OPTIONS_VERSION`], a nil that is wrapped in `Some` is written as a
+//! MessagePack extension whose single data byte counts the `Some`s (`d4 6e 01` is `Some(None)`, `d4 6e 02` is
+//! `Some(Some(None))`). All other values are encoded as in earlier versions.
 //!
-//! A field with `deserialize_with` can add the outer `Some` itself, and then expects one `Some` less. The encoder
-//! cannot see that, so the decoder omits the `Some`s that a type does not accept.
+//! A field with `deserialize_with` can add the outer `Some` itself, and then expects one `Some` fewer. The encoder
+//! cannot detect such fields, so the decoder omits the `Some`s that a type does not accept.
 //!
 //! Invariants:
-//! - Each log entry is decoded by the rules of the version that the cluster used at that entry, and each snapshot by
-//!   those of the version that it contains. So old data keeps its meaning.
-//! - A node writes the extension only when the cluster uses a version that allows it, because older programs cannot
-//!   read it.
+//! - Each log entry is decoded with the library version that the cluster used at that entry, and each snapshot with
+//!   the version recorded in the snapshot. So old data keeps its meaning.
+//! - A node writes the extension only when the cluster uses a version that allows it, because older versions cannot
+//!   read the extension.
 
 use std::cell::Cell;
 use std::io::{self, Read, Write};
@@ -26,7 +25,7 @@ use serde::de::DeserializeOwned;
 use self::decode::SomeRule;
 use self::encode::Nils;
 use self::source::Source;
-use super::stack::{self, Depth, MAX_NESTING, MAX_OLD_NESTING};
+use super::stack::{self, Depth, MAX_LEGACY_NESTING, MAX_NESTING};
 use crate::{CodecError, Propose};
 
 mod decode;
@@ -47,16 +46,17 @@ const NESTED_NIL: i8 = 0x6e;
 /// How many bytes of a snapshot stay in memory, in case it must be [decoded again](retry).
 const MAX_RETAINED_BYTES: usize = 16 << 20;
 
-/// Set when a snapshot has exceeded [`MAX_RETAINED_BYTES`]. From then on, all bytes stay in memory until decoded.
-static KEEP_SNAPSHOTS: AtomicBool = AtomicBool::new(false);
+/// Set when decoding a snapshot could not be retried because it exceeded [`MAX_RETAINED_BYTES`]. From then on, each
+/// snapshot stays in memory in full until it is decoded.
+static RETAIN_WHOLE_SNAPSHOTS: AtomicBool = AtomicBool::new(false);
 
 thread_local! {
-    /// The version of the library whose rules this thread currently uses, or `None` in code that no node calls.
+    /// The library version whose encoding rules this thread currently uses, or `None` outside of calls made by a node.
     static LIBRARY: Cell<Option<u32>> = const { Cell::new(None) };
 }
 
-/// Runs `call`, in which values are encoded and decoded by the rules of this version of the library. Outside of such
-/// calls, for example in a program's own tests, the newest version applies.
+/// Runs `call` with the encoding rules of the library version `library`. Outside of such calls, for example in an
+/// application's own tests, the newest version applies.
 pub(crate) fn with_library_version<R>(library: u32, call: impl FnOnce() -> R) -> R {
     struct RestoreVersion(Option<u32>);
     impl Drop for RestoreVersion {
@@ -68,11 +68,11 @@ pub(crate) fn with_library_version<R>(library: u32, call: impl FnOnce() -> R) ->
     call()
 }
 
-/// A value in the encoding of each version of the library.
+/// A value in both encodings, because the cluster's library version is not always known in advance.
 pub(crate) struct Encoded {
-    /// The encoding of the first version.
+    /// The plain MessagePack encoding, which versions before [`NESTED_OPTIONS_VERSION`] use.
     pub(crate) first: Bytes,
-    /// The encoding from version [`NESTED_OPTIONS_VERSION`] on, if it differs.
+    /// The encoding since version [`NESTED_OPTIONS_VERSION`], or `None` if it is the same as the plain encoding.
     pub(crate) nested: Option<Bytes>,
 }
 
@@ -80,11 +80,14 @@ impl Encoded {
     /// # Errors
     /// The value cannot be encoded, or is nested too deeply.
     pub(crate) fn of<T: Serialize>(value: &T) -> Result<Self, CodecError> {
-        Self::with_nils(value, MAX_NESTING).map(|(encoded, _)| encoded)
+        Self::encode_counting_nils(value, MAX_NESTING).map(|(encoded, _)| encoded)
     }
 
-    fn with_nils<T: Serialize>(value: &T, limit: usize) -> Result<(Self, Nils), CodecError> {
-        Depth::limited(limit, |depth| {
+    fn encode_counting_nils<T: Serialize>(
+        value: &T,
+        limit: usize,
+    ) -> Result<(Self, Nils), CodecError> {
+        Depth::run_with_limit(limit, |depth| {
             let mut bytes = Vec::with_capacity(128);
             let nils = encode::serialize(value, &mut bytes, true, depth)
                 .map_err(|error| CodecError::Encode(error.to_string()))?;
@@ -99,7 +102,7 @@ impl Encoded {
         })
     }
 
-    /// Returns the encoding of this version of the library.
+    /// Returns the encoding for the library version `library`.
     pub(crate) fn into_version(self, library: u32) -> Bytes {
         match self.nested {
             Some(nested) if library >= NESTED_OPTIONS_VERSION => nested,
@@ -108,25 +111,26 @@ impl Encoded {
     }
 }
 
-/// Creates a proposal like [`Propose::of`], and checks that the options in the command arrive as they are sent.
+/// Creates a proposal like [`Propose::of`], and checks that every `Option` in the command survives a round trip.
 ///
 /// # Errors
-/// The command cannot be encoded, or would be decoded as another one.
+/// The command cannot be encoded, or would be decoded as a different command.
 pub(crate) fn proposal<C: Serialize + DeserializeOwned>(
     command: &C,
 ) -> Result<Propose, CodecError> {
-    let (Encoded { first, nested }, nils) = Encoded::with_nils(command, MAX_NESTING)?;
+    let (Encoded { first, nested }, nils) = Encoded::encode_counting_nils(command, MAX_NESTING)?;
     if nils == Nils::default() {
         return Ok(Propose::new(first));
     }
-    let arriving = |bytes| Encoded::with_nils(&decode::<C>(bytes).ok()?, MAX_NESTING).ok();
-    let arrived = arriving(&first);
-    // If all fields add their outer `Some` themselves, the first encoding is right in every version.
-    if arrived.is_some_and(|(encoded, found)| found == nils && encoded.nested == nested) {
+    let round_trip =
+        |bytes| Encoded::encode_counting_nils(&decode::<C>(bytes).ok()?, MAX_NESTING).ok();
+    let decoded = round_trip(&first);
+    // If all fields add their outer `Some` themselves, the plain encoding is correct in every version.
+    if decoded.is_some_and(|(encoded, found)| found == nils && encoded.nested == nested) {
         return Ok(Propose::new(first));
     }
     // This compares only the counts of nils, because the order of a `HashMap` can differ.
-    if arriving(nested.as_ref().unwrap_or(&first)).is_some_and(|(_, found)| found != nils) {
+    if round_trip(nested.as_ref().unwrap_or(&first)).is_some_and(|(_, found)| found != nils) {
         return Err(CodecError::Encode(
             "an `Option` in it would be decoded as another value. Use a plain `Option<Option<T>>`, or add \
              `skip_serializing_if = \"Option::is_none\"` to fields that have `deserialize_with` or `with`"
@@ -139,9 +143,9 @@ pub(crate) fn proposal<C: Serialize + DeserializeOwned>(
 /// The nesting limit of the library version that this thread [currently uses](with_library_version).
 fn max_nesting() -> usize {
     match LIBRARY.get() {
-        Some(..NESTING_LIMIT_VERSION) => MAX_OLD_NESTING,
+        Some(..NESTING_LIMIT_VERSION) => MAX_LEGACY_NESTING,
         Some(_) => MAX_NESTING,
-        None => stack::caller_limit(),
+        None => stack::max_nesting_for_caller(),
     }
 }
 
@@ -154,7 +158,7 @@ fn library() -> u32 {
 /// # Errors
 /// The value cannot be encoded, or is nested too deeply.
 pub(crate) fn encode<T: Serialize>(value: &T) -> Result<Bytes, CodecError> {
-    let (encoded, _) = Encoded::with_nils(value, max_nesting())?;
+    let (encoded, _) = Encoded::encode_counting_nils(value, max_nesting())?;
     Ok(encoded.into_version(library()))
 }
 
@@ -169,8 +173,8 @@ pub(crate) fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, CodecError>
         NESTED_OPTIONS_VERSION => SomeRule::Exact,
         _ => SomeRule::Lenient,
     };
-    Depth::limited(max_nesting(), |depth| {
-        let source = Source::slice(bytes);
+    Depth::run_with_limit(max_nesting(), |depth| {
+        let source = Source::from_slice(bytes);
         let value = decode::deserialize(&source, somes, depth)
             .map_err(|error| CodecError::Decode(error.to_string()))?;
         match bytes.len() - source.0.into_inner().read {
@@ -180,18 +184,19 @@ pub(crate) fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, CodecError>
     })
 }
 
-/// Streams a state to `to`. The nesting limit applies in all versions, because it changes no command's outcome.
+/// Writes a state to `to`. The nesting limit applies in all versions here, because it cannot affect a command's
+/// outcome.
 ///
 /// # Errors
 /// The value cannot be encoded or written, or is nested too deeply.
 pub(crate) fn write<T: Serialize>(value: &T, to: &mut dyn Write) -> io::Result<()> {
     let write =
         |depth: &Depth| encode::serialize(value, to, library() >= NESTED_OPTIONS_VERSION, depth);
-    let written = Depth::limited_once(MAX_NESTING, write);
+    let written = Depth::run_on_large_stack(MAX_NESTING, write);
     written.map(drop).map_err(io::Error::other)
 }
 
-/// Streams a state from `from`. This may also consume bytes after the value.
+/// Reads a state from `from`. This may also consume bytes after the value.
 ///
 /// # Errors
 /// The value cannot be read, or has another type.
@@ -201,19 +206,19 @@ pub(crate) fn read<T: DeserializeOwned>(from: &mut dyn Read) -> io::Result<T> {
         _ if keeps_snapshots() => (SomeRule::Lenient, usize::MAX),
         _ => (SomeRule::Lenient, MAX_RETAINED_BYTES),
     };
-    let limit = LIBRARY.get().map_or(max_nesting(), |_| MAX_OLD_NESTING);
-    let source = Source::stream(from, max_kept);
-    let read = Depth::limited_once(limit, |depth| decode::deserialize(&source, somes, depth));
+    let limit = LIBRARY.get().map_or(max_nesting(), |_| MAX_LEGACY_NESTING);
+    let source = Source::from_reader(from, max_kept);
+    let read = Depth::run_on_large_stack(limit, |depth| decode::deserialize(&source, somes, depth));
     let input = source.0.into_inner();
     if read.is_err() && input.has_buffered && input.truncated {
-        KEEP_SNAPSHOTS.store(true, Ordering::Relaxed);
+        RETAIN_WHOLE_SNAPSHOTS.store(true, Ordering::Relaxed);
     }
     read.map_err(io::Error::other)
 }
 
-/// Whether [`read`] keeps all bytes in memory. If a failed call has turned this on, another call can succeed.
+/// Whether [`read`] keeps whole snapshots in memory. A failed `read` can turn this on, and a retry may then succeed.
 pub(crate) fn keeps_snapshots() -> bool {
-    KEEP_SNAPSHOTS.load(Ordering::Relaxed)
+    RETAIN_WHOLE_SNAPSHOTS.load(Ordering::Relaxed)
 }
 
 #[cfg(test)]

@@ -1,11 +1,11 @@
-//! State machines: the state that a program replicates.
+//! State machines: the state that an application replicates.
 //!
 //! Every node applies the same commands in the same order to its own state machine. The result must depend on the
 //! commands only, not on the time, on random numbers or on the iteration order of a `HashMap`. Nodes compare a digest
 //! of commands and responses, and a node that differs from a majority stops.
 //!
-//! [`StateMachine`] uses the program's own types, which are encoded as MessagePack. [`BytesStateMachine`] works with
-//! bytes.
+//! [`StateMachine`] uses the application's own types, which are encoded as MessagePack. [`BytesStateMachine`] works
+//! with bytes.
 //!
 //! The results for a given command can change only with the version of the state machine, which the whole cluster
 //! switches at the same log entry.
@@ -70,17 +70,17 @@ pub(crate) use stack::guarded;
 /// ```
 ///
 /// # Changing a state machine
-/// During an upgrade, some nodes run the old version of your program and some the new one, but all must compute the
+/// During an upgrade, some nodes run the old version of your application and some the new one, but all must compute the
 /// same results from the same log. `#[serde(default)]` on a new field is not enough for that: an old node ignores the
 /// field, so it applies a different command, and its state differs from then on. In the same way, old nodes refuse a
 /// command with a new variant, and new nodes apply it.
 ///
 /// So increase the [version](Self::supported_version) when you change what commands do. The cluster switches to the new
 /// version when every member supports it, and each node then calls [`version_changed`](Self::version_changed). Before
-/// that, the new program must apply commands as the old one does, and you should not propose commands that the old one
+/// that, the new version must apply commands as the old one does, and you should not propose commands that the old one
 /// does not know. `docs/guide.md` shows all steps.
 pub trait StateMachine: Send + 'static {
-    /// The commands that clients propose. The log stores them, so a newer program must still be able to decode them.
+    /// The commands that clients propose. The log stores them, so newer versions must still be able to decode them.
     type Command: Serialize + DeserializeOwned;
     /// The response to a command, which its proposer receives. Every node must encode it to the same bytes, so it
     /// should not contain a `HashMap`.
@@ -96,8 +96,8 @@ pub trait StateMachine: Send + 'static {
     ///
     /// # Panics
     /// A panic stops the node with [`NodeFailure::StateMachinePanicked`](crate::NodeFailure::StateMachinePanicked). The
-    /// same command then causes the same panic on every other node, and again after a restart, until you start a
-    /// corrected program.
+    /// same command then causes the same panic on every other node, and again after a restart, until you deploy a
+    /// fixed version of the application.
     fn apply(
         &mut self,
         at: EntryContext,
@@ -121,8 +121,8 @@ pub trait StateMachine: Send + 'static {
     /// ([`NodeFailure::StateMachine`](crate::NodeFailure::StateMachine)).
     fn restore(&mut self, from: &mut dyn io::Read) -> io::Result<()>;
 
-    /// Returns the highest version of the state machine that this program supports. The default is 0. The program must
-    /// also support all versions from the cluster's current one up to this one.
+    /// Returns the highest version of the state machine that this implementation supports. The default is 0. It must
+    /// also support all versions from the cluster's current version up to the returned one.
     ///
     /// When every member supports a newer version than the current one, the leader switches the cluster to it, unless
     /// [`Config::automatic_upgrade`](crate::Config::automatic_upgrade) is off. Propose commands of a new version only
@@ -139,9 +139,9 @@ pub trait StateMachine: Send + 'static {
     /// - When the node starts, and before and after each [`restore`](Self::restore), `from` equals `to`. Store the
     ///   version, but do not migrate: the state already has this version.
     ///
-    /// If the program does not support the current version, the node does not call this. It applies no further
-    /// commands, logs the problem, reports that it is not [ready](crate::Health::ready), and has to be restarted with a
-    /// newer program.
+    /// If the state machine does not support the current version, the node does not call this. The node applies no
+    /// further commands, logs the problem, reports that it is not [ready](crate::Health::ready), and has to be
+    /// restarted with a newer version of the application.
     ///
     /// ```
     /// # struct Store { version: u32, names: Vec<String> }
@@ -194,7 +194,7 @@ pub trait StateMachine: Send + 'static {
         StateMachine::keep(self, through, ledger)
     }
 
-    // The old names of the three methods above, whose defaults call them for programs that still implement them.
+    // The old names of the three methods above. By default, the new methods call these, so old implementations work.
     #[doc(hidden)]
     #[deprecated(note = "use `is_persistent`")]
     fn has_own_disk(&self) -> bool {
@@ -249,7 +249,7 @@ pub trait BytesStateMachine: Send + 'static {
         SnapshotCheck::none()
     }
 
-    /// Identifies the types of the [`StateMachine`], if this is one. Only for the library.
+    /// Returns the command and response types if `self` is a [`StateMachine`]. For internal use only.
     #[doc(hidden)]
     fn machine_type(&self) -> Option<MachineType> {
         None
@@ -317,12 +317,12 @@ pub trait BytesStateMachine: Send + 'static {
 
 impl<S: StateMachine> BytesStateMachine for S {
     fn apply(&mut self, at: EntryContext, command: &Bytes) -> Result<Bytes, ApplyError> {
-        // The texts of these refusals are part of the digest, which nodes of all versions compare.
+        // These error messages must not change: they are part of the digest, which nodes of all versions compare.
         let command = codec::decode(command).map_err(|error| {
             undecodable::log(at, type_name::<S::Command>(), &error);
             ApplyError::unknown_command()
         })?;
-        // The command may be the deepest value so far.
+        // The command may be nested more deeply than any earlier value, so reserve stack space again.
         let apply =
             || StateMachine::apply(self, at, command).map(|response| codec::encode(&response));
         stack::for_machine(apply)?.map_err(|error| {
@@ -419,7 +419,7 @@ pub struct EntryContext {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ApplyError(Arc<str>);
 
-/// The longest text of an [`ApplyError`] that is kept, in bytes.
+/// The maximum length of an [`ApplyError`] message, in bytes. Longer messages are truncated.
 const MAX_APPLY_ERROR_BYTES: usize = 1024;
 
 /// The start of the error for a command that was applied, but whose response cannot be encoded. Snapshots and frames
@@ -440,8 +440,8 @@ impl ApplyError {
 
     /// Creates the error that nodes return for a command that they cannot decode.
     ///
-    /// Return it for commands of a version that the cluster does not use yet: nodes with the old program cannot decode
-    /// them, and all nodes must return the same error. See [`StateMachine::version_changed`].
+    /// Return it for commands of a version that the cluster does not use yet: nodes that run the old version cannot
+    /// decode them, and all nodes must return the same error. See [`StateMachine::version_changed`].
     #[must_use]
     pub fn unknown_command() -> Self {
         Self::new("it is no command of this program")
@@ -515,7 +515,7 @@ impl MachineKind {
     /// Checks that the state machine accepts the commands of `M`.
     ///
     /// # Errors
-    /// The reason why it does not, for the proposer.
+    /// The state machine does not accept these commands. The error is returned to the proposer.
     pub(crate) fn check_accepts<M: StateMachine>(self) -> Result<(), CodecError> {
         let asked = MachineType::of::<M>();
         let why = match self {
@@ -592,7 +592,7 @@ mod tests {
     }
 
     #[test]
-    fn long_reasons_are_cut_between_characters() {
+    fn long_reasons_are_truncated_at_a_character_boundary() {
         let reason = ApplyError::new("ä".repeat(1000));
         assert_eq!(reason.reason().len(), 1024);
         let reason = ApplyError::new(format!("x{}", "ä".repeat(1000)));

@@ -1,5 +1,5 @@
-//! Room on the stack for deeply nested values. Encoding, decoding, cloning and dropping them is recursive, and a stack
-//! overflow aborts the process.
+//! Reserves stack space for deeply nested values. Encoding, decoding, cloning and dropping such values is recursive,
+//! and a stack overflow aborts the process.
 //!
 //! Invariant: the size of a thread's stack affects only the speed, never the outcome of a command.
 
@@ -7,33 +7,35 @@ use std::cell::Cell;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-/// How many levels a value may have. Each struct, list, map, `Some`, newtype and enum variant around a value is one
+/// The maximum nesting depth of a value. Each struct, list, map, `Some`, newtype and enum variant around a value is one
 /// level. Replicas apply this limit, so it can change only with the version of the library.
 pub(super) const MAX_NESTING: usize = 1000;
-/// The limit for data from before [`MAX_NESTING`] applied. It was decoded on a stack of 2 MiB, which is 32 bytes for
-/// each of these levels.
-pub(super) const MAX_OLD_NESTING: usize = 65_536;
-/// The stack that one level may need for encoding or decoding, in bytes. Unoptimised code of large types needs most.
+/// The nesting limit for data that was written before [`MAX_NESTING`] was introduced. Older versions decoded on a 2 MiB
+/// stack, so a deeper value would have had less than 32 bytes of stack per level.
+pub(super) const MAX_LEGACY_NESTING: usize = 65_536;
+/// The stack space reserved per nesting level for encoding or decoding, in bytes. The worst case is a debug build with
+/// large types.
 const CODEC_LEVEL_BYTES: usize = 32 << 10;
-/// The stack that one level may need in the state machine, in bytes.
+/// The stack space reserved per nesting level for the state machine's code, in bytes.
 const MACHINE_LEVEL_BYTES: usize = 4 << 10;
-/// The stack that one level may need to be cloned or dropped, in bytes.
+/// The stack space assumed per nesting level for cloning or dropping a value, in bytes.
 const DROP_LEVEL_BYTES: usize = 256;
 
 /// The deepest nesting that this process has encoded or decoded. A state machine may still contain such a value.
 static DEEPEST_NESTING: AtomicUsize = AtomicUsize::new(0);
 
-/// Runs `call` on a new stack if fewer than `bytes` are left on this one. Only the used part of it occupies memory.
+/// Runs `call` on a new stack if the current stack has fewer than `bytes` left. Unused stack space occupies no memory.
 fn reserve<R>(bytes: usize, call: impl FnOnce() -> R) -> R {
     stacker::maybe_grow(bytes, bytes + bytes / 2, call)
 }
 
-/// The bytes that are left on this stack.
+/// Returns how many bytes are left on the current stack.
 fn remaining() -> usize {
     stacker::remaining_stack().unwrap_or(0)
 }
 
-/// Runs the program's code with enough stack for the deepest value so far. Nested calls allocate no further stack.
+/// Runs application code with enough stack for the most deeply nested value seen so far. Nested calls allocate no
+/// further stack.
 pub(crate) fn for_machine<R>(call: impl FnOnce() -> R) -> R {
     reserve(
         DEEPEST_NESTING.load(Ordering::Relaxed) * MACHINE_LEVEL_BYTES,
@@ -41,7 +43,7 @@ pub(crate) fn for_machine<R>(call: impl FnOnce() -> R) -> R {
     )
 }
 
-/// Runs the program's code like [`for_machine`], and turns a panic into an error.
+/// Runs the application's code like [`for_machine`], and turns a panic into an error.
 pub(crate) fn guarded<T>(call: impl FnOnce() -> T) -> Result<T, String> {
     catch_unwind(AssertUnwindSafe(|| for_machine(call))).map_err(|panic| {
         let text = panic.downcast_ref::<&str>().copied();
@@ -66,9 +68,10 @@ impl<T> Drop for DropOnLargeStack<T> {
     }
 }
 
-/// The nesting limit for a value that is returned to the program, whose thread needs enough stack to drop it.
-pub(super) fn caller_limit() -> usize {
-    (remaining() / DROP_LEVEL_BYTES).clamp(MAX_NESTING, MAX_OLD_NESTING)
+/// The nesting limit for a value that is returned to the application. The calling thread must have enough stack to
+/// drop the value.
+pub(super) fn max_nesting_for_caller() -> usize {
+    (remaining() / DROP_LEVEL_BYTES).clamp(MAX_NESTING, MAX_LEGACY_NESTING)
 }
 
 /// Tracks and limits the nesting depth of one value.
@@ -78,8 +81,9 @@ pub(super) struct Depth {
 }
 
 impl Depth {
-    /// Calls `attempt` with as many levels as fit on this stack. If the value has more, calls it again on a large one.
-    pub(super) fn limited<T, E>(
+    /// Calls `attempt`, limited to the depth that fits on the current stack. If the value is nested more deeply, calls
+    /// `attempt` again on a large stack.
+    pub(super) fn run_with_limit<T, E>(
         limit: usize,
         mut attempt: impl FnMut(&Self) -> Result<T, E>,
     ) -> Result<T, E> {
@@ -90,11 +94,11 @@ impl Depth {
                 return result;
             }
         }
-        Self::limited_once(limit, attempt)
+        Self::run_on_large_stack(limit, attempt)
     }
 
     /// Calls `attempt` on a large stack.
-    pub(super) fn limited_once<T, E>(
+    pub(super) fn run_on_large_stack<T, E>(
         limit: usize,
         attempt: impl FnOnce(&Self) -> Result<T, E>,
     ) -> Result<T, E> {
@@ -109,7 +113,7 @@ impl Depth {
         Self { limit, deepest }
     }
 
-    /// Runs `call` for a part of the value that has `level` levels around it.
+    /// Runs `call` for a part of the value at nesting depth `level`. Fails if that depth exceeds the limit.
     #[inline]
     pub(super) fn enter<T, E>(
         &self,

@@ -1,5 +1,5 @@
-//! Logs why a command could not be decoded. The response to the proposer does not contain the reason, because it must
-//! be the same on nodes of all versions.
+//! Logs why a command could not be decoded. The response to the proposer does not contain the reason, because the
+//! response must be the same on nodes of all versions.
 
 use std::cell::Cell;
 use std::time::{Duration, Instant};
@@ -7,11 +7,11 @@ use std::time::{Duration, Instant};
 use super::EntryContext;
 use crate::CodecError;
 
-/// The shortest time between two log lines. A program that proposes one such command usually proposes many.
+/// The minimum time between two log lines. An application that proposes one undecodable command usually proposes many.
 const LOG_INTERVAL: Duration = Duration::from_secs(10);
 
 thread_local! {
-    /// When this thread wrote the last line, and how many it has left out since.
+    /// When this thread last logged a line, and how many lines it has suppressed since then.
     static LAST_LOGGED: Cell<(Option<Instant>, u64)> = const { Cell::new((None, 0)) };
 }
 
@@ -39,9 +39,9 @@ mod tests {
     use super::*;
 
     #[derive(Clone, Default)]
-    struct Lines(Arc<Mutex<Vec<u8>>>);
+    struct CapturedLog(Arc<Mutex<Vec<u8>>>);
 
-    impl Write for Lines {
+    impl Write for CapturedLog {
         fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
             self.0.lock().unwrap().write(bytes)
         }
@@ -53,7 +53,7 @@ mod tests {
 
     #[test]
     fn undecodable_commands_are_logged_once() {
-        let lines = Lines::default();
+        let lines = CapturedLog::default();
         let writer = lines.clone();
         let subscriber = tracing_subscriber::fmt()
             .with_writer(move || writer.clone())

@@ -20,8 +20,8 @@ pub(crate) const DEFAULT_TIMEOUT: Duration = Duration::from_secs(10);
 /// forwards it to the leader. The response comes when the change is committed.
 ///
 /// All changes in one message take effect together, except that a promoted learner becomes a voter only when its log is
-/// up to date. If two changes contradict each other, the later one wins. The message describes the desired result, so
-/// you can send it again after any error: what has already been done is not done again.
+/// up to date. If two changes conflict, the later one wins. The request is idempotent, so you can send it again after
+/// any error.
 ///
 /// To add a node, call [`RaftActor::join`](crate::RaftActor::join) on the new node, or send [`Invite`](crate::Invite).
 ///
@@ -231,8 +231,8 @@ pub(crate) trait LeaderRequest: Message {
     fn into_event(self, reply: Reply<Self::Result>) -> Event;
 }
 
-/// Implements [`LeaderRequest`] and the handler of [`RaftActor`] for each row. A row has the message, the variant of
-/// [`Response`] that contains its response, and a function that returns its [`Op`] and its timeout.
+/// Implements [`LeaderRequest`] and the handler of [`RaftActor`] for each row. Each row names a message, the variant of
+/// [`Response`] that contains the response, and a function that returns the message's [`Op`] and timeout.
 macro_rules! leader_requests {
     ($($message:ty => $done:path, $request:expr;)*) => {$(
         impl LeaderRequest for $message {
@@ -273,7 +273,7 @@ impl Raft {
     /// up; see [`ChangeMembership::promote`].
     ///
     /// # Errors
-    /// Those of [`remove`](Self::remove).
+    /// The same errors as [`remove`](Self::remove).
     pub async fn promote(&self, node: NodeId) -> Result<MembershipChanged, MembershipError> {
         self.change(ChangeMembership::new().promote(node)).await
     }
@@ -281,7 +281,7 @@ impl Raft {
     /// Demotes a voter to a learner, which receives the log but does not vote; see [`ChangeMembership::demote`].
     ///
     /// # Errors
-    /// Those of [`remove`](Self::remove).
+    /// The same errors as [`remove`](Self::remove).
     pub async fn demote(&self, node: NodeId) -> Result<MembershipChanged, MembershipError> {
         self.change(ChangeMembership::new().demote(node)).await
     }
@@ -290,7 +290,7 @@ impl Raft {
     /// is up to date; see [`ChangeMembership::priority`].
     ///
     /// # Errors
-    /// Those of [`remove`](Self::remove).
+    /// The same errors as [`remove`](Self::remove).
     pub async fn set_priority(
         &self,
         node: NodeId,
@@ -321,7 +321,7 @@ impl Raft {
     /// ```
     ///
     /// # Errors
-    /// Those of [`remove`](Self::remove).
+    /// The same errors as [`remove`](Self::remove).
     pub async fn change(
         &self,
         change: ChangeMembership,

@@ -1,4 +1,4 @@
-//! How the two sides of a subscription learn its end.
+//! Signals the end of a subscription between the node and the subscriber.
 
 use std::sync::Arc;
 
@@ -7,7 +7,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::SubscriptionEnd;
 
-/// Cancels a subscription, and reports how it has ended. Shared by the subscription's task and the program.
+/// Cancels a subscription, and reports how it has ended. Shared by the subscription's task and the application.
 #[derive(Clone, Debug)]
 pub(crate) struct Ending {
     pub(crate) cancelled: CancellationToken,

@@ -1,7 +1,7 @@
 //! The health of a node in the form that load balancers and supervisors need, and warnings for operators.
 //!
-//! Load balancers and supervisors can only avoid or restart a node. Warnings are about problems that neither would
-//! solve.
+//! Load balancers can only avoid a node, and supervisors can only restart it. Warnings cover the problems that neither
+//! action would solve.
 
 use actix::prelude::*;
 use raft_core::LogIndex;
@@ -30,9 +30,9 @@ pub struct Health {
     /// it fails again.
     pub live: bool,
     /// Whether the node takes part in the cluster, knows a leader, and has applied every entry that was committed two
-    /// seconds ago. If four times the [shortest election timeout](crate::Config::election_timeout) is longer, that time
-    /// counts. After a start, the node must also have applied the log that it had. If it is not ready,
-    /// [`why`](Self::why) has the reason.
+    /// seconds ago, or four [minimum election timeouts](crate::Config::election_timeout) ago if that is longer. After a
+    /// restart, the node must also have applied its existing log. If the node is not ready, [`why`](Self::why) has the
+    /// reason.
     pub ready: bool,
     /// The current leader, or `None` if this node does not know one.
     pub leader: Option<NodeId>,
@@ -53,9 +53,9 @@ pub enum NotReady {
     /// No leader is known: there is an election, or this node has no connection to the majority.
     #[error("no leader is known")]
     NoLeader,
-    /// The node has not applied committed entries [in time](Health::ready): it replays its log, waits for entries or a
-    /// snapshot, or its state machine is slow or blocked. Or its program is too old for the version that the cluster
-    /// uses, and it applies nothing until it is started with a newer one.
+    /// The node has not applied committed entries [in time](Health::ready): it is replaying its log or waiting for
+    /// entries or a snapshot, or its state machine is slow or blocked. A node that does not support the cluster's
+    /// version also reports this, and applies nothing until it is upgraded.
     #[error("{unapplied} committed entries are not applied yet")]
     Lagging {
         /// The number of committed entries that are not applied.
@@ -73,7 +73,8 @@ pub enum NotReady {
 }
 
 impl Health {
-    /// The health of a node with this view. If it cannot serve, `lagging` is the number of unapplied entries.
+    /// Computes a node's health from `view`. `lagging` is the number of unapplied entries if the node is too far behind
+    /// to serve requests.
     pub(crate) fn of(view: &NodeView, lagging: Option<u64>) -> Self {
         let why = match &view.phase {
             Phase::Forming { waiting_for } => Some(NotReady::Forming {
@@ -160,7 +161,7 @@ mod tests {
     }
 
     #[test]
-    fn a_node_is_ready_if_it_takes_part_has_a_leader_and_keeps_up() {
+    fn a_running_node_with_a_leader_and_no_lag_is_ready() {
         let health = Health::of(&running(), None);
         let leader = Some(NodeId(2));
         let ready = Health {
@@ -173,7 +174,7 @@ mod tests {
     }
 
     #[test]
-    fn each_problem_has_its_reason_and_only_a_failed_node_is_dead() {
+    fn not_ready_nodes_report_a_reason_and_stay_live_unless_failed() {
         let lagging = Health::of(&running(), Some(10_001));
         let no_leader = Health::of(
             &NodeView {

@@ -1,4 +1,4 @@
-//! The messages that a node accepts from the program, and their responses.
+//! The messages that a node accepts from the application, and their responses.
 
 pub(crate) mod change;
 pub(crate) mod ending;
@@ -45,8 +45,8 @@ pub struct TakeSnapshot;
 
 /// Stops the node.
 ///
-/// If [channels](crate::Raft::channels) have accepted commands, the node first waits for them, for the timeout of a
-/// proposal but at most ten seconds. It is an error if any of them may be missing from the log.
+/// If [channels](crate::Raft::channels) have accepted commands, the node first waits for these commands, for up to the
+/// proposal timeout or ten seconds, whichever is shorter. The response is an error if any may be missing from the log.
 ///
 /// The node refuses new proposals, and waits up to one second for those that are being committed. If it is the leader,
 /// it then transfers its leadership, which takes at most another second. Requests that are still waiting receive an
@@ -59,13 +59,13 @@ pub struct TakeSnapshot;
 pub struct Shutdown;
 
 /// Waits until the node has stopped. The response is `Ok` after [`Shutdown`] or [`Leave`]. If the node has failed, or
-/// could not stop cleanly, the response is a [`NodeFailure`] with the reason. A program that cannot work without its
-/// node should exit in this case.
+/// could not stop cleanly, the response is a [`NodeFailure`] with the reason. An application that cannot work without
+/// its node should exit in this case.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Message)]
 #[rtype(result = "Result<(), NodeFailure>")]
 pub struct WaitForEnd;
 
-/// Ends the actors of a node whose thread continues.
+/// Stops the actors of a node without stopping the thread that they run on.
 #[derive(Message)]
 #[rtype(result = "()")]
 pub(crate) struct Stop;

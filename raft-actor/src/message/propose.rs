@@ -19,7 +19,7 @@ use crate::{CodecError, ProposalId, ProposeError, SessionId};
 ///
 /// Until the timeout, the proposal waits for a leader if there is none, and is sent again if the leader changes or does
 /// not respond. It is applied only once, because it gets an id from the node's own session. If you want to repeat
-/// proposals after a restart of your program, open a session with [`OpenSession`] and set the ids with
+/// proposals after a restart of your application, open a session with [`OpenSession`] and set the ids with
 /// [`with_id`](Self::with_id).
 ///
 /// If the cluster already has 10,000 sessions, the node cannot open its own, and sends its proposals [without
@@ -28,7 +28,7 @@ use crate::{CodecError, ProposalId, ProposeError, SessionId};
 #[rtype(result = "Result<Committed, ProposeError>")]
 pub struct Propose {
     pub(crate) command: Bytes,
-    /// The same command as later versions of the library encode it, if that differs.
+    /// The command in the encoding that newer library versions use for nested options, if it differs from `command`.
     pub(crate) later: Option<Box<Bytes>>,
     pub(crate) timeout: Option<Duration>,
     pub(crate) id_source: IdSource,
@@ -37,11 +37,11 @@ pub struct Propose {
 /// How a proposal gets its id.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum IdSource {
-    /// From the node's session.
+    /// The id comes from the node's own session.
     Node,
-    /// It gets no id.
+    /// The proposal has no id.
     Nothing,
-    /// From the client, which knows the outcomes of all sequence numbers below `done_below`.
+    /// The client has chosen the id, and knows the outcomes of all sequence numbers below `done_below`.
     Client { id: ProposalId, done_below: u64 },
 }
 

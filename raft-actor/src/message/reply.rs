@@ -1,7 +1,7 @@
-//! Replies that are sent later than the handler returns.
+//! Replies that are sent after the handler has returned.
 //!
-//! If handlers returned futures instead, actix would poll those of all waiting callers after every message, which takes
-//! a third of a millisecond for 10,000 callers. So the channel to the caller is stored here.
+//! If handlers returned futures instead, actix would poll the futures of all waiting callers after every message, which
+//! takes a third of a millisecond for 10,000 callers. So this module stores the caller's response channel.
 //!
 //! Invariant: every caller is answered. If a [`Reply`] is dropped, it sends its fallback.
 
@@ -20,22 +20,22 @@ enum Slot<R> {
 /// What a handler returns if it replies later.
 pub struct DeferredReply<R>(Arc<Mutex<Slot<R>>>);
 
-/// Answers one caller, once.
+/// Sends a single response to a caller.
 pub(crate) struct Reply<R> {
     to: Destination<R>,
     fallback: fn() -> R,
 }
 
 enum Destination<R> {
-    /// The caller is not known before the handler has returned.
+    /// A slot shared with the [`DeferredReply`], because actix provides the caller only after the handler has returned.
     Slot(Arc<Mutex<Slot<R>>>),
     Caller(OneshotSender<R>),
     /// There is no caller, or it has been answered.
     None,
 }
 
-/// Creates the result of a handler, and the [`Reply`] that answers its caller. `fallback` is the answer if there is no
-/// other.
+/// Creates the result of a handler, and the [`Reply`] that answers its caller. If the `Reply` is dropped unused, the
+/// caller receives the result of `fallback`.
 pub(crate) fn deferred_reply<R>(fallback: fn() -> R) -> (DeferredReply<R>, Reply<R>) {
     let slot = Arc::new(Mutex::new(Slot::Empty));
     (
@@ -48,14 +48,14 @@ pub(crate) fn deferred_reply<R>(fallback: fn() -> R) -> (DeferredReply<R>, Reply
 }
 
 impl<R> DeferredReply<R> {
-    /// A reply that is known already.
+    /// Creates a reply whose answer is already known.
     pub(crate) fn now(answer: R) -> Self {
         Self(Arc::new(Mutex::new(Slot::Answered(answer))))
     }
 }
 
 impl<R> Reply<R> {
-    /// Answers a caller that is known already, if there is one.
+    /// Creates a reply for a caller whose channel is already known. If `caller` is `None`, the answer is discarded.
     pub(crate) fn to(caller: Option<OneshotSender<R>>, fallback: fn() -> R) -> Self {
         Self {
             to: caller.map_or(Destination::None, Destination::Caller),
@@ -63,7 +63,7 @@ impl<R> Reply<R> {
         }
     }
 
-    /// Answers the caller. If it does not wait any more, nothing happens.
+    /// Answers the caller. Does nothing if the caller is no longer waiting.
     pub(crate) fn give(mut self, answer: R) {
         self.send_once(answer);
     }

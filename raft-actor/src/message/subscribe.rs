@@ -111,7 +111,7 @@ pub struct Subscribe {
     pub(crate) from: Start,
     pub(crate) to: Subscriber,
     pub(crate) compacted: Option<Recipient<Compacted>>,
-    /// For a stream: its sender is dropped when the program asks for the first event.
+    /// Set if the subscriber is a stream. The sender is dropped when the application asks for the first event.
     pub(crate) first_request: Option<oneshot::Receiver<()>>,
 }
 
@@ -145,7 +145,7 @@ impl From<Recipient<DeliveredBatch>> for Subscriber {
 }
 
 impl Subscribe {
-    fn starting(from: Start, to: impl Into<Subscriber>) -> Self {
+    fn starting_at(from: Start, to: impl Into<Subscriber>) -> Self {
         Self {
             from,
             to: to.into(),
@@ -164,7 +164,7 @@ impl Subscribe {
     /// command that it has handled, and pass the index after it. Index 0 is refused with [`SubscribeError::IndexZero`].
     #[must_use]
     pub fn from_index(index: LogIndex, to: impl Into<Subscriber>) -> Self {
-        Self::starting(Start::Index(index), to)
+        Self::starting_at(Start::Index(index), to)
     }
 
     /// Delivers only commands that this node has not applied yet.
@@ -173,7 +173,7 @@ impl Subscribe {
     /// confirmed that they are committed.
     #[must_use]
     pub fn from_now(to: impl Into<Subscriber>) -> Self {
-        Self::starting(Start::Now, to)
+        Self::starting_at(Start::Now, to)
     }
 
     /// Continues where the last subscriber with this name stopped on this node. A new name starts with the first
@@ -188,7 +188,7 @@ impl Subscribe {
     /// delete a name, use [`ForgetCursor`].
     #[must_use]
     pub fn from_cursor(name: impl Into<String>, to: impl Into<Subscriber>) -> Self {
-        Self::starting(Start::Cursor(name.into()), to)
+        Self::starting_at(Start::Cursor(name.into()), to)
     }
 
     /// Sets the actor that receives [`Compacted`] if the next commands were removed from the log. Delivery continues

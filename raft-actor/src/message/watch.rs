@@ -1,7 +1,7 @@
 //! Notifications about changes of a node's state.
 //!
-//! Invariant: a watcher neither delays the node nor needs memory for each change. There is one value, and a slow
-//! watcher sees only the latest one.
+//! Invariant: a watcher never delays the node, and changes are not queued for it. Only the latest view is stored, so a
+//! slow watcher skips intermediate views.
 
 use std::collections::BTreeSet;
 

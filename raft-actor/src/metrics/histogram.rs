@@ -15,16 +15,17 @@ const MAX_BUCKETS: usize = 20;
 struct Scale {
     /// The number of buckets in use.
     count: usize,
-    /// The highest value of each bucket. The last one has no limit.
+    /// The inclusive upper limit of each bucket. The last bucket is unbounded.
     limits: [u64; MAX_BUCKETS],
-    /// For each bit length, the bucket of the smallest value of that length. Larger values of the same length are in
-    /// that bucket or the next one.
+    /// Maps a bit length to the bucket of the smallest value with that many bits. Larger values with the same bit
+    /// length are in that bucket or the next one.
     bucket_by_bits: [u8; 65],
     /// The divisor that converts a stored integer to the exported unit, such as nanoseconds to seconds.
     per_unit: u64,
 }
 
-/// From 10 µs, less than any disk needs for a sync, to 10 s, when most requests have timed out. Stored as nanoseconds.
+/// The buckets for durations, in nanoseconds. They range from 10 µs, which is faster than any disk sync, to 10 s, when
+/// most requests have timed out.
 static DURATIONS: Scale = Scale::new(
     &[
         10_000,
@@ -81,7 +82,7 @@ impl Scale {
         scale
     }
 
-    /// The first bucket whose limit is not below the value. A binary search would take three times as long.
+    /// Returns the first bucket whose limit is at least `value`. A binary search would take three times as long.
     fn bucket(&self, value: u64) -> usize {
         let bits = u64::BITS - value.leading_zeros();
         let first = usize::from(self.bucket_by_bits[bits as usize]);
@@ -95,14 +96,14 @@ pub(super) struct Buckets {
     scale: &'static Scale,
     /// The number of values in each bucket.
     counts: [AtomicU64; MAX_BUCKETS],
-    /// The sum of durations wraps around after 584 years, which Prometheus handles like a restart.
+    /// The sum of all values. For durations, it wraps around after 584 years, which Prometheus treats like a restart.
     sum: AtomicU64,
 }
 
 /// The cumulative counts and the sum of a histogram, as Prometheus expects them.
 #[derive(Debug, PartialEq)]
 pub(super) struct Totals {
-    /// The limit of each bucket, and how many values are not above it. The last limit is infinite.
+    /// The limit of each bucket, and the number of values at or below that limit. The last limit is infinite.
     pub(super) buckets: Vec<(f64, u64)>,
     pub(super) sum: f64,
 }

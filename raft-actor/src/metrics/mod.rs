@@ -9,7 +9,7 @@
 //!
 //! Every metric also has the label `node`, with the id of the node. Counters start at 0 when the node starts.
 //! When a member is removed, its series with the label `peer` disappear from the Prometheus text. Recorders cannot
-//! remove series, so there its gauges become NaN and its counters stop.
+//! remove series, so in a recorder the member's gauges become NaN and its counters stop increasing.
 //!
 //! [`ALL`] lists the metrics. Gauges, and the counters with the label `peer`, are updated every 100 ms.
 //!
@@ -17,7 +17,7 @@
 //! from 10 µs to 10 s for durations, and are powers of two for sizes.
 
 // Invariants:
-// - Only the results of proposals need an update for each proposal.
+// - Only the metrics of proposal results are updated for every proposal.
 // - The text and all recorders have the same numbers, because they come from the same updates.
 
 mod histogram;

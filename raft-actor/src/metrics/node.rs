@@ -42,7 +42,7 @@ const CHANGE_OUTCOMES: [&str; 5] = ["committed", "unneeded", "refused", "timed_o
 /// The values of the label `reason` for messages to a peer that were not sent.
 const DROP_REASONS: [&str; 4] = ["full", "not_connected", "too_large", "lost"];
 
-/// The metrics that the group of a node updates.
+/// The metrics that a node's `Group` updates.
 pub(crate) struct NodeMetrics {
     registry: Registry,
     pub(crate) node: NodeSeries,
@@ -80,7 +80,7 @@ impl NodeMetrics {
         self.changes[outcome as usize].increment(1);
     }
 
-    /// Updates the gauges of the members, and how many voters can fail, if that is known.
+    /// Updates the membership gauges, including the number of tolerated voter failures if it is known.
     pub(crate) fn sample_membership(
         &self,
         configuration: &Configuration,
@@ -115,7 +115,7 @@ impl NodeMetrics {
         node.snapshot_index.set_count(status.snapshot.index.0);
     }
 
-    /// Sets the gauges to those of a node that neither leads nor follows.
+    /// Resets the gauges to show a node that is not the leader and knows no leader.
     fn clear_leadership(&self) {
         self.node.is_leader.set(0.0);
         self.node.has_leader.set(0.0);
@@ -142,7 +142,7 @@ impl NodeMetrics {
         self.tls_failed.absolute(tls.reloads_failed);
     }
 
-    /// Counts a message of a peer that the protocol has accepted.
+    /// Counts a message from a peer after the protocol has accepted the message.
     pub(crate) fn message_accepted(&mut self, from: NodeId) {
         self.peer(from).series.messages.increment(1);
     }
@@ -153,7 +153,7 @@ impl NodeMetrics {
         self.peers.entry(peer).or_insert_with(new)
     }
 
-    /// Removes the series of a node that is no longer a peer, so that alerts about it end.
+    /// Removes the series of a node that is no longer a peer, so that alerts about that node stop firing.
     pub(crate) fn forget_peer(&mut self, peer: NodeId) {
         if let Some(metrics) = self.peers.remove(&peer) {
             metrics.series.clear();

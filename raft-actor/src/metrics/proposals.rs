@@ -15,7 +15,7 @@ pub(crate) struct Proposals {
     duration: Histogram,
 }
 
-/// The result of a proposal, as the label `outcome` distinguishes it.
+/// The result of a proposal. Each variant is one value of the label `outcome`.
 #[derive(Clone, Copy)]
 enum ProposalResult {
     Committed,

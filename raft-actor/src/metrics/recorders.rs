@@ -3,7 +3,8 @@
 //! Each version of that crate has a recorder of its own, and an exporter installs only one of them. A node therefore
 //! reports to both versions that exporters use.
 //!
-//! Invariant: handles are created once. Without a recorder they are empty, and an update costs one comparison each.
+//! Invariant: metric handles are created only once. If no recorder is installed, they do nothing, and an update costs
+//! one comparison per handle.
 
 #[cfg(feature = "metrics-0-25")]
 use ::metrics_0_25 as v0_25;

@@ -33,7 +33,7 @@ pub(super) struct Values {
     pub(super) histograms: Families<Buckets>,
 }
 
-/// Metrics of one kind: for each name, the values by their labels in the form that [`text::labels`] returns.
+/// All metrics of one kind, keyed by metric name and then by labels, as formatted by [`text::labels`].
 pub(super) type Families<T> = BTreeMap<&'static str, BTreeMap<Arc<str>, Arc<T>>>;
 
 /// A number that only increases.
@@ -134,7 +134,7 @@ impl Registry {
         Histogram { buckets, recorder }
     }
 
-    /// Removes the series that have this label from the text. Recorders keep them.
+    /// Removes all series with this label from the Prometheus text. Recorders keep these series.
     pub(crate) fn remove(&self, key: &'static str, value: &str) {
         let label = text::labels(&[(key, value.to_owned())]);
         let values = &mut *self.values();
@@ -185,7 +185,7 @@ impl Counter {
         self.recorder.increment(by);
     }
 
-    /// Raises the counter to a number that was counted elsewhere.
+    /// Raises the counter to the total `to`, for events that are counted elsewhere.
     pub(crate) fn absolute(&self, to: u64) {
         self.count.fetch_max(to, Ordering::Relaxed);
         self.recorder.absolute(to);
@@ -198,7 +198,7 @@ impl Gauge {
         self.recorder.set(to);
     }
 
-    /// Sets an integer. It is exact up to 2^53, which no log index reaches.
+    /// Sets the gauge to an integer. The value is exact up to 2^53, which no log index reaches.
     pub(crate) fn set_count(&self, to: u64) {
         self.set(to as f64);
     }
@@ -211,7 +211,7 @@ impl Histogram {
         self.recorder.record(duration.as_secs_f64());
     }
 
-    /// Adds a number of things to a histogram without a unit.
+    /// Adds a count, such as a batch size, to a histogram without a unit.
     pub(crate) fn record_size(&self, size: u32) {
         self.buckets.add_size(size);
         self.recorder.record(size.into());

@@ -1,7 +1,7 @@
 //! The table of all metrics.
 //!
-//! To add a metric, append a row and update its field where the event happens. The manual lists the same rows; the test
-//! below prints the line to add there.
+//! To add a metric, append a row and update its field where the event happens. The manual lists the same metrics, and
+//! the test below prints the line that you need to add to the manual.
 //!
 //! A row has the form `"name": kind, unit, [labels] => owner.field, "meaning";`. The owner is the struct that gets the
 //! field: `node` ([`NodeSeries`]), `peer` ([`PeerSeries`]) or `delivery` ([`DeliveryMetrics`]). A row has no field if
@@ -37,7 +37,7 @@ macro_rules! metrics {
             meaning: $meaning,
         }),*];
 
-        /// The series that the group updates, and that have no label except `node`.
+        /// The series that a node's `Group` updates, and that have no label except `node`.
         pub(crate) struct NodeSeries {
             $($(pub(crate) $node: $kind,)?)*
         }

@@ -12,7 +12,7 @@ use super::histogram::{Buckets, Totals};
 use super::registry::Values;
 use super::{ALL, Kind, Metric};
 
-/// Labels as they are written between the braces, separated by commas.
+/// Formats labels as the comma-separated list that appears between the braces after a metric's name.
 pub(super) fn labels(labels: &[(&'static str, String)]) -> String {
     let label = |(key, value): &(&'static str, String)| {
         let value = value.replace('\\', r"\\").replace('\n', r"\n");
@@ -34,7 +34,7 @@ impl Display for Values {
                 Kind::Gauge => {
                     for (labels, bits) in write_header(f, metric, self.gauges.get(name))? {
                         let value = f64::from_bits(bits.load(Ordering::Relaxed));
-                        writeln!(f, "{name}{{{labels}}} {}", Float(value))?;
+                        writeln!(f, "{name}{{{labels}}} {}", PrometheusFloat(value))?;
                     }
                 }
                 Kind::Histogram => {
@@ -70,18 +70,18 @@ fn write_header<T: IntoIterator>(
 fn write_histogram(f: &mut impl Write, name: &str, labels: &str, buckets: &Buckets) -> fmt::Result {
     let Totals { buckets, sum } = buckets.totals();
     for (limit, count) in &buckets {
-        let limit = Float(*limit);
+        let limit = PrometheusFloat(*limit);
         writeln!(f, "{name}_bucket{{{labels},le=\"{limit}\"}} {count}")?;
     }
     let count = buckets.last().map_or(0, |(_, count)| *count);
-    writeln!(f, "{name}_sum{{{labels}}} {}", Float(sum))?;
+    writeln!(f, "{name}_sum{{{labels}}} {}", PrometheusFloat(sum))?;
     writeln!(f, "{name}_count{{{labels}}} {count}")
 }
 
 /// A float as Prometheus writes it.
-struct Float(f64);
+struct PrometheusFloat(f64);
 
-impl Display for Float {
+impl Display for PrometheusFloat {
     fn fmt(&self, f: &mut Formatter<'_>) -> fmt::Result {
         match self.0 {
             f64::INFINITY => f.write_str("+Inf"),

@@ -7,9 +7,9 @@ use raft_core::NodeId;
 use super::Raft;
 use crate::{ChangeMembership, Invite, MemberRole, MembershipError};
 
-/// The longest wait until a new leader has determined which nodes are healthy.
+/// How long to wait at most for a new leader to determine which nodes are healthy.
 const HEALTH_TIMEOUT: Duration = Duration::from_secs(10);
-/// The interval between two requests for the members while a replacement waits.
+/// How often the list of members is polled while a replacement is in progress.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 impl Raft {
@@ -31,7 +31,7 @@ impl Raft {
     /// [`add`](Self::add).
     ///
     /// # Errors
-    /// Those of [`add`](Self::add).
+    /// The same errors as [`add`](Self::add).
     pub async fn add_learner(&self, address: impl Into<String>) -> Result<NodeId, MembershipError> {
         self.invite(Invite::new(address).learner(true)).await
     }
@@ -39,7 +39,7 @@ impl Raft {
     /// Adds a node with the options of [`Invite`], for example a different timeout; see [`add`](Self::add).
     ///
     /// # Errors
-    /// Those of [`add`](Self::add).
+    /// The same errors as [`add`](Self::add).
     pub async fn invite(&self, invite: Invite) -> Result<NodeId, MembershipError> {
         let sent = self.addr().send(invite).await;
         sent.unwrap_or(Err(MembershipError::NodeEnded))
@@ -54,9 +54,9 @@ impl Raft {
     /// new node becomes a voter even if `old` was a learner.
     ///
     /// # Errors
-    /// Those of [`add`](Self::add), and [`MembershipError::TimedOut`] if the new node has not received the log within a
-    /// minute. You can repeat the call. It then returns [`MembershipError::NotAMember`] if `old` has already been
-    /// replaced.
+    /// The same errors as [`add`](Self::add), and [`MembershipError::TimedOut`] if the new node has not received the
+    /// log within a minute. You can repeat the call. It then returns [`MembershipError::NotAMember`] if `old` has
+    /// already been replaced.
     pub async fn replace(
         &self,
         old: NodeId,

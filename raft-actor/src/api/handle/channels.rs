@@ -1,9 +1,10 @@
-//! A pair of channels: one for commands, one for delivered commands.
+//! A pair of channels: one to send commands, and one to receive committed commands.
 //!
 //! Invariants:
-//! - An accepted command is proposed until it is in the log, once, or the node ends. [`Unconfirmed`] counts it until
-//!   then.
-//! - At most [`MAX_QUEUED_COMMANDS`] commands wait, and as many are being proposed. Then senders wait.
+//! - An accepted command is retried until it is committed or the node stops, and is applied only once. Until then,
+//!   [`Unconfirmed`] counts it as pending.
+//! - At most [`MAX_QUEUED_COMMANDS`] commands are queued, and at most as many again are being proposed. When the
+//!   queue is full, senders wait.
 
 use actix::Addr;
 use bytes::Bytes;
@@ -91,7 +92,7 @@ impl CommandReceiver {
     }
 }
 
-/// Proposes the waiting commands together, as often as necessary, and then those that have arrived meanwhile.
+/// Proposes the queued commands as a batch, with retries, and then continues with the commands queued in the meantime.
 async fn propose_commands(
     node: Addr<RaftActor>,
     mut waiting: mpsc::Receiver<Bytes>,
@@ -99,12 +100,12 @@ async fn propose_commands(
 ) {
     let mut gathered = Vec::new();
     while waiting.recv_many(&mut gathered, MAX_QUEUED_COMMANDS).await > 0 {
-        // After a timeout, a copy would be sent over a connection that may only be slow.
+        // Use the longest timeout, because a retry would send a duplicate over a connection that may just be slow.
         let propose = |command| Propose::new(command).timeout(MAX_TIMEOUT);
         let mut proposals: Vec<_> = gathered.drain(..).map(propose).collect();
         loop {
-            // Each message has its own address. Otherwise, an address that has filled the mailbox would wait before the
-            // rest is sent.
+            // Each message uses its own clone of the address. With a shared address, a full mailbox would delay the
+            // remaining messages.
             let send = |propose: &Propose| node.clone().send(propose.clone());
             let sent: Vec<_> = proposals.iter().map(send).collect();
             let mut again = Vec::new();
@@ -135,7 +136,7 @@ async fn propose_commands(
     }
 }
 
-/// Returns whether a proposal can be repeated after this error. Changes its id if necessary.
+/// Returns whether a proposal can be retried after this error. Changes the proposal's id if necessary.
 fn prepare_retry(propose: &mut Propose, error: &ProposeError) -> bool {
     match error {
         ProposeError::Busy | ProposeError::NoLeader { .. } | ProposeError::Superseded => true,

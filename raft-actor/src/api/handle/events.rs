@@ -1,11 +1,11 @@
 //! `Events`: a subscription as a stream.
 //!
-//! An actor in the system receives the batches of the subscription and passes them on. A batch is handled when the
-//! program asks for the next event after it. So the program determines the speed.
+//! An actor receives the batches of the subscription and forwards them to the stream. A batch counts as handled when
+//! the application asks for the first event after that batch, so the application controls the rate of delivery.
 //!
 //! Invariants:
-//! - At most one batch is between the subscription and the program.
-//! - A batch that is dropped before the program asks for more does not count as handled.
+//! - At most one batch is in transit between the subscription and the application.
+//! - A batch that is dropped before the application asks for more does not count as handled.
 //! - The stream ends with a reason when the subscription or the system ends.
 
 use std::future::{Future, pending, poll_fn};
@@ -65,32 +65,33 @@ pub enum Event {
 /// which ends after its first error.
 ///
 /// The node delivers events in batches, and a batch counts as handled once you have received all of its events and ask
-/// for another event. With [`Position::Cursor`], a batch has up to 512 events or 256 KiB. If the program stops in the
-/// middle of a batch, the next subscription with this cursor receives the whole batch again. Without a cursor, a batch
-/// has up to 16,384 events or 4 MiB. Batches can be smaller if there are many subscriptions; see [`Subscribe`].
+/// for another event. With [`Position::Cursor`], a batch has up to 512 events or 256 KiB. If the application stops in
+/// the middle of a batch, the next subscription with this cursor receives the whole batch again. Without a cursor, a
+/// batch has up to 16,384 events or 4 MiB. Batches can be smaller if there are many subscriptions; see [`Subscribe`].
 ///
-/// At most one batch is in memory, and a slow program does not delay the node or other subscribers. Dropping this value
-/// ends the subscription. The node keeps running as long as this value exists.
+/// At most one batch is in memory, and a slow application does not delay the node or other subscribers. Dropping this
+/// value ends the subscription. The node keeps running as long as this value exists.
 pub struct Events {
     subscription: Subscription,
     batches: mpsc::Receiver<Batch>,
     current: Option<Batch>,
-    /// Dropped when the program asks for the first event. Among many subscriptions, none is read before that.
+    /// Dropped when the application asks for the first event. If the node has many subscriptions, it reads no entries
+    /// for this subscription until then.
     first_request: Option<oneshot::Sender<()>>,
     ending: Option<Pin<Box<dyn Future<Output = SubscriptionEnd> + Send + Sync>>>,
     end: Option<SubscriptionEnd>,
-    /// Whether the stream has returned the end.
+    /// Whether the stream has already returned the error that ends it.
     end_returned: bool,
     _raft: Raft,
 }
 
 type EventIter = Box<dyn ExactSizeIterator<Item = Event> + Send + Sync>;
 
-/// A batch of events that the program has not finished reading.
+/// A batch of events that the application has not finished reading.
 struct Batch {
     events: EventIter,
-    /// Answered when the program asks for the next event after this batch. If it is dropped earlier, the events do not
-    /// count as handled.
+    /// Signalled when the application asks for the first event after this batch. If this sender is dropped instead, the
+    /// events do not count as handled.
     handled: oneshot::Sender<()>,
 }
 
@@ -157,12 +158,13 @@ impl Events {
             if let Some(batch) = &mut self.current {
                 if let Some(event) = batch.events.next() {
                     if batch.events.len() == 0 {
-                        // The program may not ask again for a long time.
+                        // Free the batch's memory now, because the application may not ask for another event for a long
+                        // time.
                         batch.events = Box::new(empty());
                     }
                     return Poll::Ready(Ok(event));
                 }
-                // The program has handled the last event of this batch.
+                // The application has handled the last event of this batch.
                 if let Some(batch) = self.current.take() {
                     let _ = batch.handled.send(());
                 }
@@ -177,7 +179,7 @@ impl Events {
         }
     }
 
-    /// Waits for the reason why the subscription has ended. If the thread of the system has ended, there is none.
+    /// Waits for the reason why the subscription has ended. No reason is sent if the actix system's thread has exited.
     fn poll_end(&mut self, cx: &mut Polling<'_>) -> Poll<SubscriptionEnd> {
         let ending = &self.subscription.ending;
         let wait = self.ending.get_or_insert_with(|| {
@@ -222,7 +224,7 @@ impl std::fmt::Debug for Events {
     }
 }
 
-/// Passes batches to a program without actors.
+/// An actor that forwards batches to an [`Events`] stream.
 struct Relay(mpsc::Sender<Batch>);
 
 impl Actor for Relay {
@@ -230,7 +232,7 @@ impl Actor for Relay {
 }
 
 impl Relay {
-    /// Passes a batch on. The future ends when the batch is handled, and never if it is dropped.
+    /// Forwards a batch. The future completes when the batch is handled, and never completes if the batch is dropped.
     fn forward(&self, events: EventIter) -> ResponseActFuture<Self, ()> {
         let (handled, wait) = oneshot::channel();
         let to = self.0.clone();
@@ -261,7 +263,7 @@ impl Handler<DeliveredBatch> for Relay {
     ) -> Self::Result {
         self.forward(match Arc::try_unwrap(events) {
             Ok(events) => Box::new(events.into_iter().map(Event::Delivered)),
-            // A copy of the list for each subscriber would need more memory than short commands do.
+            // Share the list: with short commands, a copy for each subscriber would be larger than the commands.
             Err(shared) => {
                 Box::new((0..shared.len()).map(move |at| Event::Delivered(shared[at].clone())))
             }

@@ -2,10 +2,10 @@
 //!
 //! Invariants:
 //! - `reserve` never returns a sequence number twice.
-//! - A sequence number is declared done only when its outcome is known here, or when it was certainly never sent. All
-//!   others stay outstanding.
-//! - If a proposal may have been sent before, no error states that it certainly has no effect, unless the cluster has
-//!   confirmed this.
+//! - A sequence number is declared done only when this handle knows its outcome, or when it was certainly never sent.
+//!   All other numbers stay outstanding.
+//! - If a proposal may have been sent before, an error claims that it has no effect only if the cluster has confirmed
+//!   this.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -20,7 +20,7 @@ use crate::{
     UnknownCause,
 };
 
-/// The longest time that a proposal waits, as with [`Propose::timeout`].
+/// The maximum timeout of a proposal. It is the same limit as in [`Propose::timeout`].
 const MAX_PROPOSAL_TIMEOUT: Duration = Duration::from_secs(24 * 60 * 60);
 
 /// A client's session, in which each proposal has a sequence number. However often a proposal is sent, it is applied
@@ -106,7 +106,7 @@ impl SequenceNumbers {
         }
         let given = sequence < self.next;
         self.next = self.next.max(sequence + 1);
-        // A number that is no longer outstanding was sent.
+        // A number that was reserved earlier and is no longer outstanding counts as sent.
         let before = self.outstanding.insert(sequence, true);
         before.unwrap_or(given || self.resumed)
     }
@@ -114,14 +114,14 @@ impl SequenceNumbers {
 
 impl Session {
     pub(super) fn new(raft: Raft, id: SessionId) -> Self {
-        Self::with(raft, id, 1, false)
+        Self::with_next_sequence(raft, id, 1, false)
     }
 
     pub(super) fn resumed(raft: Raft, id: SessionId, low: u64) -> Self {
-        Self::with(raft, id, low.max(1), true)
+        Self::with_next_sequence(raft, id, low.max(1), true)
     }
 
-    fn with(raft: Raft, id: SessionId, next: u64, resumed: bool) -> Self {
+    fn with_next_sequence(raft: Raft, id: SessionId, next: u64, resumed: bool) -> Self {
         let numbers = Mutex::new(SequenceNumbers {
             next,
             outstanding: BTreeMap::new(),
@@ -191,8 +191,8 @@ impl Session {
     /// Never use a number for two different commands: only the first one that reaches the log is applied.
     ///
     /// # Errors
-    /// Those of [`propose`](Self::propose). If the command may have been sent before, errors that do not settle its
-    /// outcome, such as [`ProposeError::Busy`], are returned as [`ProposeError::Unknown`].
+    /// The same errors as [`propose`](Self::propose). If the command may have been sent before, errors that do not
+    /// settle its outcome, such as [`ProposeError::Busy`], are returned as [`ProposeError::Unknown`].
     ///
     /// If [`ProposeError::is_certainly_not_applied`] returns `true`, the command has no effect. To propose it again,
     /// reserve a new number. The session treats the old number as settled, so reusing it can fail with
@@ -245,7 +245,7 @@ impl Session {
     /// Proposes a command of the state machine `M` with the next sequence number, and returns the response.
     ///
     /// # Errors
-    /// Those of [`Raft::apply`].
+    /// The same errors as [`Raft::apply`].
     pub async fn apply<M: StateMachine>(
         &self,
         command: &M::Command,
@@ -294,7 +294,7 @@ impl Session {
     /// ```
     ///
     /// # Errors
-    /// Those of [`apply`](Self::apply) and [`propose_as`](Self::propose_as).
+    /// The same errors as [`apply`](Self::apply) and [`propose_as`](Self::propose_as).
     pub async fn apply_as<M: StateMachine>(
         &self,
         sequence: u64,
@@ -309,7 +309,7 @@ impl Session {
     /// Once the outcome is known, the sequence number is no longer outstanding.
     ///
     /// # Errors
-    /// Those of [`Raft::resolve`].
+    /// The same errors as [`Raft::resolve`].
     pub async fn resolve(&self, sequence: u64) -> Result<Option<Committed>, ProposeError> {
         let resolved = self.0.raft.resolve(self.proposal_id(sequence)).await;
         match &resolved {
@@ -324,7 +324,7 @@ impl Session {
     /// cases, its sequence number is no longer outstanding.
     ///
     /// # Errors
-    /// Those of [`Raft::cancel`].
+    /// The same errors as [`Raft::cancel`].
     pub async fn cancel(&self, sequence: u64) -> Result<Cancellation, ProposeError> {
         let cancelled = self.0.raft.cancel(self.proposal_id(sequence)).await;
         match &cancelled {
@@ -339,13 +339,13 @@ impl Session {
     /// have not been applied yet then fail with [`ProposeError::SessionExpired`].
     ///
     /// # Errors
-    /// Those of [`Raft::close_session`].
+    /// The same errors as [`Raft::close_session`].
     pub async fn close(self) -> Result<(), ProposeError> {
         self.0.raft.close_session(self.0.id).await
     }
 
-    /// Marks a sequence number as sent. If it may have been sent before, returns the error that applies until its
-    /// outcome is known.
+    /// Marks a sequence number as sent. If it may have been sent before, returns the error to report as long as its
+    /// outcome is unknown.
     fn mark_sent(&self, sequence: u64) -> Result<Option<ProposeError>, ProposeError> {
         let id = self.proposal_id(sequence);
         let mut numbers = self.numbers();

@@ -1,8 +1,8 @@
 //! The thread on which a [`Raft`](crate::Raft)'s actor system runs.
 //!
 //! Invariants:
-//! - It ends when the last handle is dropped, or when the node was shut down. All actors end with it.
-//! - The result of the node is kept for later callers. If the thread ends without a result, they receive an error.
+//! - The thread exits when the last handle is dropped, or when the node was shut down. All actors stop with it.
+//! - The node's final result is kept for later callers. If the thread exits without a result, they receive an error.
 
 use std::io;
 use std::pin::pin;
@@ -18,14 +18,14 @@ use crate::group::Ending;
 use crate::node::parts::died;
 use crate::{NodeFailure, RaftActor, Shutdown, StartError, WaitForEnd};
 
-/// The maximum wait for a node to stop. Its parts have shorter limits, so only a defective node, or one whose thread is
-/// blocked by its disk, reaches this.
+/// How long to wait at most for a node to stop. The node's components have shorter timeouts, so this one expires only
+/// if the node has a bug or its thread is blocked on disk I/O.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The node and its actor system, shared by all handles. When this is dropped, the system stops.
 pub(super) struct NodeSystem {
     pub(super) node: Addr<RaftActor>,
-    /// The thread of the system, for timers that the program waits for.
+    /// A handle to the actix system's thread. Timers run there, because the application's executor may have none.
     pub(super) arbiter: ArbiterHandle,
     stop: CancellationToken,
     ended: watch::Receiver<Option<Ending>>,
@@ -38,7 +38,7 @@ impl Drop for NodeSystem {
 }
 
 impl NodeSystem {
-    /// Starts a system, and calls `spawn` in it. If the caller stops waiting for this, the node is shut down.
+    /// Starts an actix system and calls `spawn` in it. If the returned future is dropped, the node is shut down.
     pub(super) async fn start<S>(
         spawn: impl FnOnce() -> S + Send + 'static,
     ) -> Result<Self, StartError>
@@ -66,7 +66,7 @@ impl NodeSystem {
     }
 
     pub(super) async fn shutdown(&self) -> Ending {
-        // The node has its own limits, unless its thread waits for a disk that does not answer.
+        // The node has its own timeouts, but they cannot fire while its thread is blocked on disk I/O.
         let sent = pin!(self.node.send(Shutdown));
         let answer = match select(sent, self.timer(SHUTDOWN_TIMEOUT)).await {
             Either::Left((answer, _)) => answer,
@@ -74,8 +74,8 @@ impl NodeSystem {
                 self.stop.cancel();
                 return Err(NodeFailure::CloseTimedOut(SHUTDOWN_TIMEOUT));
             }
-            // The system has ended, and the node may have answered just before. Or only the timer has ended, because
-            // the program stopped the system. In both cases, the answer of the node decides.
+            // The timer was dropped, because the node has ended or the application stopped the actix system. In both
+            // cases, the node may still have answered, so use its answer.
             Either::Right((Err(_), sent)) => sent.await,
         };
         let ending = match answer {
@@ -87,13 +87,13 @@ impl NodeSystem {
         ending
     }
 
-    /// Waits with the timer of the system, because the executor of the program may have none. Ends early if the system
-    /// ends. The caller's next request to the node then fails.
+    /// Sleeps on the actix system's timer, because the application's executor may have none. Returns early if the
+    /// system stops. The caller's next request to the node then fails.
     pub(super) async fn pause(&self, duration: Duration) {
         let _ = self.timer(duration).await;
     }
 
-    /// Sends a message after `duration`, or drops the channel if the system ends before.
+    /// Returns a channel that receives a value after `duration`, or is closed if the actix system stops first.
     fn timer(&self, duration: Duration) -> oneshot::Receiver<()> {
         let (over, wait) = oneshot::channel();
         self.arbiter.spawn(async move {
@@ -134,7 +134,7 @@ where
         stop: stop.clone(),
         ended,
     };
-    // If the caller is gone, this is dropped here, which ends the system.
+    // If the caller is no longer waiting, `running` is dropped here, which stops the system.
     let _ = started.send(Ok(running));
     system.block_on(serve(&node, &stop, &result));
     System::current().stop();
@@ -143,7 +143,7 @@ where
     }
 }
 
-/// Stores the result of the node, and ends the node when there are no handles any more.
+/// Stores the node's final result, and shuts the node down when the last handle is dropped.
 async fn serve(
     node: &Addr<RaftActor>,
     stop: &CancellationToken,
@@ -161,7 +161,7 @@ async fn serve(
         if !failed {
             return;
         }
-        // Later callers still receive the reason.
+        // Keep the failed node's actors running, so that later callers still receive the reason.
         stop.cancelled().await;
     }
     let shut_down = match timeout(SHUTDOWN_TIMEOUT, node.send(Shutdown)).await {

@@ -81,7 +81,7 @@ impl<M: StateMachine> TypedRaft<M> {
     /// Proposes a command and returns the response; see [`Raft::apply`].
     ///
     /// # Errors
-    /// Those of [`Raft::apply`].
+    /// The same errors as [`Raft::apply`].
     pub async fn apply(&self, command: &M::Command) -> Result<M::Response, CommandError> {
         self.raft.apply::<M>(command).await
     }
@@ -90,7 +90,7 @@ impl<M: StateMachine> TypedRaft<M> {
     /// [`Raft::read`].
     ///
     /// # Errors
-    /// Those of [`Raft::read`].
+    /// The same errors as [`Raft::read`].
     pub async fn read<R: Send + 'static>(
         &self,
         read: impl FnOnce(&M) -> R + Send + 'static,
@@ -101,7 +101,7 @@ impl<M: StateMachine> TypedRaft<M> {
     /// Reads this node's current state, which may be out of date; see [`Raft::read_stale`].
     ///
     /// # Errors
-    /// Those of [`Raft::read_stale`].
+    /// The same errors as [`Raft::read_stale`].
     pub async fn read_stale<R: Send + 'static>(
         &self,
         read: impl FnOnce(&M) -> R + Send + 'static,
@@ -112,7 +112,7 @@ impl<M: StateMachine> TypedRaft<M> {
     /// Subscribes to committed commands and decodes them; see [`Raft::subscribe`].
     ///
     /// # Errors
-    /// Those of [`Raft::subscribe`].
+    /// The same errors as [`Raft::subscribe`].
     pub async fn subscribe(&self, from: Position) -> Result<TypedEvents<M>, SubscribeError> {
         let events = self.raft.subscribe(from).await?;
         Ok(TypedEvents {
@@ -160,8 +160,8 @@ pub enum TypedEvent<C> {
         /// The command, decoded from MessagePack.
         command: C,
     },
-    /// A committed command that cannot be decoded as `C`, for example because a newer program has proposed it. Usually,
-    /// it had no effect, because state machines refuse commands that they cannot decode.
+    /// A committed command that cannot be decoded as `C`, for example because a newer version of the application
+    /// proposed it. Usually, it had no effect, because state machines refuse commands that they cannot decode.
     #[non_exhaustive]
     Unreadable {
         /// The command as bytes.

@@ -13,7 +13,7 @@ fn args(flags: &[&str]) -> ConfigArgs {
     ConfigArgs::from_arg_matches(&command.get_matches_from(flags)).unwrap()
 }
 
-/// Reads the configuration from flags, to which the required ones are added, variables and a file.
+/// Reads the configuration from the given flags, variables and file. The required flags are added automatically.
 fn read(
     flags: &[&str],
     variables: &[(&str, &str)],
@@ -70,7 +70,7 @@ fn flags_override_variables_which_override_the_file_and_the_defaults() {
 }
 
 #[test]
-fn every_source_overrides_the_defaults_of_the_program() {
+fn every_source_overrides_the_application_defaults() {
     let own = |config: Config| {
         config
             .max_pending_proposals(7, 8 << 20)
@@ -86,7 +86,7 @@ fn every_source_overrides_the_defaults_of_the_program() {
 }
 
 #[test]
-fn the_file_can_contain_all_settings_and_a_variable_can_name_it() {
+fn all_settings_can_come_from_a_file_named_by_a_variable() {
     let file = file(
         "id = 2\ndata = \"dir\"\nsnapshot_every_bytes = \"1MiB\"\nmax_snapshot_bytes_per_second = 65536\n\
          lease_clock_drift = \"30ms\"\n\n[peers]\n1 = \"h:1\"\n2 = \"[::1]:2\"",
@@ -104,7 +104,7 @@ fn the_file_can_contain_all_settings_and_a_variable_can_name_it() {
 }
 
 #[test]
-fn the_store_comes_from_any_source() {
+fn the_store_can_be_set_in_every_source() {
     use crate::StoreKind::{RocksDb, Segments};
     let file = file("store = \"segments\"");
     let (path, variables) = (Some(file.path()), [("RAFT_STORE", "rocksdb")]);
@@ -120,7 +120,7 @@ fn the_store_comes_from_any_source() {
 }
 
 #[test]
-fn off_overrides_a_lower_source() {
+fn off_overrides_a_value_from_a_lower_priority_source() {
     let file = file("retention_entries = 100");
     let path = Some(file.path());
     assert_eq!(read(&[], &[], path).unwrap().retention, Some(100));
@@ -333,7 +333,7 @@ fn the_error_for_an_unknown_key_names_file_and_line() {
             .ends_with(":3: there is no setting \"sesion_timeout\": did you mean session_timeout?"),
         "{message}"
     );
-    // The path of the file is not a setting either.
+    // `config`, the path of the configuration file, is not a valid key either.
     let nested = file("config = \"other.toml\"");
     let message = error(&[], &[], Some(nested.path()));
     assert!(
@@ -402,7 +402,7 @@ fn the_error_for_utf_16_asks_for_utf_8() {
 
 /// The flags that the error suggests must work.
 #[test]
-fn the_error_for_an_address_of_all_interfaces_names_the_flags() {
+fn the_error_for_a_wildcard_address_suggests_flags() {
     let started = |flags: &[&str]| args(flags).read(Config::without_id(), |_| None);
     let message = started(&["--at=0.0.0.0:7001", "--data=d"])
         .unwrap_err()
@@ -426,7 +426,7 @@ fn the_error_for_an_address_of_all_interfaces_names_the_flags() {
 }
 
 #[test]
-fn an_invalid_id_names_the_flag_that_has_it() {
+fn the_error_for_an_invalid_id_names_its_flag() {
     let started = |flags: &[&str]| args(flags).read(Config::without_id(), |_| None);
     let error = started(&["--id=0", "--at=127.0.0.1:7001", "--data=d"]).unwrap_err();
     assert_eq!(
@@ -445,7 +445,7 @@ fn the_old_name_of_a_setting_works_in_every_source() {
     let variables = [("RAFT_COMMAND_BYTES_MAX", "11")];
     assert_eq!(limit(&[], &variables, Some(old.path())), 11);
     assert_eq!(limit(&["--command-bytes-max=12"], &variables, None), 12);
-    // A flag takes precedence over a variable, whichever of them has the old name.
+    // A flag takes precedence over a variable, no matter which of the two uses the old name.
     assert_eq!(limit(&["--max-command-bytes=13"], &variables, None), 13);
     assert!(!read(&["--joins=off"], &[], None).unwrap().accept_joins);
     assert!(read(&["--joins"], &[], None).unwrap().accept_joins);
@@ -457,7 +457,7 @@ fn the_old_name_of_a_setting_works_in_every_source() {
 }
 
 #[test]
-fn the_old_and_the_new_name_together_are_an_error_that_names_both() {
+fn using_both_the_old_and_the_new_name_is_an_error() {
     let both = file("max_command_bytes = 10\ncommand_bytes_max = 10");
     let flags = ["--max-command-bytes=1", "--command-bytes-max=1"];
     let variables = [
@@ -479,7 +479,7 @@ fn the_old_and_the_new_name_together_are_an_error_that_names_both() {
 }
 
 #[test]
-fn the_error_for_a_similar_key_names_the_setting() {
+fn the_error_for_a_misspelled_key_suggests_the_setting() {
     for (line, setting) in [
         ("heartbeat-interval = 1", "heartbeat_interval"),
         ("--heartbeat-interval = 1", "heartbeat_interval"),
@@ -521,7 +521,7 @@ fn the_error_for_a_setting_below_a_table_says_where_it_belongs() {
 }
 
 #[test]
-fn a_tilde_is_the_home_folder_in_every_path() {
+fn a_tilde_expands_to_the_home_folder_in_every_path() {
     let home = std::env::home_dir().unwrap();
     let file = file("at = 'h:1'\ndata = '~/chat'\ntls_ca = '~/ca'");
     let config = format!("--config={}", file.path().display());

@@ -49,9 +49,9 @@ fn the_defaults_are_safe_for_production() {
     assert_eq!(config.core(NodeId(1), [NodeId(1)]).lease_drift_ticks, None);
 }
 
-/// Checks both limits of each range, and the next value beyond each.
+/// Checks the minimum and the maximum of each range, and the values just outside it.
 #[test]
-fn every_range_includes_its_limits_and_nothing_beyond() {
+fn ranges_accept_their_limits_and_reject_values_outside() {
     type Set<T> = fn(Config, T) -> Config;
     fn check_limits<T: Copy + std::fmt::Debug>(
         name: &str,
@@ -230,7 +230,7 @@ fn every_range_includes_its_limits_and_nothing_beyond() {
 
 /// `Config` accepts exactly the values that `raft-core` accepts.
 #[test]
-fn the_limit_for_the_drift_agrees_with_raft_core() {
+fn the_clock_drift_limit_matches_raft_core() {
     for ms in [1, 10, 11, 480, 481, 490, 500] {
         let config = valid_config().lease_reads(ms * MS);
         let core = raft_core::Raft::new(
@@ -254,7 +254,7 @@ fn the_limit_for_the_drift_agrees_with_raft_core() {
 }
 
 #[test]
-fn an_election_timeout_too_short_for_leases_is_an_error_of_the_drift() {
+fn a_timeout_too_short_for_leases_is_reported_as_a_clock_drift_error() {
     let config = valid_config()
         .heartbeat_interval(10 * MS)
         .election_timeout(20 * MS, 30 * MS);
@@ -290,7 +290,7 @@ fn an_error_names_the_value_the_range_and_the_reason() {
 }
 
 #[test]
-fn an_address_has_a_host_and_a_port() {
+fn addresses_require_a_host_and_a_port() {
     for address in ["h", "h:", ":1", "h:0", "h:65536", ""] {
         let config = Config::new(NodeId(1)).peers([(NodeId(1), address)]);
         assert!(
@@ -309,7 +309,7 @@ fn an_address_has_a_host_and_a_port() {
 }
 
 #[test]
-fn tls_needs_addresses_outside_the_process() {
+fn tls_rejects_in_process_addresses() {
     let inside = valid_config().listen("memory/test:1");
     assert_eq!(setting_out_of_range(&inside), None);
     let secured = |config: Config| config.tls("ca", "cert", "key").validate();
@@ -324,7 +324,7 @@ fn tls_needs_addresses_outside_the_process() {
 
 /// An address that other nodes cannot connect to is refused in every setting that announces an address.
 #[test]
-fn an_address_of_all_interfaces_is_refused_for_nodes() {
+fn wildcard_addresses_are_rejected_as_node_addresses() {
     for address in ["0.0.0.0:7001", "[::]:7001"] {
         let result = Config::at(address).validate();
         assert!(
@@ -349,7 +349,7 @@ fn an_address_of_all_interfaces_is_refused_for_nodes() {
             };
             assert_eq!(config.validate(), Err(expected));
         }
-        // If another address is advertised, this one only determines where the node listens.
+        // If a different address is advertised, the wildcard address only determines where the node listens.
         assert!(Config::at(address).advertise("h:1").validate().is_ok());
         let listed = Config::new(NodeId(1)).peers([(NodeId(1), address)]);
         assert!(listed.advertise("h:1").validate().is_ok());
@@ -378,7 +378,7 @@ fn the_error_for_an_unspecified_address_suggests_a_valid_one() {
         flags.contains("for example --at 10.0.0.2:7001, and add --listen [::]:7001"),
         "{flags}"
     );
-    let listed = Wording::Flags.listed_address(NodeId(1), "0.0.0.0:7001");
+    let listed = Wording::Flags.listed_address_error(NodeId(1), "0.0.0.0:7001");
     assert!(
         listed.contains("for example 10.0.0.2:7001, and start node 1 with --listen 0.0.0.0:7001"),
         "{listed}"
@@ -392,7 +392,7 @@ fn the_error_for_an_unspecified_address_suggests_a_valid_one() {
 }
 
 #[test]
-fn messages_name_flags_only_in_programs_with_flags() {
+fn errors_mention_flags_only_if_the_application_uses_flags() {
     let address = ([0, 0, 0, 0], 7001).into();
     let methods = Wording::Methods.insecure(address);
     assert!(
@@ -408,7 +408,7 @@ fn messages_name_flags_only_in_programs_with_flags() {
 
 /// A node cannot look up its own name if the name is published only after the node has started.
 #[test]
-fn the_error_for_an_unresolved_own_name_suggests_listening_on_all_interfaces() {
+fn an_unresolved_host_name_error_suggests_listening_on_all_interfaces() {
     let error = |lookup: LookupError| ListenError::Bind {
         address: "pod-0.raft:7001".into(),
         source: lookup.into(),
@@ -418,11 +418,11 @@ fn the_error_for_an_unresolved_own_name_suggests_listening_on_all_interfaces() {
         why: "Name or service not known".into(),
     });
     assert_eq!(
-        Wording::Flags.cannot_listen(unknown).to_string(),
+        Wording::Flags.add_listen_advice(unknown).to_string(),
         "cannot listen on pod-0.raft:7001: cannot look up the host name pod-0.raft: Name or service not known. If the name is \
          published only after the node has started, as in Kubernetes, add --listen 0.0.0.0:7001"
     );
     let template = || error(LookupError::Address(AddressProblem::Placeholder));
-    let result = Wording::Flags.cannot_listen(template()).to_string();
+    let result = Wording::Flags.add_listen_advice(template()).to_string();
     assert_eq!(result, template().to_string());
 }

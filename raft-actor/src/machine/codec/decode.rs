@@ -1,12 +1,12 @@
-//! A deserializer that wraps that of `rmp-serde`. It limits the nesting, and distinguishes a `Some` around nil from
+//! A wrapper around the `rmp-serde` deserializer. It limits the nesting depth, and distinguishes `Some(None)` from
 //! `None`.
 //!
-//! Where an option may begin, it checks the next bytes before the wrapped deserializer reads them. So both read from a
-//! shared [`Source`].
+//! Wherever an `Option` may begin, the wrapper peeks at the next bytes before the wrapped deserializer reads them. The
+//! two deserializers therefore share a [`Source`].
 //!
 //! Invariants:
-//! - The wrapped deserializer reads everything else, with the same result as without this one.
-//! - The bytes are checked only at the beginning of a value, before the wrapped deserializer has read any of it.
+//! - All other values are read by the wrapped deserializer, with the same result as without the wrapper.
+//! - The wrapper peeks only at the beginning of a value, before the wrapped deserializer has read any of that value.
 
 use std::marker::PhantomData;
 
@@ -77,7 +77,7 @@ enum Position {
     Start,
     /// The first byte of the value was read, and is not nil.
     AfterFirstByte,
-    /// The value is inside a MessagePack extension that the program defines, which contains no options.
+    /// The value is inside a MessagePack extension that the application defines, which contains no options.
     Extension,
 }
 
@@ -85,10 +85,11 @@ enum Position {
 struct Nested<'c, 's, T> {
     inner: T,
     context: &'c Context<'c, 's>,
-    /// The number of levels around the value.
+    /// The nesting depth of the value.
     level: usize,
     at: Position,
-    /// The position of a newtype's value. If `rmp-serde` reports a newtype that was not requested, it is an extension.
+    /// The position of a newtype's inner value. `rmp-serde` reports extensions as newtypes, so a newtype that the
+    /// target type did not request is an extension.
     newtype_at: Position,
 }
 
@@ -104,13 +105,13 @@ impl<'c, 's, T> Nested<'c, 's, T> {
     }
 
     /// Wraps `inner` one nesting level deeper. Its position is `at`, unless it is inside an extension.
-    fn part<U>(&self, inner: U, at: Position) -> Nested<'c, 's, U> {
-        let mut part = self.wrap(inner);
-        part.level += 1;
-        if part.at != Position::Extension {
-            part.at = at;
+    fn wrap_child<U>(&self, inner: U, at: Position) -> Nested<'c, 's, U> {
+        let mut child = self.wrap(inner);
+        child.level += 1;
+        if child.at != Position::Extension {
+            child.at = at;
         }
-        part
+        child
     }
 
     fn enter<R, E: de::Error>(self, call: impl FnOnce(Self) -> Result<R, E>) -> Result<R, E> {
@@ -118,9 +119,9 @@ impl<'c, 's, T> Nested<'c, 's, T> {
         depth.enter(self.level, E::custom, || call(self))
     }
 
-    fn nested_nil(&self) -> Option<u8> {
+    fn peek_nested_nil(&self) -> Option<u8> {
         let known = self.at == Position::Start && self.context.somes != SomeRule::Ignored;
-        known.then(|| self.context.source.nested_nil())?
+        known.then(|| self.context.source.peek_nested_nil())?
     }
 }
 
@@ -143,19 +144,19 @@ impl<'de, D: Deserializer<'de>> Deserializer<'de> for Nested<'_, '_, D> {
     /// Serde buffers the values of untagged enums and flattened structs until it has found their type. The buffered
     /// values keep their `Some`s.
     fn deserialize_any<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, D::Error> {
-        if let Some(somes) = self.nested_nil() {
+        if let Some(somes) = self.peek_nested_nil() {
             let omitted = self.context.source.buffer_nil(self.level);
             self.context.source.skip_nil();
-            return Nil::within(somes - u8::from(omitted)).deserialize_any(visitor);
+            return Nil::with_somes(somes - u8::from(omitted)).deserialize_any(visitor);
         }
         let visitor = self.wrap(visitor);
         self.inner.deserialize_any(visitor)
     }
 
     fn deserialize_option<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, D::Error> {
-        if let Some(somes) = self.nested_nil() {
+        if let Some(somes) = self.peek_nested_nil() {
             self.context.source.skip_nil();
-            return Nil::within(somes).deserialize_option(visitor);
+            return Nil::with_somes(somes).deserialize_option(visitor);
         }
         let visitor = self.wrap(visitor);
         self.inner.deserialize_option(visitor)
@@ -236,27 +237,27 @@ impl<'de, V: Visitor<'de>> Visitor<'de> for Nested<'_, '_, V> {
 
     /// The wrapped deserializer has already read the first byte, to check that it is not nil.
     fn visit_some<D: Deserializer<'de>>(self, value: D) -> Result<V::Value, D::Error> {
-        let value = self.part(value, Position::AfterFirstByte);
+        let value = self.wrap_child(value, Position::AfterFirstByte);
         value.enter(|value| self.inner.visit_some(value))
     }
 
     fn visit_newtype_struct<D: Deserializer<'de>>(self, value: D) -> Result<V::Value, D::Error> {
-        let value = self.part(value, self.newtype_at);
+        let value = self.wrap_child(value, self.newtype_at);
         value.enter(|value| self.inner.visit_newtype_struct(value))
     }
 
     fn visit_seq<A: SeqAccess<'de>>(self, parts: A) -> Result<V::Value, A::Error> {
-        let parts = self.part(parts, Position::Start);
+        let parts = self.wrap_child(parts, Position::Start);
         self.inner.visit_seq(parts)
     }
 
     fn visit_map<A: MapAccess<'de>>(self, parts: A) -> Result<V::Value, A::Error> {
-        let parts = self.part(parts, Position::Start);
+        let parts = self.wrap_child(parts, Position::Start);
         self.inner.visit_map(parts)
     }
 
     fn visit_enum<A: EnumAccess<'de>>(self, parts: A) -> Result<V::Value, A::Error> {
-        let parts = self.part(parts, Position::Start);
+        let parts = self.wrap_child(parts, Position::Start);
         self.inner.visit_enum(parts)
     }
 }
@@ -270,16 +271,17 @@ impl<'de, T: DeserializeSeed<'de>> DeserializeSeed<'de> for Nested<'_, '_, T> {
     }
 }
 
-/// Decodes a part whose type is known. Unlike a serde seed, a type can be tried with several numbers of `Some`s.
+/// Decodes a nested value whose type is known. Unlike a serde seed, which can be used only once, a type can be tried
+/// with different numbers of `Some`s.
 struct TypedSeed<'c, 's, T>(Nested<'c, 's, PhantomData<T>>);
 
 impl<'de, T: Deserialize<'de>> DeserializeSeed<'de> for TypedSeed<'_, '_, T> {
     type Value = T;
 
     fn deserialize<D: Deserializer<'de>>(self, value: D) -> Result<T, D::Error> {
-        let with_somes = |somes| T::deserialize(Nil::<D::Error>::within(somes)).ok();
+        let with_somes = |somes| T::deserialize(Nil::<D::Error>::with_somes(somes)).ok();
         if self.0.context.somes == SomeRule::Lenient
-            && let Some(somes) = self.0.nested_nil()
+            && let Some(somes) = self.0.peek_nested_nil()
             && with_somes(somes).is_none()
             && let Some(value) = (0..somes).rev().find_map(with_somes)
         {
@@ -396,7 +398,7 @@ struct Nil<E> {
 }
 
 impl<E> Nil<E> {
-    fn within(somes: u8) -> Self {
+    fn with_somes(somes: u8) -> Self {
         let error = PhantomData;
         Self { somes, error }
     }
@@ -412,14 +414,14 @@ impl<'de, E: de::Error> Deserializer<'de> for Nil<E> {
     fn deserialize_any<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, E> {
         match self.somes.checked_sub(1) {
             None => visitor.visit_unit(),
-            Some(somes) => visitor.visit_some(Self::within(somes)),
+            Some(somes) => visitor.visit_some(Self::with_somes(somes)),
         }
     }
 
     fn deserialize_option<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, E> {
         match self.somes.checked_sub(1) {
             None => visitor.visit_none(),
-            Some(somes) => visitor.visit_some(Self::within(somes)),
+            Some(somes) => visitor.visit_some(Self::with_somes(somes)),
         }
     }
 

@@ -1,7 +1,7 @@
-//! A serializer that wraps that of `rmp-serde`. It limits the nesting, and writes a `Some` around nil differently from
+//! A wrapper around the `rmp-serde` serializer. It limits the nesting depth, and writes `Some(None)` differently from
 //! `None`.
 //!
-//! Invariant: the wrapped serializer writes everything else, with the same result as without this one.
+//! Invariant: all other values are written by the wrapped serializer, with the same result as without the wrapper.
 
 use std::cell::Cell;
 use std::io::Write;
@@ -16,7 +16,7 @@ use serde::ser::{
 use super::NESTED_NIL;
 use crate::machine::stack::Depth;
 
-/// The numbers of `None`s, units and `Some`s around them in a value. Plain MessagePack writes all of them as nil.
+/// Counts the `None`s and units in a value, and the `Some`s that wrap them. Plain MessagePack writes all these as nil.
 #[derive(Clone, Copy, Default, PartialEq, Eq)]
 pub(super) struct Nils {
     pub(super) nones: usize,
@@ -56,7 +56,7 @@ struct Context<'c> {
 struct Nested<'c, T> {
     inner: T,
     context: &'c Context<'c>,
-    /// The number of levels around the value.
+    /// The nesting depth of the value.
     level: usize,
     /// The number of `Some`s directly around the value.
     somes: u8,
@@ -72,7 +72,7 @@ impl<'c, T> Nested<'c, T> {
         }
     }
 
-    fn part<U>(&self, value: U, somes: u8) -> Nested<'c, U> {
+    fn wrap_child<U>(&self, value: U, somes: u8) -> Nested<'c, U> {
         self.wrap(value, 1, somes)
     }
 }
@@ -88,7 +88,7 @@ impl<T: Serialize + ?Sized> Serialize for Nested<'_, &T> {
 }
 
 impl<S: Serializer> Nested<'_, S> {
-    fn nil(self, count: fn(&mut Nils)) -> Result<S::Ok, S::Error> {
+    fn write_nil(self, count: fn(&mut Nils)) -> Result<S::Ok, S::Error> {
         let mut nils = self.context.nils.get();
         count(&mut nils);
         nils.somes += usize::from(self.somes);
@@ -163,21 +163,21 @@ impl<'c, S: Serializer> Serializer for Nested<'c, S> {
     }
 
     fn serialize_none(self) -> Result<S::Ok, S::Error> {
-        self.nil(|nils| nils.nones += 1)
+        self.write_nil(|nils| nils.nones += 1)
     }
 
     fn serialize_unit(self) -> Result<S::Ok, S::Error> {
-        self.nil(|nils| nils.units += 1)
+        self.write_nil(|nils| nils.units += 1)
     }
 
     fn serialize_some<T: Serialize + ?Sized>(self, value: &T) -> Result<S::Ok, S::Error> {
         let somes = self.somes.checked_add(1);
         let somes = somes.ok_or_else(|| S::Error::custom("more than 255 nested options"))?;
-        let part = self.part(value, somes);
-        self.inner.serialize_some(&part)
+        let child = self.wrap_child(value, somes);
+        self.inner.serialize_some(&child)
     }
 
-    /// A newtype has the same bytes as its value, so the `Some`s are directly around the value.
+    /// A newtype is encoded like its inner value, so the count of enclosing `Some`s is passed on to that value.
     fn serialize_newtype_struct<T: Serialize + ?Sized>(
         self,
         name: &'static str,
@@ -186,8 +186,8 @@ impl<'c, S: Serializer> Serializer for Nested<'c, S> {
         if name == MSGPACK_EXT_STRUCT_NAME {
             return self.inner.serialize_newtype_struct(name, value);
         }
-        let part = self.part(value, self.somes);
-        self.inner.serialize_newtype_struct(name, &part)
+        let child = self.wrap_child(value, self.somes);
+        self.inner.serialize_newtype_struct(name, &child)
     }
 
     fn serialize_newtype_variant<T: Serialize + ?Sized>(
@@ -197,9 +197,9 @@ impl<'c, S: Serializer> Serializer for Nested<'c, S> {
         variant: &'static str,
         value: &T,
     ) -> Result<S::Ok, S::Error> {
-        let part = self.part(value, 0);
+        let child = self.wrap_child(value, 0);
         self.inner
-            .serialize_newtype_variant(name, index, variant, &part)
+            .serialize_newtype_variant(name, index, variant, &child)
     }
 }
 
@@ -211,7 +211,7 @@ macro_rules! forward_parts {
             type Error = C::Error;
 
             $(fn $method<T: Serialize + ?Sized>(&mut self, $($key: &'static str,)? value: &T) -> Result<(), C::Error> {
-                self.inner.$method($($key,)? &self.part(value, 0))
+                self.inner.$method($($key,)? &self.wrap_child(value, 0))
             })+
 
             fn end(self) -> Result<C::Ok, C::Error> {

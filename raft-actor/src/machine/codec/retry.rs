@@ -1,25 +1,25 @@
-//! Decodes a value again if a field in a buffered part of it adds a `Some` itself.
+//! Retries decoding when a field adds a `Some` itself (with `deserialize_with`) inside a value that serde buffers.
 //!
 //! Serde buffers flattened structs and untagged or internally tagged enums, and decodes their fields from its buffer.
-//! So only another attempt shows which fields expect one `Some` less.
+//! So the only way to find the fields that expect one `Some` fewer is to decode the value again.
 //!
-//! Invariant: the attempts depend only on the bytes and the type. Replicas compute the outcomes of commands from them,
-//! so they can change only with the version of the library.
+//! Invariant: the attempts depend only on the bytes and the type. They determine the outcomes of commands on every
+//! replica, so the algorithm can change only with the library version.
 
 use super::source::{BufferedNil, Source};
 
 /// The maximum number of decoding attempts to find the fields that add a `Some`.
 const MAX_ATTEMPTS: usize = 256;
-/// The limit for the bytes that are decoded again to distinguish fields with the same name.
+/// The maximum number of bytes that are decoded again in total to distinguish fields with the same name.
 const MAX_RETRY_BYTES: usize = 4 << 20;
 
-/// Returns the value with as many `Some`s as its type accepts. The first call of `decode` has failed.
+/// Decodes the value with as many `Some`s as its type accepts. Called after the first attempt with `decode` has failed.
 pub(super) fn with_fewer_somes<T>(source: &Source, decode: impl Fn() -> Option<T>) -> Option<T> {
     let attempt = || {
         source.rewind();
         decode()
     };
-    // Keeps all `Some`s of these nils from now on, if the value can be decoded with them.
+    // Tries to decode the value with all `Some`s of these nils. If that succeeds, later attempts keep those `Some`s.
     let try_unchanged = |nils: &[&[BufferedNil]]| {
         let before = source.0.borrow().unchanged.clone();
         let positions = nils.iter().copied().flatten().map(|nil| nil.position);

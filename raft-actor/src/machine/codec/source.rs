@@ -1,5 +1,4 @@
-//! The bytes from which a value is decoded: a slice or a reader. They can be checked before they are read, and be read
-//! again from the start.
+//! The input of the decoder: a slice or a reader. It supports peeking at the next bytes and rewinding to the start.
 
 use std::borrow::Cow;
 use std::cell::RefCell;
@@ -11,11 +10,11 @@ use super::{FIX_EXT_1, NESTED_NIL};
 /// The length of the extension for a `Some` around nil, in bytes.
 const EXTENSION_LEN: usize = 3;
 /// How many bytes of a stream are read at once.
-const STREAM_BYTES: usize = 64 << 10;
-/// How many bytes of a key identify its field.
+const READ_BUFFER_BYTES: usize = 64 << 10;
+/// How many leading bytes of a map key are used to identify a field.
 const MAX_KEY_BYTES: usize = 64;
 
-/// Shared by the deserializer of `rmp-serde` and the one that wraps it.
+/// The input that the `rmp-serde` deserializer shares with its wrapper.
 pub(super) struct Source<'a>(pub(super) RefCell<Input<'a>>);
 
 #[derive(Default)]
@@ -28,8 +27,8 @@ pub(super) struct Input<'a> {
     max_kept: usize,
     /// Whether the start of the value was discarded, so that it cannot be decoded again.
     pub(super) truncated: bool,
-    /// Where the last key of a map begins.
-    key: usize,
+    /// The position in `bytes` of the most recent map key.
+    key_start: usize,
     /// Whether serde has buffered a `Some` around nil.
     pub(super) has_buffered: bool,
     /// During a retry, the positions of the buffered nils that keep all their `Some`s.
@@ -41,22 +40,22 @@ pub(super) struct Input<'a> {
 /// A nil with `Some`s around it, which serde buffers before it knows the type.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct BufferedNil {
-    /// The nesting level and the map key. Nils that agree in both usually have the same type.
+    /// The nesting level and the map key. Nils with the same level and key usually have the same type.
     pub(super) field: (usize, Vec<u8>),
     pub(super) position: usize,
 }
 
 impl<'a> Source<'a> {
-    pub(super) fn slice(bytes: &'a [u8]) -> Self {
+    pub(super) fn from_slice(bytes: &'a [u8]) -> Self {
         Self(RefCell::new(Input {
             bytes: bytes.into(),
             ..Input::default()
         }))
     }
 
-    pub(super) fn stream(from: &'a mut dyn Read, max_kept: usize) -> Self {
+    pub(super) fn from_reader(from: &'a mut dyn Read, max_kept: usize) -> Self {
         Self(RefCell::new(Input {
-            from: Some(BufReader::with_capacity(STREAM_BYTES, from)),
+            from: Some(BufReader::with_capacity(READ_BUFFER_BYTES, from)),
             max_kept,
             ..Input::default()
         }))
@@ -64,27 +63,28 @@ impl<'a> Source<'a> {
 
     /// Returns the number of `Some`s, if a nil with `Some`s around it comes next.
     #[inline]
-    pub(super) fn nested_nil(&self) -> Option<u8> {
+    pub(super) fn peek_nested_nil(&self) -> Option<u8> {
         // An error can be ignored here, because the next read encounters it again.
-        match *self.0.borrow_mut().next(EXTENSION_LEN).ok()? {
+        match *self.0.borrow_mut().peek(EXTENSION_LEN).ok()? {
             [FIX_EXT_1, kind, somes, ..] if kind == NESTED_NIL as u8 && somes > 0 => Some(somes),
             _ => None,
         }
     }
 
-    /// Consumes the bytes that [`nested_nil`](Self::nested_nil) has found.
+    /// Consumes the bytes that [`peek_nested_nil`](Self::peek_nested_nil) has found.
     pub(super) fn skip_nil(&self) {
         self.0.borrow_mut().read += EXTENSION_LEN;
     }
 
-    /// Notes that a key of a map comes next.
+    /// Records the current position as the start of a map key.
     #[inline]
     pub(super) fn begin_key(&self) {
         let mut input = self.0.borrow_mut();
-        input.key = input.read;
+        input.key_start = input.read;
     }
 
-    /// Notes that serde buffers the next nil. Returns whether this attempt omits one of its `Some`s.
+    /// Records that serde is about to buffer the next nil. Returns whether this attempt omits one of that nil's
+    /// `Some`s.
     pub(super) fn buffer_nil(&self, level: usize) -> bool {
         let input = &mut *self.0.borrow_mut();
         input.has_buffered = true;
@@ -92,7 +92,7 @@ impl<'a> Source<'a> {
             return false;
         };
         let position = input.read;
-        let key = &input.bytes[input.key..position.min(input.key + MAX_KEY_BYTES)];
+        let key = &input.bytes[input.key_start..position.min(input.key_start + MAX_KEY_BYTES)];
         let field = (level, key.to_vec());
         input.buffered.push(BufferedNil { field, position });
         !unchanged.contains(&position)
@@ -101,15 +101,15 @@ impl<'a> Source<'a> {
     /// Returns to the first byte, for another decoding attempt.
     pub(super) fn rewind(&self) {
         let input = &mut *self.0.borrow_mut();
-        (input.read, input.key, input.max_kept) = (0, 0, usize::MAX);
+        (input.read, input.key_start, input.max_kept) = (0, 0, usize::MAX);
         input.buffered.clear();
     }
 }
 
 impl Input<'_> {
-    /// Returns at least the next `count` bytes, or fewer at the end.
+    /// Returns at least the next `count` bytes without consuming them, or fewer at the end of the input.
     #[inline]
-    fn next(&mut self, count: usize) -> io::Result<&[u8]> {
+    fn peek(&mut self, count: usize) -> io::Result<&[u8]> {
         while self.bytes.len() - self.read < count
             && let Some(from) = &mut self.from
         {
@@ -134,7 +134,7 @@ impl Read for &Source<'_> {
     #[inline]
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         let mut input = self.0.borrow_mut();
-        let read = input.next(1)?.read(buffer)?;
+        let read = input.peek(1)?.read(buffer)?;
         input.read += read;
         Ok(read)
     }

@@ -124,7 +124,7 @@ fn nested_none_is_preserved_everywhere() {
     assert_round_trip(Some(Some(Change::Nothing)));
 }
 
-/// An extension of a program's own.
+/// A MessagePack extension that an application defines.
 #[derive(Debug, PartialEq, Serialize, Deserialize)]
 #[serde(rename = "_ExtStruct")]
 struct Extension((i8, serde_bytes::ByteBuf));
@@ -146,7 +146,7 @@ fn all_other_values_are_preserved() {
     ));
 }
 
-/// The bytes never change: logs and snapshots outlive the program that wrote them.
+/// The encoding must never change, because logs and snapshots outlive the version that wrote them.
 #[test]
 fn the_encoding_does_not_change() {
     let patch = Patch {
@@ -170,7 +170,7 @@ fn each_version_decodes_by_its_own_rules() {
     };
     let Encoded { first, nested } = Encoded::of(&cleared).unwrap();
     let nested = nested.unwrap();
-    // The first version did not distinguish them, and its logs keep their meaning.
+    // The first version did not distinguish `Some(None)` from `None`, and its logs must keep their meaning.
     assert_eq!(
         with_library_version(0, || encode(&cleared)),
         Ok(first.clone())
@@ -210,7 +210,7 @@ fn damaged_bytes_are_an_error() {
 proptest! {
     /// Values without a `Some` around nil have the same bytes in all versions.
     #[test]
-    fn no_other_value_is_encoded_differently(value: (Option<u8>, Vec<Option<String>>, BTreeMap<u8, (bool, Option<i64>)>, u128)) {
+    fn values_without_nested_options_keep_their_encoding(value: (Option<u8>, Vec<Option<String>>, BTreeMap<u8, (bool, Option<i64>)>, u128)) {
         let Encoded { first, nested } = Encoded::of(&value).unwrap();
         prop_assert!(nested.is_none());
         prop_assert_eq!(decode(&first), Ok(value));
@@ -221,7 +221,7 @@ proptest! {
         assert_round_trip(value);
     }
 
-    /// Random bytes are decoded to a value or an error. Reading them in pieces returns the same value.
+    /// Decoding random bytes returns a value or an error. Reading the bytes in pieces gives the same value.
     #[test]
     fn random_bytes_never_panic(bytes in proptest::collection::vec(prop_oneof![Just(0xd4), Just(0x6e), Just(1), Just(0x91), any::<u8>()], 0..20)) {
         type Value = Vec<Option<Option<Option<u8>>>>;
@@ -274,7 +274,7 @@ struct Flattened<T> {
 #[serde(tag = "kind")]
 enum WithTag {
     Mixed(Mixed),
-    /// Has a plain field with the same name.
+    /// Has a field with the same name as in `Mixed`, but without `deserialize_with`.
     Plain(Patch),
 }
 
@@ -316,7 +316,7 @@ fn fields_that_add_a_some_are_preserved() {
 }
 
 #[test]
-fn version_1_refuses_such_commands_but_opens_such_snapshots() {
+fn version_1_accepts_fields_that_add_a_some_only_in_snapshots() {
     fn check<T: Serialize + DeserializeOwned + PartialEq + Debug>(value: T) {
         let bytes = with_library_version(1, || encode(&value)).unwrap();
         assert!(with_library_version(1, || decode::<T>(&bytes)).is_err());
@@ -347,7 +347,7 @@ fn a_long_snapshot_is_kept_in_memory_only_if_necessary() {
 }
 
 #[test]
-fn a_command_that_would_change_is_refused() {
+fn a_command_that_does_not_round_trip_is_refused() {
     // This type accepts nil, so the decoder cannot tell that the field adds a `Some`.
     type Json = Present<Option<serde_json::Value>>;
     let cleared: Json = Present(Some(None));
@@ -372,7 +372,7 @@ enum Deep {
     Flat(Box<Flattened<BTreeMap<String, Deep>>>),
 }
 
-/// Has no bytes for its levels, so every byte except nil is an endless value.
+/// Its nesting levels consume no bytes, so any byte except nil decodes as an infinitely nested value.
 #[derive(Serialize, Deserialize)]
 struct Chain(Option<Box<Chain>>);
 
