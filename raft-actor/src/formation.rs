@@ -22,7 +22,7 @@ use crate::view::members::initial_configuration;
 /// The version of the encoding of [`ClusterFormation`].
 const VERSION: u8 = 1;
 
-/// The content of the first log entry: the id and the first members of the cluster. It is for tools that read a log.
+/// The content of the first log entry: the cluster's id and its first members. This type is for tools that read a log.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ClusterFormation {
     /// The random id of the cluster, chosen by its first leader. After a recovery from a lost majority, the cluster has
@@ -58,7 +58,7 @@ impl ClusterFormation {
     }
 
     /// Decodes the data of a log entry of kind [`EntryKind::Birth`](raft_core::EntryKind::Birth). Returns `None` if the
-    /// data is invalid, or has a format that this program does not know.
+    /// data is invalid, or has a format that this version does not know.
     #[must_use]
     pub fn decode(bytes: &[u8]) -> Option<Self> {
         let encoded: EncodedFormation = rmp_serde::from_slice(bytes).ok()?;
@@ -73,12 +73,12 @@ impl ClusterFormation {
     }
 }
 
-/// The peers that have answered so far.
+/// The state of a cluster that is forming: the peers that have sent their data folder ids so far.
 #[derive(Debug)]
 pub(crate) struct Forming {
     listed: Vec<NodeId>,
     incarnations: BTreeMap<NodeId, Incarnation>,
-    /// Whether the list is complete and being recorded.
+    /// Whether all peers have answered, and the list of their ids is being written to disk.
     pub(crate) recording: bool,
 }
 
@@ -91,14 +91,14 @@ impl Forming {
         }
     }
 
-    /// A peer has answered. If it answers again with another folder, that one counts.
+    /// Records a peer's data folder id. If the peer later answers with another id, the later one wins.
     pub(crate) fn add_peer(&mut self, peer: NodeId, incarnation: Incarnation) {
         if !self.recording {
             self.incarnations.insert(peer, incarnation);
         }
     }
 
-    /// A peer that had answered is gone before the list was complete, or refuses this node.
+    /// Forgets the answer of a peer that refuses this node, or that disconnected before the list was complete.
     pub(crate) fn remove_peer(&mut self, peer: NodeId) {
         if !self.recording {
             self.incarnations.remove(&peer);
@@ -112,7 +112,7 @@ impl Forming {
             .filter(|id| !self.incarnations.contains_key(id))
     }
 
-    /// The ids of all data folders, when every peer has answered.
+    /// Returns the ids of all data folders, or `None` until every peer has answered.
     pub(crate) fn complete(&self) -> Option<BTreeMap<NodeId, Incarnation>> {
         self.waiting_for()
             .next()
@@ -122,7 +122,7 @@ impl Forming {
 }
 
 impl<P: Ports> Group<P> {
-    /// When every configured peer has answered, records the list of them. Then the node takes part.
+    /// Writes the list of members to disk once every configured peer has answered. After that, the node starts Raft.
     pub(crate) fn form_cluster(&mut self) {
         let Lifecycle::Forming { forming, .. } = &mut self.view.life else {
             return;
@@ -145,7 +145,7 @@ impl<P: Ports> Group<P> {
         self.ports.start(Task::Record { record, then });
     }
 
-    /// The list is durable: from now on this node votes and acknowledges.
+    /// Starts Raft, now that the list of members is durable. From now on, this node votes and acknowledges entries.
     fn start_protocol(&mut self) {
         let Lifecycle::Forming {
             recovered, cluster, ..
@@ -168,8 +168,12 @@ impl<P: Ports> Group<P> {
         }
     }
 
-    /// A record is durable, or could not be written.
-    pub(crate) fn recorded(&mut self, then: AfterRecord, result: Result<(), StorageError>) {
+    /// Handles the result of writing the cluster id or the members to disk.
+    pub(crate) fn on_metadata_written(
+        &mut self,
+        then: AfterRecord,
+        result: Result<(), StorageError>,
+    ) {
         match result {
             Ok(()) => match then {
                 AfterRecord::TakePart => self.start_protocol(),
@@ -181,8 +185,8 @@ impl<P: Ports> Group<P> {
         }
     }
 
-    /// The first entry of the log is committed. It names the cluster.
-    pub(crate) fn first_entry_committed(&mut self, entry: &raft_core::Entry) {
+    /// Reads the cluster id from the first log entry, which has just been committed.
+    pub(crate) fn on_first_entry_committed(&mut self, entry: &raft_core::Entry) {
         let formation = (entry.kind == EntryKind::Birth)
             .then(|| ClusterFormation::decode(&entry.data))
             .flatten();
@@ -207,7 +211,8 @@ impl<P: Ports> Group<P> {
         self.ports.start(Task::Record { record, then });
     }
 
-    /// A restored snapshot names the cluster. The first entry may have been compacted.
+    /// Handles the cluster id in a restored snapshot. The first log entry, which also contains the id, may have been
+    /// compacted.
     pub(crate) fn check_snapshot_cluster(&mut self, cluster: ClusterId) {
         match self.view.cluster {
             None => self.learn_cluster(cluster),
@@ -216,7 +221,8 @@ impl<P: Ports> Group<P> {
         }
     }
 
-    /// The first entry was committed before this process started, so it is read from the log.
+    /// Starts reading the first entry from the log. This is needed if the entry was committed before this process
+    /// started.
     pub(crate) fn read_first_entry(&mut self) {
         if !std::mem::replace(&mut self.view.is_reading_first_entry, true) {
             let read = ReadEntries {
@@ -228,14 +234,17 @@ impl<P: Ports> Group<P> {
         }
     }
 
-    pub(crate) fn first_entry_read(&mut self, result: Result<Vec<raft_core::Entry>, StorageError>) {
+    pub(crate) fn on_first_entry_read(
+        &mut self,
+        result: Result<Vec<raft_core::Entry>, StorageError>,
+    ) {
         match result {
             Ok(entries) => {
                 if let Some(first) = entries.first() {
-                    self.first_entry_committed(first);
+                    self.on_first_entry_committed(first);
                 }
             }
-            // It was compacted. The snapshot that replaces it names the cluster, too.
+            // The entry was compacted. The snapshot that replaces it also contains the cluster id.
             Err(StorageError::Compacted { .. }) => {}
             Err(error) => self.fail(error.into()),
         }

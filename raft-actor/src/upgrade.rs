@@ -1,17 +1,17 @@
 //! Switching the cluster to newer versions of the state machine and of the library's own rules.
 //!
-//! While a cluster is upgraded node by node, its nodes run different programs, and all must compute the same from the
-//! log. So what they compute changes only after an entry of the log, the *switch*. The leader writes it when every
-//! member is connected and has announced in the handshake that it supports the new versions.
+//! While a cluster is upgraded node by node, its nodes run different releases, and all of them must compute the same
+//! state from the log. So their behavior changes only after a special log entry, the *switch*. The leader writes it
+//! when every member is connected and has announced in the handshake that it supports the new versions.
 //!
 //! Invariants:
-//! - A member that is not connected to the leader does not count as supporting newer versions: it may just be restarted
-//!   with the older program.
-//! - The first leader of a new cluster writes the switch before any command. It goes by the last handshakes, because
+//! - A member that is not connected to the leader does not count as supporting newer versions, because it may be
+//!   restarting with the older release.
+//! - The first leader of a new cluster writes the switch before any command. It relies on the last handshakes, because
 //!   all members have just answered.
-//! - Versions never go down.
-//! - Programs of the first release would misread what follows a switch. So a switch is never sent to them, even before
-//!   it is applied here. Without it, their logs accept no later entries.
+//! - Versions never decrease.
+//! - The library's first release would misread the entries after a switch. So a switch is never sent to nodes that run
+//!   that release, even before it is applied here. Without the switch entry, their logs accept no later entries.
 
 use raft_core::{Entry, EntryKind, Input, Message, NodeId, OpenMessage, Term};
 use raft_net::Abilities;
@@ -43,18 +43,18 @@ pub struct VersionStatus {
     /// and is not the version of the crate. From version 1 on, commands, responses and snapshots encode `Some(None)`
     /// differently from `None`. From version 2 on, replicas refuse commands that are nested too deeply.
     pub library: u32,
-    /// The highest version of the state machine that this program [supports](crate::StateMachine::supported_version).
+    /// The highest version of the state machine that this node [supports](crate::StateMachine::supported_version).
     pub supported_machine: u32,
-    /// The highest [library version](Self::library) that this program supports.
+    /// The highest [library version](Self::library) that this node supports.
     pub supported_library: u32,
-    /// The other members that do not support the versions of this program, or are not connected to this node. Once the
+    /// The other members that do not support this node's highest versions, or are not connected to this node. Once the
     /// leader's list is empty, the leader can switch the cluster to the versions that it supports.
     pub missing: Vec<NodeId>,
     /// Whether this node switches the cluster to newer versions while it is the leader; see
     /// [`Config::automatic_upgrade`](crate::Config::automatic_upgrade) and [`AllowUpgrade`].
     pub automatic: bool,
-    /// Whether this program is too old for the current versions. The node then applies no further commands until it is
-    /// started with a newer program.
+    /// Whether this node's software is too old for the current versions. The node then applies no further commands
+    /// until it is restarted with a newer release.
     pub waits_for_program: bool,
 }
 
@@ -87,10 +87,10 @@ impl VersionSwitch {
     }
 }
 
-/// The state of switches on one node.
+/// One node's state for version switches.
 pub(crate) struct Upgrade {
     automatic: bool,
-    /// The last switch that this node has written, and the term in which it did.
+    /// The term and the versions of the last switch that this node has written.
     written: Option<(Term, Versions)>,
     /// The versions that were in use at the last check.
     used: Versions,
@@ -110,17 +110,17 @@ impl Upgrade {
         self.automatic = true;
     }
 
-    /// Notes which versions are in use. Returns whether they have changed.
-    pub(crate) fn uses(&mut self, versions: Versions) -> bool {
+    /// Records which versions are in use. Returns whether they have changed.
+    pub(crate) fn set_used_versions(&mut self, versions: Versions) -> bool {
         std::mem::replace(&mut self.used, versions) != versions
     }
 
-    /// Whether the cluster has switched, so that programs of the first release are too old for it.
+    /// Whether the cluster has switched versions, which makes the library's first release too old for it.
     pub(crate) fn has_switched(&self) -> bool {
         self.used != Versions::default()
     }
 
-    /// The versions to which this node switches the cluster now, if it leads.
+    /// Returns the versions that the cluster should switch to now, if this node is the leader and a switch is due.
     pub(crate) fn next<L>(
         &self,
         view: &GroupView<L>,
@@ -130,7 +130,8 @@ impl Upgrade {
         let raft = view
             .raft()
             .filter(|_| self.automatic && is_behind && view.leads())?;
-        // Before this leader has applied what earlier leaders committed, it does not know whether they have switched.
+        // Until this leader has applied the entries of earlier leaders, it does not know whether they switched
+        // versions.
         let is_new = view.log_clock.is_unused() && progress.term < raft.term();
         if !is_new && (progress.term < raft.term() || raft.change_is_under_way()) {
             return None;
@@ -171,7 +172,7 @@ impl<P: Ports> Group<P> {
     /// Checks whether the cluster can switch to newer versions. Called with every tick, and after an election.
     pub(crate) fn check_versions(&mut self) {
         let progress = self.ports.applied();
-        if self.upgrade.uses(progress.versions) {
+        if self.upgrade.set_used_versions(progress.versions) {
             self.disconnect_old_peers();
         }
         let Some(to) = self.upgrade.next(&self.view, &progress) else {
@@ -192,7 +193,7 @@ impl<P: Ports> Group<P> {
         self.upgrade.library_of_new_entries(&self.view, progress)
     }
 
-    /// Sends nothing more to peers whose program is of the first release, once the cluster has switched.
+    /// Stops sending to peers that run the library's first release, once the cluster has switched versions.
     pub(crate) fn disconnect_old_peers(&mut self) {
         if !self.upgrade.has_switched() {
             return;
@@ -205,14 +206,14 @@ impl<P: Ports> Group<P> {
         }
     }
 
-    /// Whether a peer's program is of the first release, and this node's state is of a later version.
+    /// Whether a peer runs the library's first release, while this node's state has a later version.
     pub(crate) fn is_too_old(&self, id: NodeId) -> bool {
         let peer = self.view.peers.get(&id);
         peer.is_some_and(|peer| peer.is_first_release)
             && self.ports.applied().versions != Versions::default()
     }
 
-    /// Sends nothing more to a peer whose program is of the first release, until it connects again.
+    /// Stops sending to a peer that runs the library's first release, until the peer connects again.
     pub(crate) fn disconnect_old_peer(&mut self, id: NodeId) {
         let why = "its program is too old for the version that the cluster uses: start it with the newer program";
         tracing::error!(peer = %id, "sending nothing more to node {id}: {why}");
@@ -239,7 +240,7 @@ impl<P: Ports> Group<P> {
     }
 }
 
-/// Whether the message has an entry that switches versions.
+/// Whether the message contains an entry that switches versions.
 pub(crate) fn has_switch(message: &Message) -> bool {
     let Message::Open(OpenMessage::AppendEntries(append)) = message else {
         return false;
@@ -250,15 +251,16 @@ pub(crate) fn has_switch(message: &Message) -> bool {
     append.entries.iter().any(is_switch)
 }
 
-/// What a peer supports. One that is not connected may come back with an older program, so it counts only with
-/// `even_offline`.
+/// Returns the versions that a peer supports. A disconnected peer may come back with an older release, so it counts as
+/// supporting only the initial versions, unless `even_offline` is set.
 fn supported_by<L>(id: NodeId, view: &GroupView<L>, even_offline: bool) -> Versions {
     let peer = view.peers.get(&id).filter(|p| p.connected || even_offline);
     peer.map_or_else(Versions::default, |peer| Versions::of(peer.abilities))
 }
 
 impl Versions {
-    /// The versions that a node with these abilities supports. Programs with library version 1 do not announce it.
+    /// Returns the versions that a node with these abilities supports. Nodes with library version 1 do not send that
+    /// number, so it is inferred from the `VERSION_SWITCH` feature.
     pub(crate) fn of(abilities: Abilities) -> Self {
         let implied = u32::from(abilities.has(Abilities::VERSION_SWITCH));
         Self {
@@ -267,7 +269,7 @@ impl Versions {
         }
     }
 
-    /// Adds these versions, and the features of this program, to the abilities that this node sends to its peers.
+    /// Adds these versions, and the features of this release, to the abilities that this node sends to its peers.
     pub(crate) fn announce_in(self, abilities: &mut Abilities) {
         abilities.features |= Abilities::VERSION_SWITCH | Abilities::PROGRESS_REPORTS;
         (abilities.library_version, abilities.machine_version) = (self.library, self.machine);
@@ -289,8 +291,8 @@ mod tests {
         machine: 5,
     };
 
-    /// The leader of a cluster that has had commands, and whose members are connected and support [`NEWER`]. It has
-    /// applied an entry of its term.
+    /// Returns the leader of a cluster that has already had commands, and whose members are connected and support
+    /// [`NEWER`]. The leader has applied an entry of its own term.
     fn ready_to_switch() -> (View, ApplyProgress, Upgrade) {
         let [mut leader, ..] = crate::view::tests::cluster();
         for peer in leader.peers.values_mut() {
@@ -353,8 +355,8 @@ mod tests {
     #[test]
     fn the_first_release_is_too_old_only_after_a_switch() {
         let mut upgrade = Upgrade::new(&crate::Config::new(NodeId(1)));
-        assert!(!upgrade.uses(Versions::default()) && !upgrade.has_switched());
-        assert!(upgrade.uses(NEWER) && upgrade.has_switched());
+        assert!(!upgrade.set_used_versions(Versions::default()) && !upgrade.has_switched());
+        assert!(upgrade.set_used_versions(NEWER) && upgrade.has_switched());
     }
 
     #[test]

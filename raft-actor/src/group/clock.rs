@@ -1,5 +1,5 @@
-//! Ticks, computed from a monotonic clock. The timers of an actor cannot be counted: they fire late under load, and
-//! many at once after a pause.
+//! Computes ticks from a monotonic clock. Counting an actor's timer events would be wrong: timers fire late under load,
+//! and many fire at once after a pause.
 //!
 //! Leases rely on this clock. It includes the time during which the process was stopped or the operating system was
 //! suspended, but not the time during which a hypervisor paused the virtual machine, which nothing inside the machine
@@ -11,20 +11,20 @@ use std::time::Duration;
 #[derive(Debug)]
 pub(crate) struct Clock {
     tick: Duration,
-    /// The most ticks at once. After a longer pause, the rest counts as paused, so that the waiting messages are
-    /// handled before an election timeout ends.
+    /// The maximum number of ticks per event. Any further ticks count as a pause, so that queued messages are handled
+    /// before an election timeout expires.
     max_ticks: u32,
     counted: Duration,
-    /// When the protocol began to count.
+    /// When the protocol began to count ticks.
     began: Duration,
 }
 
 /// The ticks since the last event.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Passed {
-    /// Ticks of the protocol's timers.
+pub(crate) struct ElapsedTicks {
+    /// The ticks that advance the protocol's timers.
     pub(crate) ticks: u32,
-    /// Ticks before those, during which this node was paused. They count for leases, but not for elections.
+    /// Earlier ticks, during which this node was paused. They count for leases, but not for election timeouts.
     pub(super) paused_ticks: u32,
 }
 
@@ -38,7 +38,8 @@ impl Clock {
         }
     }
 
-    /// The protocol begins to count. The time since the last tick counts, too. Otherwise leases would end too late.
+    /// Starts counting ticks for the protocol. The time since the last tick is included, or leases would expire too
+    /// late.
     pub(crate) fn begin(&mut self) {
         self.began = self.counted;
     }
@@ -47,13 +48,14 @@ impl Clock {
         self.began
     }
 
-    /// The ticks since this was called last. Each of them is in one of the two numbers.
-    pub(crate) fn passed(&mut self, now: Duration) -> Passed {
-        let passed = now.saturating_sub(self.counted);
-        let all = u32::try_from(passed.as_nanos() / self.tick.as_nanos()).unwrap_or(u32::MAX);
+    /// Returns the ticks since the last call. Each tick is counted either as a normal tick or as a paused tick.
+    pub(crate) fn elapsed_ticks(&mut self, now: Duration) -> ElapsedTicks {
+        let elapsed_ticks = now.saturating_sub(self.counted);
+        let all =
+            u32::try_from(elapsed_ticks.as_nanos() / self.tick.as_nanos()).unwrap_or(u32::MAX);
         self.counted += self.tick * all;
         let ticks = all.min(self.max_ticks);
-        Passed {
+        ElapsedTicks {
             ticks,
             paused_ticks: all - ticks,
         }
@@ -65,12 +67,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn ticks_follow_the_clock_and_a_pause_causes_few() {
+    fn ticks_follow_the_clock_and_are_capped_after_a_pause() {
         let start = Duration::from_secs(1000);
         let mut clock = Clock::new(Duration::from_millis(10), 10, start, start);
         let mut at = |ms| {
-            let passed = clock.passed(start + Duration::from_millis(ms));
-            (passed.ticks, passed.paused_ticks)
+            let elapsed_ticks = clock.elapsed_ticks(start + Duration::from_millis(ms));
+            (elapsed_ticks.ticks, elapsed_ticks.paused_ticks)
         };
         let few = [at(9), at(10), at(25), at(30), at(30)];
         assert_eq!(few, [(0, 0), (1, 0), (1, 0), (1, 0), (0, 0)]);

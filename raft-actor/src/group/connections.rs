@@ -1,4 +1,4 @@
-//! Connects to the members of the cluster, and notes what happens to the connections.
+//! Connects to the members of the cluster, and tracks the state of the connections.
 
 use std::collections::BTreeSet;
 
@@ -14,14 +14,14 @@ use crate::view::departure::Departure;
 use crate::view::members::ConfigurationStatus;
 
 impl<P: Ports> Group<P> {
-    /// A connection was opened, lost or refused.
-    pub(crate) fn peer_event(&mut self, event: PeerEvent) {
-        if self.ends_as_old_copy(&event) {
+    /// Handles a connection that was opened, lost or refused.
+    pub(crate) fn handle_peer_event(&mut self, event: PeerEvent) {
+        if self.fail_if_old_copy(&event) {
             return;
         }
         match event {
             PeerEvent::Connected { peer: id, hello } => {
-                self.disk_check.passed_by(id);
+                self.disk_check.mark_verified_by(id);
                 let Some(peer) = self.view.peers.get_mut(&id) else {
                     return;
                 };
@@ -29,7 +29,7 @@ impl<P: Ports> Group<P> {
                 peer.abilities = self.ports.abilities_of(id).unwrap_or_default();
                 peer.is_first_release = !peer.abilities.has(Abilities::VERSION_SWITCH);
                 (peer.refuses, peer.reports_removal) = (false, false);
-                peer.departure.connected();
+                peer.departure.on_connected();
                 self.report_to(id);
                 if let Lifecycle::Forming { forming, .. } = &mut self.view.life {
                     forming.add_peer(id, hello.incarnation);
@@ -46,7 +46,7 @@ impl<P: Ports> Group<P> {
                 self.router.connection_lost(peer, &self.view);
                 self.requests.connection_lost(peer, self.view.now.instant);
                 self.step(raft_core::Input::PeerUnreachable(peer));
-                self.update_departure(peer, |departure| departure.lost(reset));
+                self.update_departure(peer, |departure| departure.on_connection_lost(reset));
                 if let DisconnectReason::Refused(refusal) = reason {
                     self.end_if_disk_lost(peer, &refusal);
                 }
@@ -58,28 +58,28 @@ impl<P: Ports> Group<P> {
             } => {
                 self.disk_check.stop_waiting_for(peer);
                 self.mark_disconnected(peer, reason.to_string());
-                self.update_departure(peer, |departure| departure.unreachable(refused));
+                self.update_departure(peer, |departure| departure.on_dial_failed(refused));
             }
             PeerEvent::Refused { peer, reason } => {
-                self.update_departure(peer, Departure::connected);
+                self.update_departure(peer, Departure::on_connected);
                 self.mark_disconnected(peer, format!("it refuses this node: {reason}"));
                 self.end_if_disk_lost(peer, &reason);
                 self.disk_check.stop_waiting_for(peer);
                 self.handle_refusal(peer, reason);
             }
             PeerEvent::Accepted { peer, .. } => {
-                // Answers on its previous connection may be lost.
+                // Answers that were sent on the peer's previous connection may have been lost.
                 self.router.send_again(|to| to == peer);
                 self.add_if_provisional(peer);
-                // This node may be unable to connect to the peer, but must still understand its reports.
+                // This node may be unable to connect to the peer, but must still understand the peer's reports.
                 if let Some(known) = self.view.peers.get_mut(&peer) {
                     known.abilities = self.ports.abilities_of(peer).unwrap_or_default();
                 }
-                self.update_departure(peer, Departure::accepted);
+                self.update_departure(peer, Departure::on_inbound_accepted);
             }
             PeerEvent::Closed { peer, reason } => {
-                self.update_departure(peer, Departure::closed);
-                // The peer had connected to this node, and refused it.
+                self.update_departure(peer, Departure::on_inbound_closed);
+                // The peer connected to this node and then refused it.
                 if let DisconnectReason::Refused(refusal) = reason {
                     self.end_if_disk_lost(peer, &refusal);
                 }
@@ -93,14 +93,14 @@ impl<P: Ports> Group<P> {
         }
     }
 
-    /// Notes what `happened` to a connection. If everything shows that the peer's process has ended, the protocol need
-    /// not wait for it.
+    /// Applies the connection event `happened` to the peer's [`Departure`]. If the peer's process has evidently ended,
+    /// the protocol does not need to wait for that peer.
     fn update_departure(&mut self, id: NodeId, happened: impl FnOnce(&mut Departure)) {
         let Some(peer) = self.view.peers.get_mut(&id) else {
             return;
         };
         happened(&mut peer.departure);
-        if peer.departure.is_complete() && self.view.config.early_campaign {
+        if peer.departure.has_process_ended() && self.view.config.early_campaign {
             tracing::debug!(peer = %id, "the process of node {id} has ended");
             self.step(raft_core::Input::PeerGone(id));
         }
@@ -120,17 +120,17 @@ impl<P: Ports> Group<P> {
         }
     }
 
-    /// A peer refuses this node. If a majority of the peers does so for permanent reasons, and this process has never
-    /// taken part, then the data folder or the configuration belongs to another cluster, and the node fails. If a
-    /// majority refuses it because it was removed, it ends even if it has taken part.
+    /// Handles a peer's refusal of this node. If a majority of the peers refuses it permanently, and this process has
+    /// never taken part in the cluster, then the data folder or the configuration belongs to another cluster, and the
+    /// node fails. If a majority reports that the node was removed, the node stops even if it has taken part.
     fn handle_refusal(&mut self, id: NodeId, refusal: Refusal) {
         let is_permanent = is_permanent_refusal(&refusal, self.view.id);
         if let Some(peer) = self.view.peers.get_mut(&id) {
             peer.refuses = is_permanent;
             peer.reports_removal = refusal == Refusal::Removed { node: self.view.id };
         }
-        // After a start, it is not known yet what is committed, and the node dials all nodes that its log has named
-        // since the snapshot. Former members do not answer, so they must not count.
+        // After a restart, the commit index is not known yet, so the node dials every node that appears in its log
+        // since the snapshot. Former members do not answer, so they must not count toward the majority.
         let last = self.view.raft().map(Raft::configuration);
         let last = last.filter(|configuration| configuration.contains(self.view.id));
         let counts = |id: &NodeId| last.is_none_or(|configuration| configuration.contains(*id));
@@ -149,7 +149,7 @@ impl<P: Ports> Group<P> {
         if self.depart_if_removed(&refusal) {
             return;
         }
-        if is_permanent && !self.view.took_part && refusing >= majority {
+        if is_permanent && !self.view.has_known_leader && refusing >= majority {
             let refusal = Box::new(refusal);
             self.fail(NodeFailure::Refused { peer: id, refusal });
         }
@@ -168,7 +168,7 @@ impl<P: Ports> Group<P> {
         self.disk_check.begin(self.view.peers.keys().copied());
     }
 
-    /// The nodes to which this node connects. `None` before it takes part.
+    /// The nodes to which this node should connect. `None` until Raft is running.
     fn wanted_peers(&self) -> Option<BTreeSet<NodeId>> {
         let raft = self.view.raft()?;
         let mut all = raft.participants();
@@ -179,7 +179,7 @@ impl<P: Ports> Group<P> {
         Some(all)
     }
 
-    /// Connects and disconnects, if the membership has changed.
+    /// Opens and closes connections if the membership has changed.
     pub(crate) fn update_peers(&mut self) {
         let Some(raft) = self.view.life.raft() else {
             return;
@@ -191,7 +191,8 @@ impl<P: Ports> Group<P> {
         };
         let same = self.view.known_members.last_checked.replace(status) == Some(status);
         let changed = std::mem::take(&mut self.view.known_members.changed) || !same;
-        // A former member still receives entries until it has the one that removes it. Nothing else reports this.
+        // A former member receives entries until it has the entry that removes it. No event signals when that has
+        // happened.
         let members = || {
             self.view
                 .peers
@@ -211,7 +212,7 @@ impl<P: Ports> Group<P> {
         self.update_connections(&wanted);
     }
 
-    /// Connects to these nodes only, and to provisional peers.
+    /// Connects to the `wanted` nodes, and disconnects from all others except provisional peers.
     fn update_connections(&mut self, wanted: &BTreeSet<NodeId>) {
         let Some(raft) = self.view.raft() else {
             return;
@@ -256,7 +257,7 @@ impl<P: Ports> Group<P> {
         self.view.peers.insert(id, peer);
     }
 
-    /// Disconnects from a node, and forgets what was under way with it.
+    /// Disconnects from a node, and discards the state of everything that was in progress with that node.
     pub(crate) fn disconnect_from(&mut self, id: NodeId) {
         let Some(peer) = self.view.peers.remove(&id) else {
             return;
@@ -268,7 +269,7 @@ impl<P: Ports> Group<P> {
         self.observer.metrics.forget_peer(id);
     }
 
-    /// Passes to the applier the nodes to which it can send answers, and the voters, whose digests count.
+    /// Tells the applier which nodes it can send answers to, and which are voters. Only the digests of voters count.
     fn share_members(&mut self) {
         let Some(members) = self.view.raft().map(Raft::configuration) else {
             return;
@@ -280,7 +281,7 @@ impl<P: Ports> Group<P> {
             .deliver(crate::delivery::ToDelivery::Peers { links, voters });
     }
 
-    /// A node has connected to this one. If it is not known, it is a provisional peer.
+    /// Handles an incoming connection. If the connecting node is unknown, it is added as a provisional peer.
     pub(crate) fn add_if_provisional(&mut self, id: NodeId) {
         if self.view.peers.contains_key(&id) || self.view.raft().is_none() {
             return;
@@ -292,7 +293,7 @@ impl<P: Ports> Group<P> {
         self.share_members();
     }
 
-    /// The connection that a node had opened is gone. If it was a provisional peer, it is forgotten.
+    /// Handles the end of an incoming connection. If the node was a provisional peer, it is removed.
     pub(crate) fn remove_if_provisional(&mut self, id: NodeId) {
         if self.view.peers.get(&id).is_some_and(|p| p.is_provisional) {
             self.disconnect_from(id);

@@ -25,23 +25,24 @@ use crate::view::Lifecycle;
 
 /// The peers that have not yet checked whether this node's disk has lost anything.
 ///
-/// The handshake does that. The node waits for them no longer than for the shortest election timeout, in which no
-/// election would begin anyway. So a peer that cannot be reached or is slower may notice a loss too late.
+/// Peers check the disk during the handshake. The node waits for them for at most the minimum election timeout, during
+/// which no election would begin anyway. So a slow or unreachable peer may notice a loss too late.
 #[derive(Debug)]
 pub(crate) struct DiskCheck {
     pending_peers: BTreeSet<NodeId>,
     until: Instant,
-    /// The peers that have found nothing missing. Each checks a process only once, so it cannot find anything later.
-    passed_peers: BTreeSet<NodeId>,
+    /// The peers that have checked this node's disk and found no loss. A peer checks each process of this node only
+    /// once, so it cannot report a loss later.
+    verified_by: BTreeSet<NodeId>,
 }
 
 impl DiskCheck {
-    /// The node waits no longer than `timeout` from `now` on.
+    /// Creates a check that waits for the peers for at most `timeout`, starting at `now`.
     pub(crate) fn new(timeout: Duration, now: Instant) -> Self {
         Self {
             pending_peers: BTreeSet::new(),
             until: now + timeout,
-            passed_peers: BTreeSet::new(),
+            verified_by: BTreeSet::new(),
         }
     }
 
@@ -50,13 +51,13 @@ impl DiskCheck {
         self.pending_peers.extend(peers);
     }
 
-    /// The peer has found nothing missing.
-    pub(crate) fn passed_by(&mut self, peer: NodeId) {
-        self.passed_peers.insert(peer);
+    /// Records that `peer` has checked this node's disk and found no loss.
+    pub(crate) fn mark_verified_by(&mut self, peer: NodeId) {
+        self.verified_by.insert(peer);
         self.stop_waiting_for(peer);
     }
 
-    /// The peer has found nothing missing, or cannot be reached.
+    /// Stops waiting for a peer that has found no loss or is unreachable.
     pub(crate) fn stop_waiting_for(&mut self, peer: NodeId) {
         self.pending_peers.remove(&peer);
     }
@@ -71,7 +72,7 @@ impl DiskCheck {
 }
 
 impl<P: Ports> Group<P> {
-    /// Notes what `frames` claim about their sender's disk. Returns whether the protocol may receive them.
+    /// Records what `frames` claim about their sender's disk. Returns whether the frames may be passed to the protocol.
     pub(crate) fn accepts_messages(&mut self, from: NodeId, starts: u64, frames: &[Frame]) -> bool {
         let claim = self
             .view
@@ -84,7 +85,7 @@ impl<P: Ports> Group<P> {
         is_current && self.disk_check.is_over(self.view.now.instant)
     }
 
-    /// Notes which entries of the peers are committed: they must not be lost in a later term either.
+    /// Records which of the peers' entries are committed. The peers must not lose those entries, even in a later term.
     pub(crate) fn remember_committed(&self) {
         if let Lifecycle::Running(raft) = &self.view.life
             && raft.role() == Role::Leader
@@ -93,8 +94,8 @@ impl<P: Ports> Group<P> {
         }
     }
 
-    /// Acknowledgements of a disk that has lost data no longer count. This comes before anything that could advance the
-    /// commit index.
+    /// Discards the acknowledgements of peers whose disks have lost data. Call this before anything that could advance
+    /// the commit index.
     pub(crate) fn discard_lost_acknowledgements(&mut self) {
         for peer in self.ports.local().take_lost() {
             tracing::error!(%peer, "node {peer} has lost entries that it had acknowledged to this node: do not trust its disk");
@@ -102,11 +103,11 @@ impl<P: Ports> Group<P> {
         }
     }
 
-    /// Ends this node if `peer` refuses it because its disk has lost what it had acknowledged.
+    /// Stops this node if `peer` refuses it because this node's disk has lost acknowledged entries.
     pub(crate) fn end_if_disk_lost(&mut self, peer: NodeId, refusal: &Refusal) {
         let disk = self.ports.local().disk_state();
-        // Any host that knows the cluster id can connect as a provisional peer, so the refusal of one must not end this
-        // node.
+        // Any host that knows the cluster id can connect as a provisional peer, so a provisional peer's refusal must
+        // not stop this node.
         let is_member = self
             .view
             .peers
@@ -121,8 +122,9 @@ impl<P: Ports> Group<P> {
             && is_member
             && (*node, *found_term, *found) == (self.view.id, disk.term, disk.last)
         {
-            if self.disk_check.passed_peers.contains(&peer) {
-                // Otherwise, one member could end every other node at any time.
+            if self.disk_check.verified_by.contains(&peer) {
+                // This peer has already checked the disk and found no loss. If its refusal counted now, one member
+                // could stop every other node at any time.
                 return self.refused.refusal(peer, refusal, self.view.now.instant);
             }
             let refusal = Box::new(refusal.clone());

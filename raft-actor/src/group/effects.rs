@@ -27,8 +27,8 @@ use crate::view::Urgency;
 use crate::view::log_clock::LogTime;
 
 impl<P: Ports> Group<P> {
-    /// Passes an input to the protocol, and carries out the effects. Returns the answer to a proposal, a change of the
-    /// membership, a transfer or a candidacy.
+    /// Passes an input to the protocol, and carries out the effects. Returns the protocol's answer if the input is a
+    /// proposal, a membership change, a leadership transfer or a campaign.
     pub(crate) fn step(&mut self, input: Input) -> Option<Proposed> {
         let (Lifecycle::Running(raft)
         | Lifecycle::Draining {
@@ -99,12 +99,12 @@ impl<P: Ports> Group<P> {
                     }
                     self.view.known_members.changed = true;
                 }
-                Effect::SteppedDown(why) => self.stepped_down(why),
+                Effect::SteppedDown(why) => self.log_step_down(why),
                 Effect::RoleChanged { role, term, leader } => {
                     elected = role == Role::Leader;
-                    self.role_changed(role, term, leader);
+                    self.on_role_changed(role, term, leader);
                 }
-                // This is the only effect of its step.
+                // A step that ignores a message has no other effects.
                 Effect::Ignored { from, reason } => {
                     accepted_from = None;
                     self.refused.message(from, reason, self.view.now.instant);
@@ -115,7 +115,7 @@ impl<P: Ports> Group<P> {
                 }
                 Effect::ReadReady(ready) => self.read_ready(ready),
                 Effect::ReadFailed { reads, reason } => self.pending_reads.failed(reads, &reason),
-                Effect::TransferEnded { to } => self.transfer_ended(to),
+                Effect::TransferEnded { to } => self.on_transfer_ended(to),
                 Effect::SendSnapshot { to, message } => self.send_snapshot(to, message),
                 Effect::Restore(meta) => self.turn.applies.push(Apply::Restore(meta)),
             }
@@ -129,7 +129,7 @@ impl<P: Ports> Group<P> {
         proposed
     }
 
-    /// Handles a frame of a peer.
+    /// Handles a frame from a peer.
     pub(crate) fn receive(&mut self, from: NodeId, frame: Frame) {
         match frame {
             Frame::Raft(Message::Open(OpenMessage::PreVote(vote)))
@@ -150,15 +150,16 @@ impl<P: Ports> Group<P> {
                 announced,
             } => self.forward_digest(from, index, digest, announced),
             Frame::Manage { request, data } => match Report::decode(&data) {
-                Some(report) => self.report_received(from, report),
+                Some(report) => self.handle_report(from, report),
                 None => self.handle_request_frame(from, request, &data),
             },
             Frame::Managed { request, data } => self.handle_answer_frame(from, request, &data),
         }
     }
 
-    /// Passes the digest of a peer's state to the applier. An announced digest is_request all nodes for theirs, so only the
-    /// leader may send it. If too many digests are waiting, this one is dropped, and a later one takes its place.
+    /// Passes the digest of a peer's state to the applier. An announced digest asks all nodes for their own digests, so
+    /// only the leader may send one. If too many digests are queued, this one is dropped, and a later one takes its
+    /// place.
     fn forward_digest(&mut self, from: NodeId, index: LogIndex, digest: u128, announced: bool) {
         if (!announced || self.view.leader() == Some(from))
             && let Some(peer) = self.view.peers.get(&from)
@@ -174,7 +175,7 @@ impl<P: Ports> Group<P> {
         }
     }
 
-    /// Drops a commit index that was held back for the end of the turn if `append` contains it or a higher one.
+    /// Drops a held-back commit index message if `append` carries the same commit index or a higher one.
     fn drop_covered_by(&mut self, peer: NodeId, append: &AppendEntries) {
         self.turn.held_back.retain(|(to, message)| {
             let covered = matches!(message, OpenMessage::CommitAdvanced(notice)
@@ -196,7 +197,7 @@ impl<P: Ports> Group<P> {
         self.view.leads() && !self.leaving.is_requested()
     }
 
-    /// Sends a message of the protocol. It may be lost, which the protocol expects.
+    /// Sends a Raft message. The message may be lost, which Raft tolerates.
     pub(crate) fn send(&mut self, to: NodeId, message: Message) {
         let Some(peer) = self.view.peers.get(&to).filter(|peer| peer.connected) else {
             return;
@@ -204,8 +205,8 @@ impl<P: Ports> Group<P> {
         if peer.is_first_release && has_switch(&message) {
             return self.disconnect_old_peer(to);
         }
-        // A follower has more to do with the entries than this node's own disk, so it gets the first ones at once. What
-        // follows in the same turn is sent together.
+        // Replicating entries to a follower takes more work than writing them locally, so the first entries of a turn
+        // are sent immediately. Later entries in the same turn are batched.
         let is_first = matches!(message, Message::Open(OpenMessage::AppendEntries(_)))
             && !self.turn.sent_entries_to.contains(&to);
         let urgency = if is_first {
@@ -214,7 +215,7 @@ impl<P: Ports> Group<P> {
         } else {
             Urgency::Gathered
         };
-        // The connection counts what it drops.
+        // The connection counts dropped frames itself.
         let _ = self.ports.send(&peer.link, Frame::Raft(message), urgency);
     }
 
@@ -226,7 +227,7 @@ impl<P: Ports> Group<P> {
     /// The log time for new entries.
     pub(crate) fn log_time_ms(&mut self) -> u64 {
         let (clock, now) = (&mut self.view.log_clock, self.view.now.instant);
-        // The last entries of an older program can have a lower time than those before them.
+        // The last entries that an older release wrote can have a lower log time than the entries before them.
         let (term, ms) = (clock.read(now).term, self.ports.applied().time_ms);
         clock.correct(LogTime { term, ms }, false, now);
         clock.read(now).ms
@@ -238,9 +239,9 @@ impl<P: Ports> Group<P> {
         let replaced = write.snapshot.as_ref().filter(|new| new.replaces_log);
         let replaced = replaced.map(|new| new.log_start.index.next());
         if let Some(first) = write.truncate_from.or(replaced) {
-            view.serving.truncated(first);
+            view.serving.on_truncated(first);
         }
-        // The entries may be old, so they set the clock of a follower back only if its leader sends no reports.
+        // The entries may be old, so they set a follower's log clock back only if the leader sends no reports.
         if let Some(time) = view.log_clock.written(write)
             && let Some(leader) = view.leader().and_then(|id| view.peers.get(&id))
         {
@@ -253,7 +254,7 @@ impl<P: Ports> Group<P> {
         if self.view.cluster.is_none() {
             match commit.entries.first() {
                 Some(entry) if entry.id.index == LogIndex(1) => {
-                    self.first_entry_committed(&entry.clone())
+                    self.on_first_entry_committed(&entry.clone())
                 }
                 _ => self.read_first_entry(),
             }
@@ -262,8 +263,9 @@ impl<P: Ports> Group<P> {
         self.turn.commit(commit);
     }
 
-    /// This node was the leader. An election and a removal are normal; the other reasons need an operator.
-    fn stepped_down(&self, why: StepDownReason) {
+    /// Logs why this node is no longer the leader. An election or a removal is normal; other reasons need an operator's
+    /// attention.
+    fn log_step_down(&self, why: StepDownReason) {
         match why {
             StepDownReason::HigherTerm | StepDownReason::Removed => {
                 tracing::info!("stepping down: {why}")
@@ -274,7 +276,7 @@ impl<P: Ports> Group<P> {
         }
     }
 
-    fn role_changed(&mut self, role: Role, term: Term, leader: Option<NodeId>) {
+    fn on_role_changed(&mut self, role: Role, term: Term, leader: Option<NodeId>) {
         // The span of this turn still has the old term and role.
         self.renew_span(term, role);
         self.span().in_scope(|| match leader {
@@ -282,7 +284,7 @@ impl<P: Ports> Group<P> {
             Some(leader) => tracing::info!("following node {leader}"),
             None => tracing::info!("no leader is known"),
         });
-        self.view.took_part |= leader.is_some();
+        self.view.has_known_leader |= leader.is_some();
         let leads = leader == Some(self.view.id);
         let now = self.view.now.instant;
         self.view.leads_since = leads.then_some(now);

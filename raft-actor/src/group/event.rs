@@ -17,11 +17,11 @@ use crate::membership::requests::{Op, Requester};
 use crate::message::reply::Reply;
 use crate::{Invite, Leave, MembershipError, NodeFailure, ProposeError, SessionId, SnapshotError};
 
-/// See the [module](self).
+/// An input to a [`Group`](crate::group::Group).
 #[derive(Message)]
 #[rtype(result = "()")]
 pub(crate) enum Event {
-    /// The first event.
+    /// The node has started. This is always the first event.
     Started,
     /// Sent about every [`TICK`](crate::config::TICK).
     Tick,
@@ -31,13 +31,13 @@ pub(crate) enum Event {
     FramesReceived(Inbound),
     /// A connection to a peer was established, refused or lost.
     ConnectionChanged(PeerEvent),
-    /// A snapshot from a peer is complete on disk. The reply says whether this node uses it.
+    /// A snapshot from a peer has been written to disk completely. The reply says whether this node uses it.
     SnapshotArrived(SnapshotArrived, Reply<bool>),
     /// The transfer of a snapshot to a peer has succeeded or failed.
     SnapshotSent(SnapshotSent),
-    /// A snapshot was not sent: its file cannot be opened, or the peer was removed or has a program that is too old.
+    /// A snapshot was not sent: its file cannot be opened, or the peer was removed or runs a release that is too old.
     SnapshotNotSent(NodeId),
-    /// A node that need not be a peer has sent a request, for example to join.
+    /// A node that may not be a peer has sent a request, for example to join the cluster.
     InquiryReceived(Inquiry),
 
     // From the disk.
@@ -55,29 +55,35 @@ pub(crate) enum Event {
     },
 
     // From the thread that applies commands.
-    /// Proposals, reads or a snapshot that the applier hands to the group.
+    /// The applier has sent proposals, reads or a snapshot to the group.
     FromApplier(FromDelivery),
-    /// The result of opening the session for proposals whose callers have none.
+    /// The result of opening the node's own session, which is used for proposals that have no session.
     OwnSessionOpened(Result<SessionId, ProposeError>),
 
-    // From the program. `AllowUpgrade` and the variants with a `Reply` stand for the public messages of the same name.
-    /// Proposals wait in the queue.
+    // From the application.
+    /// New proposals are waiting in the proposal queue.
     ProposalsQueued,
-    /// The time for which proposals were held back to form a larger batch is over.
+    /// The timer that holds back proposals to form a larger batch has expired.
     BatchTimerExpired,
-    /// Reads wait to be confirmed.
+    /// New reads are waiting to be confirmed.
     ReadsQueued,
+    /// The application allows this node to switch the cluster to newer versions.
     AllowUpgrade,
+    /// The application has requested a snapshot. The reply is the last entry that the snapshot covers.
     TakeSnapshot(Reply<Result<raft_core::LogId, SnapshotError>>),
-    /// A request that the leader must answer within this time.
+    /// The application has made a request that only the leader can answer. The `Duration` is its timeout.
     LeaderRequest(Op, Duration, Requester),
+    /// The application has invited a node to join the cluster. The reply is the id of the new member.
     Invite(Invite, Reply<Result<NodeId, MembershipError>>),
+    /// The application has asked this node to leave the cluster.
     Leave(Leave, Reply<LeaveResult>),
+    /// The application has asked this node to shut down.
     Shutdown(Reply<Result<(), NodeFailure>>),
+    /// The application is waiting for this node to stop. The reply says whether the node failed.
     WaitForEnd(Reply<Result<(), NodeFailure>>),
 
     // The results of other tasks.
-    /// The result of an attempt to reach a node that wants to join at its address.
+    /// The result of checking whether a joining node can be reached at its address.
     ReachabilityChecked {
         request: JoinRequest,
         certificate: Option<PeerCertificate>,
@@ -85,16 +91,16 @@ pub(crate) enum Event {
     },
     /// The ids and addresses of the cluster's nodes, as reported by one of them.
     NodesFound(Vec<(u64, String)>),
-    /// The answer of a node that was invited to join.
+    /// A node that was invited to join has answered, or could not be reached.
     InvitationAnswered {
         address: String,
         answer: Result<InquiryAnswer, String>,
         invitation: Invitation,
     },
-    /// The numbers of connections and frames that the listener has refused.
+    /// The listener has reported how many connections and frames it has refused.
     ListenerStats(ListenerStats),
     /// Another part of the node has failed, so the whole node must stop.
     PartFailed(NodeFailure),
-    /// All parts of the node have ended.
+    /// All parts of the node have stopped.
     PartsClosed(Result<(), NodeFailure>),
 }

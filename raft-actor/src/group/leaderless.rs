@@ -13,11 +13,12 @@ use raft_core::quorum::majority;
 use crate::view::{GroupView, Lifecycle, Link, Peer};
 
 /// A missing leader is logged after this time. Elections usually take less.
-const REPORTED_AFTER: Duration = Duration::from_secs(5);
-/// The pause between two log lines about the same missing leader.
+const FIRST_LOG_DELAY: Duration = Duration::from_secs(5);
+/// The interval between log lines while the leader is still missing.
 const LOG_INTERVAL: Duration = Duration::from_secs(60);
-/// A connected voter counts as missing if a ping to it is unanswered for this time, and for two election timeouts.
-const UNANSWERED_AFTER: Duration = Duration::from_secs(2);
+/// A connected voter counts as missing if a ping has gone unanswered for at least this long, and for at least two
+/// election timeouts.
+const MIN_PING_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Asks why this node does not know a leader. The response is a [`MissingLeader`], or `None` if the node knows a leader
 /// or does not take part in a cluster.
@@ -94,7 +95,7 @@ impl fmt::Display for MissingLeader {
             write!(f, "{comma} node {id} at {address} for {seconds} s ({why})")?;
         }
         if !self.refused_by.is_empty() {
-            // If this node were recovered, it would lead a second cluster.
+            // Running the recovery command on this node would make it the leader of a second cluster.
             let ids: Vec<_> = self.refused_by.iter().map(NodeId::to_string).collect();
             write!(
                 f,
@@ -119,8 +120,8 @@ impl fmt::Display for MissingLeader {
 /// Measures how long a node has had no leader, and no connection to other voters.
 #[derive(Debug, Default)]
 pub(crate) struct Watchdog {
-    /// When the node first had no leader. `None` if it has one.
-    leaderless: Option<Instant>,
+    /// When the current period without a leader began. `None` if the node has a leader.
+    leaderless_since: Option<Instant>,
     /// When the missing leader is logged next.
     next_log: Option<Instant>,
     /// The missing voters, and when each of them was first missing.
@@ -128,8 +129,8 @@ pub(crate) struct Watchdog {
 }
 
 impl Watchdog {
-    /// Checks whether there is a leader. If not, returns the reason, and logs it if this lasts. `folder` is the data
-    /// folder of this node, if it has one.
+    /// Returns why there is no leader, or `None` if there is one. Logs the reason if the leader stays missing. `folder`
+    /// is this node's data folder, if it has one.
     pub(crate) fn check<L: Link>(
         &mut self,
         view: &GroupView<L>,
@@ -143,7 +144,7 @@ impl Watchdog {
         };
         let configuration = raft.configuration();
         let voters = &configuration.voters | &configuration.voters_outgoing;
-        let limit = view.offline_timeout().max(UNANSWERED_AFTER);
+        let limit = view.offline_timeout().max(MIN_PING_TIMEOUT);
         let answers = |peer: &Peer<L>| {
             let round_trip = peer.link.stats().round_trip;
             peer.connected && round_trip.is_none_or(|trip| trip.last < limit)
@@ -155,10 +156,10 @@ impl Watchdog {
         let missing: BTreeSet<_> = voters.iter().copied().filter(is_missing).collect();
         self.set_missing(&missing, now);
         if raft.leader().is_some() || voters.is_empty() {
-            (self.leaderless, self.next_log) = (None, None);
+            (self.leaderless_since, self.next_log) = (None, None);
             return None;
         }
-        let since = *self.leaderless.get_or_insert(now);
+        let since = *self.leaderless_since.get_or_insert(now);
         let is_quorum_lost = is_quorum_lost(configuration, &missing);
         let mut left = &voters - &missing;
         left.insert(view.id);
@@ -199,9 +200,9 @@ impl Watchdog {
         }
     }
 
-    /// Whether it is time to log that there has been no leader `since` this time.
+    /// Whether it is time to log the missing leader. `since` is when the leader went missing.
     fn is_due(&mut self, since: Instant, now: Instant) -> bool {
-        let is_due = now >= self.next_log.unwrap_or(since + REPORTED_AFTER);
+        let is_due = now >= self.next_log.unwrap_or(since + FIRST_LOG_DELAY);
         if is_due {
             self.next_log = Some(now + LOG_INTERVAL);
         }
@@ -209,8 +210,8 @@ impl Watchdog {
     }
 }
 
-/// Whether the other voters are too few for a majority. In a joint configuration, each half needs a majority of its
-/// own.
+/// Whether the voters that are not `missing` are too few for a majority. In a joint configuration, each half needs its
+/// own majority.
 fn is_quorum_lost(configuration: &Configuration, missing: &BTreeSet<NodeId>) -> bool {
     let halves = [&configuration.voters, &configuration.voters_outgoing];
     halves.into_iter().any(|voters| {
@@ -323,7 +324,7 @@ mod tests {
         });
         assert_eq!(due, [false, false, true, false, false, true]);
         watchdog.set_missing(&set(&[2, 3]), begin);
-        let later = begin + REPORTED_AFTER;
+        let later = begin + FIRST_LOG_DELAY;
         watchdog.set_missing(&set(&[2, 4]), later);
         let missing: Vec<_> = watchdog.missing.into_iter().collect();
         assert_eq!(missing, [(NodeId(2), begin), (NodeId(4), later)]);

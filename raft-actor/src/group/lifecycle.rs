@@ -1,4 +1,4 @@
-//! The life of a node: it forms a cluster or continues with its log, takes part, and ends in order or by a failure.
+//! The lifecycle of a node: it forms a cluster or resumes from its log, runs, and then shuts down cleanly or fails.
 
 use std::time::Duration;
 
@@ -12,17 +12,17 @@ use crate::{MembershipError, NodeFailure, ProposeError, ReadError};
 
 /// How long a shutdown waits for earlier proposals to be committed.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(1);
-/// How long it then waits for another node to take over the leadership.
+/// How long a shutdown waits for another node to take over the leadership.
 const HANDOVER_TIMEOUT: Duration = Duration::from_secs(1);
-/// How long [`WaitForEnd`](crate::WaitForEnd) waits for a failed node to close its store. Programs usually exit when
-/// they learn of the end, and RocksDB's threads must end before that. But a disk that hangs must not prevent it.
+/// How long [`WaitForEnd`](crate::WaitForEnd) waits for a failed node to close its store. Applications usually exit
+/// when the node has stopped, and RocksDB's threads must end before that. But a hanging disk must not prevent the exit.
 const STORE_CLOSE_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// The callers that wait for the end of the node.
+/// The callers that are waiting for the node to stop.
 #[derive(Default)]
 pub(crate) struct EndCallers {
     pub(super) node: Vec<Reply<NodeEnding>>,
-    /// Those that also wait until all parts of the node have ended.
+    /// The callers that also wait until all parts of the node have stopped.
     pub(super) parts: Vec<Reply<NodeEnding>>,
 }
 
@@ -79,7 +79,8 @@ impl<P: Ports> Group<P> {
         }
     }
 
-    /// The node cannot continue. All callers are answered, and all parts end. The actor remains, to report the reason.
+    /// Fails the node: answers all callers and stops all parts. The actor keeps running, so that it can report the
+    /// reason.
     pub(crate) fn fail(&mut self, why: NodeFailure) {
         if self.view.life.has_ended() {
             return;
@@ -101,7 +102,8 @@ impl<P: Ports> Group<P> {
         self.observe();
     }
 
-    /// Answers the callers that wait for the end of a failed node, now and from now on.
+    /// Reports the failure to the callers that are waiting for the node to stop. Later callers are answered
+    /// immediately.
     fn report_failure(&mut self) {
         if let Lifecycle::Failed {
             why, is_reported, ..
@@ -153,8 +155,8 @@ impl<P: Ports> Group<P> {
         self.close_parts();
     }
 
-    /// All parts have ended: the address and the data folder are free.
-    pub(crate) fn parts_closed(&mut self, result: NodeEnding) {
+    /// Called when all parts have stopped, so the address and the data folder are free.
+    pub(crate) fn on_parts_closed(&mut self, result: NodeEnding) {
         if let Err(error) = &result {
             tracing::error!("could not close the node cleanly: {error}");
         }
@@ -178,7 +180,7 @@ impl<P: Ports> Group<P> {
         self.router.end(error, now);
     }
 
-    /// Ends all parts.
+    /// Stops all parts of the node.
     fn close_parts(&mut self) {
         self.turn.clear();
         self.snapshots.end();
@@ -189,13 +191,14 @@ impl<P: Ports> Group<P> {
         self.ports.start(Task::Close);
     }
 
-    /// Begins to transfer the leadership before the node ends. Returns `false` if this node does not lead, or no other
-    /// node can.
+    /// Begins a leadership transfer before the node stops. Returns `false` if this node is not the leader, or if no
+    /// other node can take over.
     fn transfer_before_end(&mut self) -> bool {
         let Some(raft) = self.view.leading() else {
             return false;
         };
-        // Without a healthy voter, the protocol chooses one. That is faster than an election after the end.
+        // If no voter is healthy, the protocol chooses the successor. That is still faster than an election after the
+        // shutdown.
         let to = self.view.successor(raft, |_| true);
         self.view.peers.values().any(|peer| peer.connected)
             && self.step(Input::TransferLeadership { to }).is_none()

@@ -1,4 +1,4 @@
-//! `Group`: one member of a Raft group, as a value.
+//! `Group`: one member of a Raft group, as a state machine without I/O.
 //!
 //! It takes an [`Event`] and the time at which it happens, passes inputs to [`Raft::step`], and carries out the effects
 //! through its [`Ports`]. It has no thread, socket, file or clock of its own, so a simulation can run it, and a process
@@ -7,8 +7,8 @@
 //! Read `event` and `ports` first: they describe what can happen to a group, and what it can do. `turn` has the steps
 //! around every event, and `effects` carries out the protocol's effects.
 //!
-//! Each feature, such as [`Changes`] or [`ProposalRouter`], keeps its state in a field of the group. The methods of
-//! `Group` that act for it are in the same module as that state.
+//! Each feature, such as [`Changes`] or [`ProposalRouter`], keeps its state in a field of the group. The `Group`
+//! methods that implement a feature are in the same module as the feature's state.
 //!
 //! Invariants:
 //! - Every event takes the same path: [`Group::handle`]. No handler has to remember what comes before and after it.
@@ -47,10 +47,10 @@ use crate::group::event::Event;
 use crate::group::lifecycle::EndCallers;
 use crate::group::observer::Observer;
 use crate::group::ports::Ports;
-use crate::group::refused::Refused;
+use crate::group::refused::RefusalTracker;
 use crate::group::turn::Turn;
 use crate::membership::changes::Changes;
-use crate::membership::joining::{Admissions, Invitations, Search};
+use crate::membership::joining::{Admissions, Invitations, MemberSearch};
 use crate::membership::leaving::Leaving;
 use crate::membership::requests::Requests;
 use crate::proposals::queue::ProposalQueue;
@@ -58,16 +58,16 @@ use crate::proposals::router::ProposalRouter;
 use crate::reads::PendingReads;
 use crate::serving::handover::Handover;
 use crate::snapshots::SnapshotSchedule;
-use crate::snapshots::file::Incoming;
+use crate::snapshots::file::IncomingSnapshots;
 use crate::upgrade::Upgrade;
 use crate::view::{GroupView, Lifecycle};
 
-/// See the [module](self).
+/// One member of a Raft group. See the [module documentation](self).
 pub(crate) struct Group<P: Ports> {
     pub(crate) ports: P,
     /// The state that all parts can read.
     pub(crate) view: GroupView<P::Link>,
-    /// What the current turn has gathered for its end.
+    /// The writes and messages that are collected until the end of the current turn.
     pub(crate) turn: Turn,
     pub(crate) clock: Clock,
 
@@ -83,16 +83,16 @@ pub(crate) struct Group<P: Ports> {
     pub(crate) leaving: Leaving,
     pub(crate) admissions: Admissions,
     pub(crate) invitations: Invitations,
-    pub(crate) search: Search,
+    pub(crate) search: MemberSearch,
 
     pub(crate) snapshots: SnapshotSchedule,
     /// Shared with the threads that receive snapshots.
-    pub(crate) incoming: Arc<Incoming>,
+    pub(crate) incoming_snapshots: Arc<IncomingSnapshots>,
     pub(crate) upgrade: Upgrade,
     pub(crate) handover: Handover,
     pub(crate) disk_check: DiskCheck,
     pub(crate) observer: Observer,
-    pub(crate) refused: Refused,
+    pub(crate) refused: RefusalTracker,
     pub(crate) end_callers: EndCallers,
 }
 
@@ -107,11 +107,13 @@ impl<P: Ports> Group<P> {
             Event::FramesReceived(inbound) => self.handle_frames(inbound),
             Event::ConnectionChanged(event) => {
                 self.observer.invalidate_view();
-                self.peer_event(event);
+                self.handle_peer_event(event);
                 self.disconnect_old_peers();
             }
-            Event::SnapshotArrived(arrived, answer) => answer.give(self.snapshot_arrived(arrived)),
-            Event::SnapshotSent(sent) => self.snapshot_sent(sent),
+            Event::SnapshotArrived(arrived, reply) => {
+                reply.give(self.on_snapshot_arrived(arrived));
+            }
+            Event::SnapshotSent(sent) => self.on_snapshot_sent(sent),
             Event::SnapshotNotSent(to) => {
                 let arrived = false;
                 self.step(Input::SnapshotSent { to, arrived });
@@ -127,10 +129,10 @@ impl<P: Ports> Group<P> {
                 });
                 self.step(Input::EntriesRead { request, result });
             }
-            Event::EntriesRead(None, result) => self.first_entry_read(result),
-            Event::MetadataWritten(then, result) => self.recorded(then, result),
+            Event::EntriesRead(None, result) => self.on_first_entry_read(result),
+            Event::MetadataWritten(then, result) => self.on_metadata_written(then, result),
             Event::SnapshotWritten { meta, result, took } => {
-                self.snapshot_written(meta, result, took);
+                self.on_snapshot_written(meta, result, took);
             }
             Event::FromApplier(message) => self.handle_applier_message(message),
             Event::OwnSessionOpened(opened) => {
@@ -170,15 +172,15 @@ impl<P: Ports> Group<P> {
                 certificate,
                 found,
             } => self.admit_if_reached(request, certificate, found),
-            Event::NodesFound(nodes) => self.nodes_found(nodes),
+            Event::NodesFound(nodes) => self.on_nodes_found(nodes),
             Event::InvitationAnswered {
                 address,
                 answer,
                 invitation,
-            } => self.invitations.answered(address, answer, invitation),
+            } => self.invitations.on_answer(address, answer, invitation),
             Event::ListenerStats(stats) => self.refused.listener(&stats),
             Event::PartFailed(failure) => self.fail(failure),
-            Event::PartsClosed(result) => self.parts_closed(result),
+            Event::PartsClosed(result) => self.on_parts_closed(result),
         }
     }
 
@@ -210,7 +212,7 @@ impl<P: Ports> Group<P> {
         }
         let accepts = self.accepts_messages(from, starts, &frames);
         for frame in frames {
-            // Other frames do not depend on the disk of their sender.
+            // Only Raft messages depend on the state of the sender's disk.
             if accepts || !matches!(frame, Frame::Raft(_)) {
                 self.receive(from, frame);
             }
@@ -226,8 +228,8 @@ impl<P: Ports> Group<P> {
                 self.router.take_back(proposals, &self.view);
                 self.flush();
             }
-            FromDelivery::Captured(captured) => self.captured(captured),
-            FromDelivery::NotCaptured => self.snapshots.not_captured(),
+            FromDelivery::Captured(captured) => self.on_state_captured(captured),
+            FromDelivery::NotCaptured => self.snapshots.on_capture_unsupported(),
             FromDelivery::Cluster(cluster) => self.check_snapshot_cluster(cluster),
             FromDelivery::Reads(jobs) => self.confirm_again(jobs),
         }

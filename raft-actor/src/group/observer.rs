@@ -23,8 +23,8 @@ use crate::{Health, NodeFailure, NodeStatus, NodeView, Phase};
 
 /// How often gauges are updated.
 const SAMPLE_INTERVAL: Duration = Duration::from_millis(100);
-/// A warning is logged when a write is still pending after this many samples, which take a second. Counting samples
-/// instead of time ignores pauses of the process.
+/// A warning is logged when a write is still pending after this many samples (one second). Samples are counted instead
+/// of time, so that a pause of the process causes no warning.
 const SLOW_WRITE_SAMPLES: u32 = 10;
 
 /// The state that [`RaftActor`](crate::RaftActor) can read without sending a message to the node.
@@ -52,7 +52,7 @@ impl PublishedState {
         Health::of(&self.view.borrow(), self.lagging.get())
     }
 
-    /// Why there is no leader, if there is none.
+    /// Returns why there is no leader, or `None` if there is one.
     pub(crate) fn missing_leader(&self) -> Option<MissingLeader> {
         self.missing_leader.borrow().clone()
     }
@@ -97,7 +97,7 @@ pub(crate) struct Observer {
     span: Span,
     pub(crate) metrics: NodeMetrics,
     next_sample: Duration,
-    alarm: ToleranceMonitor,
+    tolerance_monitor: ToleranceMonitor,
     /// The last write of each batch that is not durable yet, and when the batch was passed to the storage.
     pending_writes: VecDeque<(WriteId, Instant)>,
     /// The oldest pending write, and for how many samples it has been pending.
@@ -115,7 +115,7 @@ impl Observer {
             span: tracing::error_span!(parent: None, "node", id = %id),
             metrics: NodeMetrics::new(metrics),
             next_sample: Duration::ZERO,
-            alarm: ToleranceMonitor::default(),
+            tolerance_monitor: ToleranceMonitor::default(),
             pending_writes: VecDeque::new(),
             oldest_write: Default::default(),
             watchdog: Watchdog::default(),
@@ -132,7 +132,7 @@ impl Observer {
     }
 
     /// Counts a snapshot that this node has taken, and records how long writing it took.
-    pub(crate) fn snapshot_taken(&self, took: Duration) {
+    pub(crate) fn on_snapshot_taken(&self, took: Duration) {
         self.metrics.snapshot_event(SnapshotEvent::Taken);
         self.metrics.node.snapshot_duration.record(took);
     }
@@ -189,8 +189,8 @@ impl<P: Ports> Group<P> {
 
     /// Replaces the span, so that later log lines contain this term and role.
     pub(super) fn renew_span(&mut self, term: Term, role: Role) {
-        // This is a new span, because many formatters append a recorded value to the old one. It has no parent, because
-        // it would inherit the fields of the current span.
+        // Create a new span instead of updating the old one, because many formatters append a recorded value to the
+        // previous value. The span has no parent, so that it does not inherit the fields of the current span.
         self.observer.span = tracing::error_span!(
             parent: None,
             "node",
@@ -231,7 +231,7 @@ impl<P: Ports> Group<P> {
             self.observer.next_sample = now + SAMPLE_INTERVAL;
             self.sample();
             // The listener's statistics are requested only once per sample.
-            self.ports.start(Task::AskListener);
+            self.ports.start(Task::GetListenerStats);
         }
     }
 
@@ -274,7 +274,11 @@ impl<P: Ports> Group<P> {
         for (id, stats, lag, healthy) in peers {
             metrics.peer(id).sample(&stats, lag, healthy);
         }
-        match self.observer.alarm.update(tolerance.as_ref(), now) {
+        match self
+            .observer
+            .tolerance_monitor
+            .update(tolerance.as_ref(), now)
+        {
             Some(ToleranceNotice::Reduced(tolerance)) => {
                 tracing::warn!("the cluster tolerates fewer failures than it could: {tolerance}");
             }

@@ -1,12 +1,12 @@
 //! A node that is the only voter according to its log.
 //!
-//! It does not need other nodes. But its data folder may be an old copy from before others joined, and then it would
-//! lead a second cluster. Two rules prevent this:
+//! Such a node does not need other nodes. But its data folder may be an old copy from before other nodes joined, and
+//! then it would lead a second cluster. Two rules prevent this:
 //!
 //! - A new member gets its id when the entry that adds it is committed, which only needs the disk of the only voter. So
 //!   a member with a higher id than any in this node's log proves that the folder is old, and the node ends.
-//! - Before the node leads again, it waits longer than others would ([`raft_core::Config::alone_ticks`]), so that they
-//!   can reach it, or ask for its vote.
+//! - After a restart, the node waits longer than usual before it leads ([`raft_core::Config::alone_ticks`]), so that
+//!   other nodes have time to reach it or ask for its vote.
 
 use std::time::Duration;
 
@@ -18,12 +18,12 @@ use crate::group::Group;
 use crate::group::ports::Ports;
 use crate::view::Lifecycle;
 
-/// How long a node listens before it founds a cluster. Nodes that look for it dial at least once a second, which takes
-/// time on a busy machine.
-pub(crate) const LISTEN: Duration = Duration::from_millis(1500);
+/// How long a node listens for connections before it creates a cluster. The members of an existing cluster dial it at
+/// least once a second, and the rest is a margin for busy machines.
+pub(crate) const LISTEN_DURATION: Duration = Duration::from_millis(1500);
 
 impl<P: Ports> Group<P> {
-    /// The only voter of a new cluster leads at once.
+    /// Starts an election immediately if this node is the only voter of a new cluster.
     pub(crate) fn campaign_if_only_voter(&mut self) {
         if let Lifecycle::Running(raft) = &self.view.life
             && raft.is_only_voter()
@@ -33,10 +33,11 @@ impl<P: Ports> Group<P> {
         }
     }
 
-    /// Ends this node if `event` proves that its data folder is an old copy. Returns whether it does.
-    pub(crate) fn ends_as_old_copy(&mut self, event: &PeerEvent) -> bool {
+    /// Fails this node if `event` proves that its data folder is an old copy. Returns `true` in that case.
+    pub(crate) fn fail_if_old_copy(&mut self, event: &PeerEvent) -> bool {
         let id = match event {
-            // A connection that was refused after the handshake belonged to a member, too.
+            // `Closed` also counts: the peer completed the handshake, so it is a member, even if the connection was
+            // then refused.
             PeerEvent::Accepted { peer, .. } | PeerEvent::Closed { peer, .. } => *peer,
             _ => return false,
         };

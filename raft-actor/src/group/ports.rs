@@ -5,9 +5,9 @@
 //! memory.
 //!
 //! Invariants:
-//! - No method waits, and none calls back into the group. What takes time is a [`Task`], whose result arrives as an
+//! - No method blocks or calls back into the group. Slow work runs as a [`Task`], whose result arrives as an
 //!   [`Event`](crate::group::event::Event).
-//! - Each receiver handles what it receives in the order in which it was handed over.
+//! - Each recipient handles its messages in the order in which they were sent.
 
 use std::time::{Duration, Instant};
 
@@ -24,14 +24,14 @@ use crate::proposals::OwnSessionReply;
 use crate::snapshots::file::Captured;
 use crate::view::{Link, NotSent, Urgency};
 
-/// See the [module](self).
+/// The interface between a group and the outside world. See the [module documentation](self).
 pub(crate) trait Ports: Sized + 'static {
     /// The connection to one peer. Clones are the same connection.
     type Link: Link;
 
-    /// Starts to connect to a peer, and does so again whenever the connection is lost.
+    /// Starts connecting to a peer, and reconnects whenever the connection is lost.
     fn connect(&mut self, peer: NodeId) -> Self::Link;
-    /// Ends the connection to a peer for good.
+    /// Closes the connection to a peer permanently.
     fn disconnect(&mut self, peer: NodeId, link: &Self::Link);
     /// Puts a frame into the queue of a connection.
     fn send(&mut self, to: &Self::Link, frame: Frame, urgency: Urgency) -> Result<(), NotSent>;
@@ -42,35 +42,36 @@ pub(crate) trait Ports: Sized + 'static {
     fn abilities_of(&self, peer: NodeId) -> Option<Abilities> {
         self.local().abilities_of(peer)
     }
-    /// Records what a message claims about the disk of a peer. `starts` is the number of the start in which the peer
-    /// has sent it. Returns `false` if the message must be ignored, because a later start of the peer has connected
-    /// since.
+    /// Records what a message claims about a peer's disk. `starts` is the peer's start count, which identifies the
+    /// process that sent the message. Returns `false` if the message must be ignored, because a newer process of that
+    /// peer has connected since.
     fn witness(&mut self, peer: NodeId, starts: u64, claim: Option<Claim>) -> bool {
         self.local().witness(peer, starts, claim)
     }
 
-    /// Hands writes to the disk.
+    /// Queues writes for the disk.
     fn write(&mut self, writes: Vec<Persist>);
     /// The results of writes since the last call.
     fn written(&mut self) -> Written;
-    /// Sets whether the result of the next write causes an event. Otherwise, the group learns it with the next event.
+    /// Sets whether the next completed write triggers an event. If not, the group sees the result when it handles its
+    /// next event.
     fn await_write(&mut self, awaited: bool);
 
-    /// Hands something to the thread that applies commands.
+    /// Sends a message to the thread that applies commands.
     fn deliver(&mut self, message: ToDelivery<Self::Link>);
-    /// How far commands are applied.
+    /// Returns how far the log has been applied.
     fn applied(&self) -> ApplyProgress;
 
-    /// Requests an event, which is handled after this one. It can overtake others if many are waiting.
+    /// Requests an event that is handled after the current one. The new event can overtake others if many are queued.
     fn wake(&mut self, wake: Wake);
-    /// Requests [`Event::BatchTimerExpired`](crate::group::event::Event::BatchTimerExpired) after this time, instead of an earlier
-    /// request. `None` only cancels the earlier request.
+    /// Schedules [`Event::BatchTimerExpired`](crate::group::event::Event::BatchTimerExpired) after `time`, replacing
+    /// any earlier timer. `None` only cancels the earlier timer.
     fn gather_for(&mut self, time: Option<Duration>);
     /// Starts a task outside the group.
     fn start(&mut self, task: Task);
     /// Returns the function that receives the id of a session which the node opens for itself.
     fn own_session_reply(&mut self) -> OwnSessionReply;
-    /// The name of a part of the node that has stopped by itself.
+    /// Returns the name of a part of the node that has stopped unexpectedly, if any.
     fn stopped_part(&self) -> Option<&'static str>;
 }
 
@@ -85,17 +86,18 @@ pub(crate) struct Written {
 /// An event that a group can request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Wake {
-    /// [`Event::ProposalsQueued`](crate::group::event::Event::ProposalsQueued).
+    /// Requests [`Event::ProposalsQueued`](crate::group::event::Event::ProposalsQueued).
     Proposals,
-    /// [`Event::ReadsQueued`](crate::group::event::Event::ReadsQueued).
+    /// Requests [`Event::ReadsQueued`](crate::group::event::Event::ReadsQueued).
     Reads,
 }
 
-/// Work that takes time.
+/// Slow work that runs outside the group.
 pub(crate) enum Task {
-    /// Reads entries for a request of the protocol. Without one, it reads the first entry, which names the cluster.
+    /// Reads log entries for a request of the protocol. Without a request id, reads the first entry, which contains the
+    /// cluster id.
     Read(Option<RequestId>, ReadEntries),
-    /// Records the cluster or its members on the disk.
+    /// Writes the cluster id or the members to disk.
     Record {
         record: MetadataUpdate,
         then: AfterRecord,
@@ -105,7 +107,7 @@ pub(crate) enum Task {
         captured: Box<Captured>,
         meta: SnapshotMeta,
     },
-    /// Sends this node's snapshot to a peer. Without an address, this fails at once.
+    /// Sends this node's snapshot to a peer. Fails immediately if the peer's address is unknown.
     SendSnapshot {
         to: NodeId,
         address: Option<String>,
@@ -128,19 +130,19 @@ pub(crate) enum Task {
         invitation: Invitation,
     },
     /// Asks the listener how many connections and frames it has refused.
-    AskListener,
+    GetListenerStats,
     /// Ends all parts of the node.
     Close,
-    /// Ends the node itself.
+    /// Stops the node's own actor.
     Stop,
 }
 
-/// What follows when a record is durable.
+/// What the node does once a [`Task::Record`] is durable.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum AfterRecord {
     /// The node begins to take part in its new cluster.
     TakePart,
-    /// This node is no longer a member, and ends.
+    /// The node stops, because it is no longer a member.
     Depart,
     Nothing,
 }

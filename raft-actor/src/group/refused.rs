@@ -1,9 +1,9 @@
 //! Counts the messages, connections and snapshots that this node has refused, by reason, and logs a limited number of
 //! them.
 //!
-//! Invariants: refusals cause at most ten log lines in ten seconds, however many there are. The reasons
-//! in the metrics are constants of this program, and never received text. Each has its series from the start,
-//! because Prometheus does not count the first value of a series as an increase.
+//! Invariants: refusals cause at most ten log lines in ten seconds, however many there are. The reasons in the metrics
+//! are constants, never text received from the network. Each reason's series exists from startup, because Prometheus
+//! does not count the first value of a series as an increase.
 
 use std::collections::BTreeMap;
 use std::time::Instant;
@@ -13,14 +13,14 @@ use raft_net::{DecodeError, ListenerStats, LogRateLimiter, Refusal, WhyNotTaken}
 
 use crate::metrics::{Counter, Registry};
 
-/// See the [module](self).
-pub(crate) struct Refused {
+/// Counts and logs refusals. See the [module documentation](self).
+pub(crate) struct RefusalTracker {
     metrics: Registry,
     counters: BTreeMap<(&'static str, &'static str), Counter>,
     limiter: LogRateLimiter,
 }
 
-impl Refused {
+impl RefusalTracker {
     pub(crate) fn new(metrics: &Registry) -> Self {
         let mut refused = Self {
             metrics: metrics.clone(),
@@ -38,12 +38,12 @@ impl Refused {
             refused.counter("frame", name);
         }
         refused.counter("connection", "broken");
-        // No other refusal can contradict an earlier answer.
+        // This is the only refusal that can contradict a peer's earlier answer.
         refused.counter("refusal", "lost_acknowledged");
         refused
     }
 
-    /// The protocol has refused a message.
+    /// Counts and logs a message that the protocol has refused.
     pub(crate) fn message(&mut self, from: NodeId, reason: InvalidMessage, now: Instant) {
         self.counter("message", reason.name()).increment(1);
         let Some(suppressed) = self.allow_log_line(now) else {
@@ -56,7 +56,7 @@ impl Refused {
         }
     }
 
-    /// A peer refuses this node for a reason that contradicts its earlier answer.
+    /// Counts and logs a refusal from a peer that contradicts that peer's earlier answer.
     pub(crate) fn refusal(&mut self, from: NodeId, refusal: &Refusal, now: Instant) {
         self.counter("refusal", Refusal::name_of(refusal.number()))
             .increment(1);
@@ -65,7 +65,7 @@ impl Refused {
         }
     }
 
-    /// Updates the counts of what the listener has refused. The listener has logged it.
+    /// Updates the counters of the listener's refusals. The listener logs its refusals itself.
     pub(crate) fn listener(&mut self, stats: &ListenerStats) {
         for (number, times) in &stats.refused {
             self.counter("connection", Refusal::name_of(*number))
@@ -101,7 +101,7 @@ mod tests {
 
     #[test]
     fn a_flood_of_invalid_messages_writes_ten_lines() {
-        let mut refused = Refused::new(&Registry::new(NodeId(1)));
+        let mut refused = RefusalTracker::new(&Registry::new(NodeId(1)));
         let now = Instant::now();
         let lines = (0..10_000).filter(|_| refused.allow_log_line(now).is_some());
         assert_eq!(lines.count(), 10);

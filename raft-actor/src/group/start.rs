@@ -20,11 +20,11 @@ use crate::group::disk_loss::DiskCheck;
 use crate::group::lifecycle::EndCallers;
 use crate::group::observer::{Observer, PublishedState};
 use crate::group::ports::Ports;
-use crate::group::refused::Refused;
+use crate::group::refused::RefusalTracker;
 use crate::group::{Group, Turn};
 use crate::machine::Machine;
 use crate::membership::changes::Changes;
-use crate::membership::joining::{Admissions, Invitations, Search};
+use crate::membership::joining::{Admissions, Invitations, MemberSearch};
 use crate::membership::leaving::Leaving;
 use crate::membership::requests::Requests;
 use crate::metrics::Registry;
@@ -34,7 +34,7 @@ use crate::reads::PendingReads;
 use crate::serving::Serving;
 use crate::serving::handover::Handover;
 use crate::snapshots::SnapshotSchedule;
-use crate::snapshots::file::Incoming;
+use crate::snapshots::file::IncomingSnapshots;
 use crate::snapshots::retention::Retention;
 use crate::upgrade::Upgrade;
 use crate::view::log_clock::LogClock;
@@ -42,12 +42,12 @@ use crate::view::members::KnownMembers;
 use crate::view::{GroupView, Lifecycle, Link, Now};
 use crate::{Config, NodeFailure, StartError};
 
-/// A group that is recovered and does not run yet. `L` is the connection to a peer.
+/// A group that has been recovered from disk but is not running yet. `L` is the type of a connection to a peer.
 pub(crate) struct GroupStart<L> {
     pub(crate) view: GroupView<L>,
     /// The term and the last entry that the disk contained.
     disk_state: DiskState,
-    /// The first entry of the log, and the snapshot before it.
+    /// The index of the first entry in the log. `snapshot` identifies the last entry that the snapshot covers.
     pub(crate) first: LogIndex,
     pub(crate) snapshot: LogId,
     /// The last entry of the log.
@@ -62,7 +62,7 @@ pub(crate) struct GroupHandles {
     pub(crate) observed: Rc<PublishedState>,
     pub(crate) lag: Arc<Lag>,
     /// Receives snapshots from the leader.
-    pub(crate) incoming: Arc<Incoming>,
+    pub(crate) incoming: Arc<IncomingSnapshots>,
 }
 
 /// The group, the replica of the state, the log, and the positions of the subscribers with a cursor.
@@ -115,7 +115,8 @@ impl<L: Link> GroupStart<L> {
         }
         recovered.applied = applied.index;
         replica.log_begins_at(recovered.log_start.index.next());
-        // Each start has another seed for election timeouts, so that nodes do not repeatedly campaign at the same time.
+        // Each process uses a different seed for election timeouts, so that nodes do not repeatedly campaign at the
+        // same time.
         core_config.seed = (identity.incarnation.0 as u64) ^ identity.starts.rotate_left(32);
         core_config.start = identity.starts;
         let disk_state = DiskState {
@@ -161,7 +162,7 @@ impl<L: Link> GroupStart<L> {
             leads_since: None,
             log_clock,
             serving: Serving::new(progress, last),
-            took_part: false,
+            has_known_leader: false,
             is_reading_first_entry: false,
             config,
         };
@@ -176,7 +177,8 @@ impl<L: Link> GroupStart<L> {
         Ok((start, replica, store, cursors))
     }
 
-    /// Creates what the group shares. At most `max_unapplied_bytes` of committed entries wait in memory.
+    /// Creates the handles that the group shares with other parts. At most `max_unapplied_bytes` of committed entries
+    /// wait in memory.
     pub(crate) fn handles(
         &self,
         store: &dyn LogStore,
@@ -189,7 +191,7 @@ impl<L: Link> GroupStart<L> {
             metrics,
             observed: PublishedState::new(),
             lag: Arc::new(Lag::new(max_unapplied_bytes)),
-            incoming: Arc::new(Incoming {
+            incoming: Arc::new(IncomingSnapshots {
                 snapshots: store.snapshots(),
                 has_machine: self.has_machine,
                 filter: Arc::default(),
@@ -247,7 +249,7 @@ impl<L: Link> GroupStart<L> {
         let mut view = self.view;
         let recovered_at = std::mem::replace(&mut view.now, now).boot;
         let config = &view.config;
-        // With leases on, no tick may count time that passed before a message that was handed over earlier.
+        // With leases, a tick must not count time from before a message that the protocol has already received.
         let max_ticks = match view.core_config.lease_drift_ticks {
             Some(_) => 1,
             None => view.core_config.heartbeat_ticks,
@@ -262,7 +264,7 @@ impl<L: Link> GroupStart<L> {
             backlog: Backlog::new(Arc::clone(&shared.lag)),
             admissions: Admissions::new(config, uses_tls, now.instant),
             invitations: Invitations::default(),
-            search: Search::new(config),
+            search: MemberSearch::new(config),
             snapshots: SnapshotSchedule::new(
                 &config.snapshots,
                 retention.map(Retention::new),
@@ -277,15 +279,15 @@ impl<L: Link> GroupStart<L> {
             disk_check: DiskCheck::new(config.election_timeout_min, now.instant),
             turn: Turn::default(),
             observer: Observer::new(view.id, &shared.metrics, Rc::clone(&shared.observed)),
-            incoming: Arc::clone(&shared.incoming),
-            refused: Refused::new(&shared.metrics),
+            incoming_snapshots: Arc::clone(&shared.incoming),
+            refused: RefusalTracker::new(&shared.metrics),
             view,
             end_callers: EndCallers::default(),
         }
     }
 }
 
-/// The term of the entry at `index`, if the log reaches there.
+/// Returns the term of the entry at `index`, if the log contains that index.
 fn term_at(recovered: &Recovered, index: LogIndex) -> Option<Term> {
     if index > recovered.last.index || index < recovered.log_start.index {
         return None;

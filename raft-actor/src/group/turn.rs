@@ -5,27 +5,27 @@ use raft_core::{Commit, Input, NodeId, OpenMessage, Persist, Raft, WriteId};
 use super::{Group, Lifecycle};
 use crate::config::TICK;
 use crate::delivery::Apply;
-use crate::group::clock::Passed;
+use crate::group::clock::ElapsedTicks;
 use crate::group::event::Event;
 use crate::group::ports::{Ports, ToDelivery, Written};
 use crate::snapshots::file::SnapshotFilter;
 use crate::view::Now;
 
-/// What the current turn has gathered for its end.
+/// The writes and messages that are collected during a turn and sent when it ends.
 #[derive(Default)]
 pub(crate) struct Turn {
     /// The peers to which this turn has sent entries.
     pub(super) sent_entries_to: Vec<NodeId>,
     pub(crate) writes: Vec<Persist>,
     pub(crate) applies: Vec<Apply>,
-    /// Messages that wait for the end of the turn, or for the next entries if those are expected soon.
+    /// Messages that are held back until the end of the turn, or until the next entries if more are expected soon.
     pub(crate) held_back: Vec<(NodeId, OpenMessage)>,
-    /// The last write that is durable, until the snapshots that the writes up to it record are handled.
+    /// The last durable write. It is cleared once the snapshots recorded by the durable writes have been handled.
     written_through: Option<WriteId>,
 }
 
 impl Turn {
-    /// Discards what was gathered for the disk and the applier.
+    /// Discards the pending work for the disk and the applier.
     pub(crate) fn clear(&mut self) {
         self.writes.clear();
         self.applies.clear();
@@ -41,22 +41,24 @@ impl Turn {
 }
 
 impl<P: Ports> Group<P> {
-    /// Handles an event: the only way into the group, except for [`read`](Self::read), which only queues.
+    /// Handles an event. This is the only entry point of the group, except for [`read`](Self::read), which only queues
+    /// a read.
     pub(crate) fn handle(&mut self, now: Now, event: Event) {
         let _span = self.span().entered();
         self.skip_pause(now);
         self.view.now = now;
-        // This comes before anything that could advance the commit index.
+        // This must happen before anything that could advance the commit index.
         self.discard_lost_acknowledgements();
         self.handle_writes();
         self.dispatch(event);
         self.end_turn();
     }
 
-    /// Keeps a long pause of this process out of the log time. The only voter leads even while it is paused.
+    /// Excludes a long pause of this process from the log time. A sole voter stays the leader even while it is paused.
     fn skip_pause(&mut self, now: Now) {
         let view = &mut self.view;
-        // A follower with a low priority keeps counting for up to this long, and must not get ahead of its leader.
+        // A low-priority follower's log clock keeps running for up to this long, and must not get ahead of the leader's
+        // clock.
         let election = 2 * TICK * view.core_config.election_timeout_ticks_max;
         let replaced_at = view.now.instant + election;
         if now.instant > replaced_at && !view.raft().is_some_and(Raft::is_only_voter) {
@@ -64,13 +66,14 @@ impl<P: Ports> Group<P> {
         }
     }
 
-    /// Ends a turn: passes the ticks of the clock to the protocol, and hands over what the turn has gathered.
+    /// Ends a turn: passes the elapsed ticks to the protocol, and sends the writes and messages collected during the
+    /// turn.
     fn end_turn(&mut self) {
         self.turn.sent_entries_to.clear();
-        let Passed {
+        let ElapsedTicks {
             ticks,
             paused_ticks,
-        } = self.clock.passed(self.view.now.boot);
+        } = self.clock.elapsed_ticks(self.view.now.boot);
         if paused_ticks > 0 {
             let ticks = u64::from(paused_ticks);
             self.step(Input::Paused { ticks });
@@ -107,9 +110,9 @@ impl<P: Ports> Group<P> {
         self.observe();
     }
 
-    /// Updates [`SnapshotFilter`], which the threads that receive snapshots read. If they have refused a snapshot because
-    /// this node has committed more, checks that its log has the last entry of the snapshot. If not, committed entries
-    /// differ, and this node fails.
+    /// Updates the [`SnapshotFilter`] for the threads that receive snapshots. If those threads have refused a snapshot
+    /// because this node has committed more, checks that the log contains the snapshot's last entry. If it does not,
+    /// committed entries have diverged, and this node fails.
     fn publish_snapshot_filter(&mut self) {
         let Lifecycle::Running(raft) = &self.view.life else {
             return;
@@ -121,7 +124,7 @@ impl<P: Ports> Group<P> {
             cluster: self.view.cluster,
             refused: None,
         };
-        let before = std::mem::replace(&mut *self.incoming.filter(), filter);
+        let before = std::mem::replace(&mut *self.incoming_snapshots.filter(), filter);
         if let Some((leader, last)) = before.refused
             && raft.contradicts_committed(last)
         {
@@ -156,7 +159,7 @@ impl<P: Ports> Group<P> {
     fn await_writes(&mut self) {
         // This comes after the commits and snapshots of this turn, because a snapshot replaces everything before it.
         if let Some(through) = self.turn.written_through.take() {
-            self.snapshots_recorded(through);
+            self.on_snapshots_recorded(through);
         }
         let awaited =
             self.snapshots.awaits_write() || self.view.raft().is_some_and(Raft::awaits_disk);

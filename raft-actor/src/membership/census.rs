@@ -12,11 +12,11 @@ use crate::{MemberRole, MemberStatus, Members};
 
 /// A node that lacks more entries than this is unhealthy. A busy cluster commits this many in a fraction of a second.
 const MAX_MISSING_ENTRIES: u64 = 10_000;
-/// The longest description of a problem with a peer, in bytes.
+/// The maximum length of the text that describes a problem with a peer, in bytes.
 pub(crate) const MAX_REASON_BYTES: usize = 200;
 
 impl<L: Link> GroupView<L> {
-    /// Why a node is not healthy, according to this leader and its `status`.
+    /// Returns why node `id` is unhealthy, or `None` if it is healthy. `status` is this leader's Raft status.
     pub(crate) fn unhealthy_reason(&self, id: NodeId, status: &Status) -> Option<UnhealthyReason> {
         let unapplied = || UnhealthyReason::Behind(self.unapplied_by(id));
         let cannot_serve = (!self.can_serve(id)).then(unapplied);
@@ -29,7 +29,7 @@ impl<L: Link> GroupView<L> {
             let overdue = self.leading().and_then(|raft| raft.overdue_ticks(id));
             overdue.is_some_and(|ticks| ticks >= timeout)
         };
-        let trouble = || truncated(&self.disconnect_reason_of(id)).to_owned();
+        let trouble = || truncate_reason(&self.disconnect_reason_of(id)).to_owned();
         let progress = status.peers.iter().find(|progress| progress.id == id);
         match progress {
             Some(progress) if progress.active => {
@@ -84,7 +84,7 @@ impl<L: Link> GroupView<L> {
             .is_some_and(|since| self.now.instant.saturating_duration_since(since) >= enough)
     }
 
-    /// How many more voters may fail. `None` if this node is not the leader, or is too new a leader to know.
+    /// How many more voters may fail. `None` if this node is not the leader, or was elected too recently to know.
     pub(crate) fn tolerance(&self) -> Option<FailureTolerance> {
         self.tolerance_of(&self.leading()?.status())
     }
@@ -99,7 +99,7 @@ impl<L: Link> GroupView<L> {
         known.then(|| tolerance(&status.configuration, &unhealthy))
     }
 
-    /// The members, and the other nodes to which this one connects.
+    /// Returns the status of each member, and of each other node to which this node connects.
     pub(crate) fn member_statuses(&self, status: Option<&Status>) -> Vec<MemberStatus> {
         let leads = status.filter(|status| status.role == Role::Leader);
         let configuration = status.map(|status| &status.configuration);
@@ -165,13 +165,13 @@ impl<L: Link> GroupView<L> {
 }
 
 /// The longest prefix of `text` that fits into [`MAX_REASON_BYTES`].
-fn truncated(text: &str) -> &str {
+fn truncate_reason(text: &str) -> &str {
     let ends = text.char_indices().map(|(at, char)| at + char.len_utf8());
     let end = ends.take_while(|end| *end <= MAX_REASON_BYTES).last();
     &text[..end.unwrap_or(0)]
 }
 
-/// The role of `id`, if it is a member. `rounds` is set while it is catching up.
+/// The role of `id`, if it is a member. `rounds` is `Some` while the member is catching up.
 fn role(configuration: &Configuration, id: NodeId, rounds: Option<u32>) -> Option<MemberRole> {
     let joins = configuration.joining.contains(&id);
     Some(if let Some(rounds) = rounds.filter(|_| joins) {
@@ -192,10 +192,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn long_texts_are_cut_between_characters() {
-        assert_eq!(truncated("short"), "short");
-        assert_eq!(truncated(&"a".repeat(300)).len(), MAX_REASON_BYTES);
+    fn long_texts_are_truncated_at_a_character_boundary() {
+        assert_eq!(truncate_reason("short"), "short");
+        assert_eq!(truncate_reason(&"a".repeat(300)).len(), MAX_REASON_BYTES);
         let crabs = format!("a{}", "\u{1F980}".repeat(300));
-        assert_eq!(truncated(&crabs).len(), MAX_REASON_BYTES - 3);
+        assert_eq!(truncate_reason(&crabs).len(), MAX_REASON_BYTES - 3);
     }
 }

@@ -2,11 +2,11 @@
 //! arrived.
 //!
 //! Invariants:
-//! - At most [`MAX_QUEUED_REQUESTS`] requests wait. Each has a deadline until it begins. Then it ends with the change,
-//!   or when this node stops leading.
+//! - At most [`MAX_QUEUED_REQUESTS`] requests are queued, each with a deadline. Once a request has begun, it ends only
+//!   when the change completes or this node stops leading.
 //! - No change begins that would leave less than a majority of healthy voters, unless it is forced.
-//! - A leader transfers the leadership before it removes its own vote. So the cluster has no leader for a round trip or
-//!   two, and not for an election timeout.
+//! - A leader transfers the leadership before it removes itself as a voter. So the cluster is without a leader for only
+//!   one or two round trips, instead of an election timeout.
 //! - If the only voter leaves, a learner that has joined and caught up becomes a voter first.
 //! - All changes are made here, except for those that the protocol makes itself: it leaves joint configurations, and
 //!   promotes learners.
@@ -35,30 +35,31 @@ const MAX_QUEUED_REQUESTS: usize = 64;
 /// How long a request stays queued unless it is repeated. Nodes repeat their requests every two seconds.
 pub(crate) const QUEUE_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// The origin of a change or a transfer, which receives the result.
+/// Who requested a change or a transfer, and so receives the result.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Origin {
-    /// A request of this node, by its number.
+    /// A request from this node, identified by its request number.
     Local(u64),
-    /// A request that a peer has sent, by the peer's number for it.
+    /// A request from a peer, identified by the peer's request number.
     Peer { node: NodeId, request: u64 },
-    /// A node that joins, by its data folder.
+    /// A joining node, identified by the id of its data folder.
     JoiningNode(Incarnation),
-    /// The leader itself. The text completes "could not ..." in the log.
+    /// The leader itself. If the change fails, the text is logged after "could not".
     Maintenance(&'static str),
 }
 
-/// What the leader is asked to do. The steps of a change are checked or computed when it begins: then the node leads,
-/// and its configuration is committed and not joint.
+/// What the leader is asked to do. The steps of a change are checked or computed when the change begins. At that point,
+/// this node is the leader, and its configuration is committed and not joint.
 pub(crate) enum Goal {
-    /// Make these steps, provided that they concern members. If `forced`, even if too few healthy voters remain.
+    /// Apply these steps, provided that they refer to members. If `forced`, apply them even if too few healthy voters
+    /// remain.
     Change {
         steps: Vec<MemberChange>,
         forced: bool,
     },
-    /// Make these steps of the leader itself, which need not be checked.
+    /// Apply steps that the leader has chosen itself. They need no checks.
     Maintenance(Vec<MemberChange>),
-    /// Add a node that joins, which has presented this certificate.
+    /// Add a joining node. The certificate is the one that the node presented, if any.
     Admit(JoinRequest, Option<PeerCertificate>),
     /// Transfer the leadership to this node, or to the most suitable voter.
     Transfer { to: Option<NodeId> },
@@ -71,7 +72,7 @@ pub(crate) enum RequestFailure {
     NotLeader,
     /// This node has lost the leadership. The change may still be committed.
     Deposed,
-    /// The request failed, and is not tried again.
+    /// The request has failed and is not retried.
     Error(MembershipError),
 }
 
@@ -83,7 +84,7 @@ impl From<MembershipError> for RequestFailure {
     }
 }
 
-/// See the [module](self).
+/// The leader's queue of membership changes and leadership transfers. See the [module documentation](self).
 #[derive(Default)]
 pub(crate) struct Changes {
     /// The requests that have not begun.
@@ -91,11 +92,11 @@ pub(crate) struct Changes {
     in_progress: Option<InProgress>,
     /// The target of a transfer that has ended in this turn, and whether this node is still the leader.
     ended_transfer: Option<(NodeId, bool)>,
-    /// The requests that have ended, until the end of the turn reports their results.
+    /// Finished requests, whose results are reported at the end of the turn.
     pub(super) ended: VecDeque<(Origin, RequestKind, RequestResult)>,
 }
 
-/// The metrics count membership changes, but not transfers.
+/// Distinguishes membership changes from transfers, because the metrics count only the former.
 pub(super) enum RequestKind {
     Change,
     Transfer,
@@ -107,8 +108,8 @@ struct QueuedRequest {
     since: Instant,
     deadline: Instant,
     goal: Goal,
-    /// Whether the change removes this leader's vote without a transfer before, because no other node can take over the
-    /// leadership, or the transfer has failed.
+    /// Whether this leader removes itself as a voter without transferring the leadership first, because no other node
+    /// can take over or the transfer has failed.
     skips_transfer: bool,
 }
 
@@ -146,7 +147,7 @@ impl<P: Ports> Group<P> {
     }
 
     /// Handles the end of a leadership transfer to `to`, whether or not it has succeeded.
-    pub(crate) fn transfer_ended(&mut self, to: NodeId) {
+    pub(crate) fn on_transfer_ended(&mut self, to: NodeId) {
         let raft = self.view.raft();
         let still_leads = raft.is_some_and(|raft| raft.role() == Role::Leader);
         if still_leads {
@@ -159,7 +160,7 @@ impl<P: Ports> Group<P> {
 }
 
 impl Changes {
-    /// Queues a request if this node is the leader. It fails unless it begins within `timeout`.
+    /// Queues a request if this node is the leader. The request fails unless it begins within `timeout`.
     pub(crate) fn enqueue<L>(
         &mut self,
         origin: Origin,
@@ -178,7 +179,7 @@ impl Changes {
         if !view.leads() {
             self.end_request(pending, Err(RequestFailure::NotLeader));
         } else if self.is_duplicate(origin, deadline) {
-            // The request is a repetition, and its origin receives the result of the earlier copy.
+            // The request is a duplicate. Its origin will receive the result of the earlier copy.
         } else if self.queue.len() >= MAX_QUEUED_REQUESTS {
             self.end_request(pending, Err(MembershipError::Busy.into()));
         } else {
@@ -186,7 +187,8 @@ impl Changes {
         }
     }
 
-    /// Whether the same request is already queued or in progress. If queued, it now waits at least until `deadline`.
+    /// Whether the same request is already queued or in progress. A queued request's deadline is extended to
+    /// `deadline`.
     fn is_duplicate(&mut self, origin: Origin, deadline: Instant) -> bool {
         if !matches!(origin, Origin::Local(_) | Origin::Peer { .. }) {
             return false; // Only nodes repeat their requests.
@@ -238,7 +240,7 @@ impl Changes {
         true
     }
 
-    /// Ends the change or transfer in progress if its result is known, and returns whether it is.
+    /// Ends the change or transfer in progress if its result is known. Returns `true` in that case.
     fn try_finish<L>(
         &mut self,
         in_progress: InProgress,
@@ -270,7 +272,7 @@ impl Changes {
             }
             InProgress::Transfer { origin } => {
                 let failure = match ended_transfer {
-                    // The request is repeated to the next leader, which knows whether it is the requested one.
+                    // The request is resent to the next leader, which can tell whether it is the requested target.
                     Some((_, false)) => RequestFailure::Deposed,
                     Some((to, true)) => MembershipError::NotTransferred { to }.into(),
                     None if leads => return false,
@@ -309,7 +311,7 @@ impl Changes {
     }
 }
 
-/// The outcome for the metrics. `None` if this node did not lead.
+/// Converts a result into the outcome for the metrics. Returns `None` if this node was not the leader.
 fn outcome_of(result: &RequestResult) -> Option<ChangeOutcome> {
     Some(match result {
         Ok(Response::Changed(MembershipChanged { index: None, .. })) => ChangeOutcome::Unneeded,
@@ -365,7 +367,7 @@ mod tests {
             assert!(!changes.is_duplicate(Origin::Peer { node, request }, later));
         }
         assert!(!changes.is_duplicate(Origin::Local(7), later));
-        // The leader's own changes are never repetitions.
+        // The leader's own changes never count as duplicates.
         let upkeep = Origin::Maintenance("test");
         changes.queue.push_back(pending(upkeep));
         assert!(!changes.is_duplicate(upkeep, later));

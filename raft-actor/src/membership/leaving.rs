@@ -7,11 +7,12 @@
 //! ```
 //!
 //! Invariants:
-//! - A node ends only when its removal is committed: according to its own log, to the leader, or to a majority of its
-//!   peers, which refuse it. Before it ends, its data folder records this, because the folder cannot be used any more.
-//! - If the leader refuses, the node takes part as before.
-//! - A process can end at each step. After the next start, the node is still a member and can leave again, or it learns
-//!   that it was removed.
+//! - A node stops only when its removal is committed. It learns that from its own log, from the leader, or from a
+//!   majority of its peers, which refuse it. Before it stops, it records the removal in its data folder, which cannot
+//!   be used again.
+//! - If the leader refuses the removal, the node continues as before.
+//! - The process may crash at any step. After a restart, the node either is still a member and can leave again, or
+//!   learns that it was removed.
 
 use std::time::{Duration, Instant};
 
@@ -36,7 +37,7 @@ const DRAIN_TIMEOUT: Duration = Duration::from_secs(1);
 
 pub(crate) type LeaveResult = Result<(), MembershipError>;
 
-/// See the [module](self).
+/// The state of this node's attempt to leave the cluster. See the [module documentation](self).
 #[derive(Default)]
 pub(crate) struct Leaving {
     stage: Stage,
@@ -136,9 +137,9 @@ impl<P: Ports> Group<P> {
 
     /// Handles a peer's refusal of this node. Returns whether the node stops, because it was removed.
     ///
-    /// The removal is certain if a majority of the other voters gives this reason in one of three configurations: the
-    /// latest in the log, the committed one or the recorded one. After a long time offline, some of the voters may have
-    /// been removed, too.
+    /// The removal is certain if a majority of the other voters reports it, in any of three configurations: the latest
+    /// one in the log, the committed one, or the one recorded on disk. All three are checked because some of the voters
+    /// may also have been removed while this node was offline.
     pub(crate) fn depart_if_removed(&mut self, refusal: &Refusal) -> bool {
         let (view, node) = (&self.view, self.view.id);
         if *refusal != (Refusal::Removed { node }) || self.leaving.stage == Stage::RecordingRemoval
@@ -161,7 +162,8 @@ impl<P: Ports> Group<P> {
         true
     }
 
-    /// Records `without`, a configuration that no longer contains this node. The node stops when it is durable.
+    /// Writes `without`, a configuration that no longer contains this node, to disk. The node stops once the write is
+    /// durable.
     fn depart(&mut self, without: Configuration) {
         self.leaving.stage = Stage::RecordingRemoval;
         tracing::info!("this node is no longer a member: {without}");

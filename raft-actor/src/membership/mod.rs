@@ -17,7 +17,8 @@ use crate::group::Group;
 use crate::group::ports::Ports;
 
 impl<P: Ports> Group<P> {
-    /// Continues leaving, requests to the leader and membership changes. Called at the end of every turn.
+    /// Advances this node's departure, its requests to the leader, and membership changes. Called at the end of every
+    /// turn.
     pub(crate) fn continue_membership(&mut self) {
         self.continue_leaving();
         self.continue_requests();

@@ -1,14 +1,14 @@
-//! Requests for the leader. This node repeats its own until there is an answer or they time out, and executes those of
-//! its peers while it is the leader.
+//! Requests for the leader. A node resends its own requests until they are answered or time out. While it is the
+//! leader, it also executes the requests of its peers.
 //!
 //! To add a request, define its message in `message/change.rs` and export it in `lib.rs`, add variants to [`Op`] and
 //! [`Response`] and an arm to `execute_request` in this file, and give it a number in `wire.rs`.
 //!
 //! Invariants:
 //! - At most [`MAX_PENDING_REQUESTS`] of this node's requests wait, and each has a deadline.
-//! - Requests can be repeated, because they describe the desired state. The exception is a transfer to any node: it is
-//!   done as soon as there is another leader, so the next leader is not asked again.
-//! - A node that does not lead never passes on the request of a peer. It answers that it does not lead.
+//! - Requests can be repeated, because they describe the desired state. The exception is a transfer without a specific
+//!   target: it is complete as soon as there is another leader, so it is not resent to that leader.
+//! - A node that is not the leader never forwards a peer's request. It answers that it is not the leader.
 
 pub(crate) mod wire;
 
@@ -70,13 +70,14 @@ pub(crate) enum LeaderAnswer {
 
 /// The receiver of a request's result.
 pub(crate) enum Requester {
-    /// A function that answers the caller. If it is dropped, the caller receives the error that the node has ended.
+    /// A function that answers the caller. If the function is dropped, the caller gets an error that the node has
+    /// stopped.
     Caller(Box<dyn FnOnce(Result<Response, MembershipError>) + Send>),
     /// This node itself, which is leaving the cluster.
     Leaving,
 }
 
-/// See the [module](self).
+/// This node's pending requests to the leader. See the [module documentation](self).
 pub(crate) struct Requests {
     pending: BTreeMap<u64, Request>,
     pub(super) last_request: u64,
@@ -88,9 +89,9 @@ struct Request {
     deadline: Instant,
     /// The node to which the request was last sent.
     to: Option<NodeId>,
-    /// Whether that node may execute the request, or may have executed it.
+    /// Whether the node `to` may have executed the request, or may still do so.
     sent: bool,
-    /// Whether an earlier attempt may be executed, or may have been.
+    /// Whether an earlier attempt may have been executed, or may still be.
     sent_before: bool,
     /// The request is not sent to the same node again before this time.
     resend_at: Instant,
@@ -98,8 +99,8 @@ struct Request {
 }
 
 impl Requests {
-    /// `starts` is how often the node was started on its data folder, so that answers to an earlier process do not
-    /// count.
+    /// `starts` is the node's start count. It becomes part of each request number, so that answers to an earlier
+    /// process are ignored.
     pub(crate) fn new(starts: u64) -> Self {
         Self {
             pending: BTreeMap::new(),
@@ -235,7 +236,7 @@ impl<P: Ports> Group<P> {
         self.handle_leader_answer(from, request, answer);
     }
 
-    /// Handles the answer to a request. It is ignored if the request was sent to another node since.
+    /// Handles the answer to a request. The answer is ignored if the request has since been sent to another node.
     pub(super) fn handle_leader_answer(&mut self, from: NodeId, number: u64, answer: LeaderAnswer) {
         let request = self.requests.pending.get_mut(&number);
         let Some(request) = request.filter(|request| request.to == Some(from)) else {
@@ -318,7 +319,7 @@ impl<P: Ports> Group<P> {
                     self.view.config.steps.at(Step::Redirecting);
                 }
                 if let Some(data) = answer.encode() {
-                    // If this is lost, the peer asks again.
+                    // If the answer is lost, the peer asks again.
                     self.send_encoded(node, |data| Frame::Managed { request, data }, data);
                 }
             }
@@ -328,7 +329,7 @@ impl<P: Ports> Group<P> {
 }
 
 impl Request {
-    /// The error after the deadline, which depends on whether a leader may have executed the request.
+    /// Returns the error for a request that has timed out. The error depends on whether a leader may have executed it.
     fn timeout_error(&self, now: Instant) -> MembershipError {
         let waited = now.saturating_duration_since(self.since);
         if self.sent || self.sent_before {
@@ -338,7 +339,8 @@ impl Request {
         }
     }
 
-    /// Whether this is a transfer to any node, and `leader` is no longer the node that received it.
+    /// Whether this request is a transfer without a specific target, and was sent to a node other than the current
+    /// `leader`.
     fn is_fulfilled_by(&self, leader: NodeId) -> bool {
         let anybody = matches!(self.op, Op::Transfer { to: None });
         anybody && self.sent && self.to.is_some_and(|to| to != leader)

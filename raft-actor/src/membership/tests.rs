@@ -13,7 +13,9 @@ use tempfile::NamedTempFile;
 use tokio::sync::{mpsc, oneshot};
 
 use super::changes::QUEUE_TIMEOUT;
-use super::joining::{Admissions, InquiryAnswer, Invitation, Invitations, JoinRequest, Search};
+use super::joining::{
+    Admissions, InquiryAnswer, Invitation, Invitations, JoinRequest, MemberSearch,
+};
 use super::tolerance::UnhealthyReason;
 use crate::message::reply::Reply;
 use crate::view::Peer;
@@ -33,7 +35,8 @@ fn commit(views: &mut [View], steps: Vec<MemberChange>) {
     assert!(!views[0].leading().unwrap().change_is_under_way());
 }
 
-/// Gives a member a data folder with the number of its id, and an address and a TLS name with this host.
+/// Returns a step that describes a member: its data folder id equals its node id, and its address and TLS name use
+/// `host`.
 fn describe(id: NodeId, host: &str) -> MemberChange {
     let member = Member {
         incarnation: Some(Incarnation(id.0.into())),
@@ -43,7 +46,7 @@ fn describe(id: NodeId, host: &str) -> MemberChange {
     MemberChange::Describe(id, member)
 }
 
-/// Makes the leader old enough to know which members are offline.
+/// Advances the time until the leader has led long enough to know which members are offline.
 fn lead_for_a_while(leader: &mut View) {
     leader.leads_since = Some(leader.now.instant);
     leader.now.instant += leader.offline_timeout();
@@ -74,7 +77,7 @@ fn a_follower_that_answers_but_stores_nothing_is_not_healthy() {
     assert_eq!(reason(&views[0], 1), None);
     let far_behind = Some(UnhealthyReason::Behind(20_000));
     assert_eq!(reason(&views[0], 20_000), far_behind);
-    // Its acknowledgement becomes overdue.
+    // The follower's acknowledgement becomes overdue.
     run(&mut views[..2]);
     assert_eq!(reason(&views[0], 0), None);
     assert_eq!(reason(&views[0], 1), Some(UnhealthyReason::Behind(1)));
@@ -104,7 +107,7 @@ fn an_invitation_of_a_node_that_never_joins_times_out() {
     let reply = Reply::to(Some(caller), || Err(MembershipError::NodeEnded));
     let invitation = Invitation::new(QUEUE_TIMEOUT, reply, view.now.instant);
     let here = Ok(InquiryAnswer::here(Incarnation(9)));
-    invitations.answered("new:7001".to_owned(), here, invitation);
+    invitations.on_answer("new:7001".to_owned(), here, invitation);
     view.now.instant += QUEUE_TIMEOUT;
     invitations.check(&view);
     let error = MembershipError::TimedOut {
@@ -113,7 +116,7 @@ fn an_invitation_of_a_node_that_never_joins_times_out() {
     assert_eq!(answer.try_recv(), Ok(Err(error)));
 }
 
-/// A cluster whose followers are on the hosts `online` and `offline`. The latter has stopped.
+/// Creates a cluster whose followers are on the hosts `online` and `offline`. The follower on `offline` has stopped.
 fn cluster_with_an_offline_member() -> [View; 3] {
     let mut views = cluster();
     let (online, offline) = (views[1].id, views[2].id);
@@ -178,7 +181,7 @@ fn an_admission_records_the_address_of_each_member_that_has_none() {
     assert_eq!(recorded.collect::<Vec<_>>(), expected);
 }
 
-/// A certificate with these names. Only a TLS handshake yields one.
+/// Returns a peer certificate with these names. The only way to obtain one is a TLS handshake.
 async fn certificate(names: &[&str]) -> PeerCertificate {
     let (ca_key, key) = (KeyPair::generate().unwrap(), KeyPair::generate().unwrap());
     let mut params = CertificateParams::default();
@@ -224,14 +227,15 @@ async fn with_tls_a_new_node_needs_a_name_that_no_other_member_keeps() {
     assert_eq!(replaced("", &views[0]), Ok(None));
     assert_eq!(replaced("new", &views[0]), Ok(None));
     assert_eq!(replaced("offline", &views[0]), Ok(Some(offline)));
-    // The first is not in the certificate, and the second is reserved for a later node.
+    // `other` is not in the certificate, and `node-7` is reserved for a later node.
     for name in ["other", "node-7"] {
         assert_eq!(replaced(name, &views[0]), refused(name));
     }
     commit(&mut views[..2], vec![describe(id, "new")]);
     assert_eq!(replaced("new", &views[0]), refused("new"));
 
-    // Members with default names have no name in the configuration, like a new node that has none.
+    // Members with default TLS names have no name in the configuration, and neither does a new node with a default
+    // name.
     let mut views = cluster();
     let unnamed = Member {
         address: "offline:7001".to_owned(),
@@ -255,7 +259,7 @@ fn a_leader_removes_only_new_members_that_have_not_connected_in_time() {
         admissions.handle_admission_result(Incarnation(id.0.into()), Ok(()), &views[0]);
     }
     let leader = &mut views[0];
-    // Its address must not be recorded for the other members.
+    // The leader's address must not be recorded as the address of the other members.
     leader.own_address = "leader:7001".to_owned();
     assert!(admissions.maintenance_changes(leader).is_empty());
     leader.now.instant += config.pending_member_timeout;
@@ -265,14 +269,15 @@ fn a_leader_removes_only_new_members_that_have_not_connected_in_time() {
 
 #[test]
 fn a_node_that_reaches_no_leader_asks_its_peers_and_dials_new_nodes() {
-    // One is not connected to its leader. The other is connected to all nodes that it knows, and none of them leads.
+    // The first node is not connected to its leader. The second is connected to all nodes that it knows, but none of
+    // them is the leader.
     let [_, cut_off, _] = cluster();
     let mut leaderless = view(NodeId(1));
     for peer in leaderless.peers.values_mut() {
         peer.connected = true;
     }
     for mut view in [cut_off, leaderless] {
-        let mut search = Search::new(&Config::new(view.id));
+        let mut search = MemberSearch::new(&Config::new(view.id));
         let address_of = |id: NodeId| Some(format!("node-{id}:7001"));
         assert!(search.addresses_to_ask(&view, address_of).is_empty());
         view.now.instant += QUEUE_TIMEOUT;
@@ -293,7 +298,7 @@ fn a_node_that_reaches_no_leader_asks_its_peers_and_dials_new_nodes() {
 #[test]
 fn a_search_forgets_only_unreached_provisional_peers_and_only_when_there_is_a_leader() {
     let ([mut leader, ..], mut leaderless) = (cluster(), view(NodeId(1)));
-    let mut search = Search::new(&Config::new(NodeId(1)));
+    let mut search = MemberSearch::new(&Config::new(NodeId(1)));
     for (id, is_provisional, connected) in [(4, true, true), (5, false, false), (6, true, false)] {
         search.check_reported_address(NodeId(id), "new:7001", &leaderless);
         for view in [&mut leader, &mut leaderless] {

@@ -92,9 +92,9 @@ pub(crate) fn tolerance(
     }
 }
 
-/// A lower tolerance is logged only when it has lasted for this time, so that the restart of a node causes no warning.
+/// A reduced tolerance is logged only after it has lasted this long, so that restarting a node causes no warning.
 const WARNING_DELAY: Duration = Duration::from_secs(10);
-/// The pause between two reports of the same problem.
+/// The interval between warnings about the same problem.
 const WARNING_INTERVAL: Duration = Duration::from_secs(60);
 
 /// Decides when a lower tolerance is logged.
@@ -122,7 +122,8 @@ pub(crate) enum ToleranceNotice<'t> {
     Restored(&'t FailureTolerance),
     /// Only a single disk is guaranteed to have all acknowledged data. This is logged once.
     SingleCopy,
-    /// Acknowledged data is on several disks again: those of a majority of this many voters.
+    /// Acknowledged data is on several disks again. The value is the number of voters, a majority of which has the
+    /// data.
     Copies(usize),
 }
 
@@ -249,8 +250,9 @@ mod tests {
     }
 
     #[test]
-    fn the_weaker_half_of_a_joint_configuration_counts() {
-        // 1 2 3 become 1 4 5. If a voter of one half has failed, no other voter of this half can fail.
+    fn joint_tolerance_is_that_of_the_weaker_half() {
+        // The voters change from {1, 2, 3} to {1, 4, 5}. If a voter in one half has failed, that half tolerates no more
+        // failures.
         let steps = [2, 3].map(|id| MemberChange::Remove(NodeId(id)));
         let steps = steps
             .into_iter()
@@ -324,7 +326,7 @@ mod tests {
     }
 
     #[test]
-    fn a_single_disk_is_logged_once() {
+    fn the_single_copy_warning_is_logged_once() {
         let [one, three] = [1, 3].map(|voters| {
             let of = Configuration::of((1..=voters).map(NodeId));
             tolerance(&of, &unhealthy(&[]))

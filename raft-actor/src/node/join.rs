@@ -1,7 +1,7 @@
 //! Starting a node that has no configured id: `lead` and `join`.
 //!
-//! Both are futures that end when the node runs. They use the opened data folder and the bound listener, and release
-//! both when they are dropped. Only what was recorded by then remains.
+//! Both are futures that complete once the node is running. They hold the open data folder and the bound listener, and
+//! release them when dropped. Only what has been written to disk by then remains.
 
 mod request;
 
@@ -18,7 +18,7 @@ use tokio::time::timeout;
 use self::request::{JoinListener, Joining, answer_inquiry};
 use crate::config::step::Step;
 use crate::error::join::ANSWER_ABOUT_TO_LEAD;
-use crate::group::only_voter::LISTEN;
+use crate::group::only_voter::LISTEN_DURATION;
 use crate::machine::{BytesStateMachine, Machine};
 use crate::membership::joining::message::{
     InquiryAnswer, InquiryRequest, JoinRequest, MAX_ADDRESSES,
@@ -26,7 +26,7 @@ use crate::membership::joining::message::{
 use crate::node::spawn::PreparedNode;
 use crate::{Config, ConfigError, JoinError, RaftActor, StartError};
 
-/// How long a restarted member waits for a name lookup, or for another node to report the members' addresses.
+/// How long a restarted member waits for a DNS lookup, or for another node to report the members' addresses.
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(1);
 
 impl RaftActor {
@@ -100,8 +100,8 @@ impl RaftActor {
     }
 }
 
-/// Resolves host names. A name can stand for several nodes, including this one. Names that cannot be resolved are kept,
-/// and dialling them reports the error.
+/// Resolves host names. A name can resolve to several nodes, including this one. Names that cannot be resolved are
+/// kept, so that dialling them reports the error.
 async fn resolve_addresses(addresses: &[String]) -> Vec<String> {
     let mut all: Vec<String> = Vec::new();
     for address in addresses.iter().take(MAX_ADDRESSES) {
@@ -132,8 +132,8 @@ fn prepare(
     }
     let prepared = PreparedNode::new(config, machine)?;
     let identity = &prepared.opened.identity;
-    // The folder has an id from a list of peers, but has never taken part, so nothing depends on the id. This happens
-    // if a node that has lost its folder is first started with the list. It gets a new id.
+    // If the folder has an id from a list of peers but has never taken part in a cluster, nothing depends on that id,
+    // and the node gets a new one. This happens if a node that has lost its folder is first started with the list.
     let node = identity.node.filter(|_| identity.known.is_some());
     Ok((prepared, node))
 }
@@ -146,30 +146,33 @@ async fn lead(
     if let Some(id) = node {
         return prepared.start(id);
     }
-    // Refuse the list before the folder records a cluster of one node, which would contradict it.
+    // Reject a list of peers now, before the folder records a single-node cluster that would contradict the list.
     if let Some(&id) = prepared.addresses.keys().find(|id| id.0 != 1) {
         return Err(ConfigError::IdGiven { id }.into());
     }
     prepared.warn_of_join_settings();
     let incarnation = prepared.opened.identity.incarnation;
     let mut listening = JoinListener::open(&mut prepared)?;
-    let expected = timeout(LISTEN.max(prepared.config.election_timeout_min), async {
-        loop {
-            tokio::select! {
-                connection_attempts = listening.connection_attempts.recv() => match connection_attempts {
-                    Some(ConnectionAttempt { from, to: node, cluster: Some(cluster), .. }) => {
-                        return JoinError::Expected { from, node, cluster };
-                    }
-                    Some(_) => {}
-                    None => std::future::pending().await,
-                },
-                inquiry = listening.inquiries.recv() => match inquiry {
-                    Some(inquiry) => drop(answer_inquiry(inquiry, incarnation, false, ANSWER_ABOUT_TO_LEAD)),
-                    None => std::future::pending().await,
-                },
+    let expected = timeout(
+        LISTEN_DURATION.max(prepared.config.election_timeout_min),
+        async {
+            loop {
+                tokio::select! {
+                    connection_attempts = listening.connection_attempts.recv() => match connection_attempts {
+                        Some(ConnectionAttempt { from, to: node, cluster: Some(cluster), .. }) => {
+                            return JoinError::Expected { from, node, cluster };
+                        }
+                        Some(_) => {}
+                        None => std::future::pending().await,
+                    },
+                    inquiry = listening.inquiries.recv() => match inquiry {
+                        Some(inquiry) => drop(answer_inquiry(inquiry, incarnation, false, ANSWER_ABOUT_TO_LEAD)),
+                        None => std::future::pending().await,
+                    },
+                }
             }
-        }
-    });
+        },
+    );
     let expected = expected.await;
     prepared.bound = Some(listening.listener.stop().await);
     if let Ok(error) = expected {
@@ -192,7 +195,7 @@ async fn join(
     machine: Option<Box<dyn Machine>>,
     mut addresses: Vec<String>,
 ) -> Result<Addr<RaftActor>, StartError> {
-    // A list can end with a separator.
+    // Ignore empty addresses, which result from a trailing separator in a list.
     addresses.retain(|address| !address.is_empty());
     let (mut prepared, node) = prepare(config, machine)?;
     prepared.config.join_addresses.clone_from(&addresses);

@@ -2,8 +2,8 @@
 //!
 //! Invariants:
 //! - Each handler turns a message into an [`Event`], and never waits.
-//! - A flood of requests does not delay the timers. The mailbox contains only messages of the node's own parts, each of
-//!   which has only a few under way, and reads, which have a limit. Proposals wait in the
+//! - A flood of requests does not delay the timers. The mailbox contains only reads, whose number is limited, and
+//!   messages from the node's own parts, each of which has only a few in flight. Proposals wait in the
 //!   [`ProposalQueue`](crate::proposals::queue::ProposalQueue).
 
 mod join;
@@ -34,10 +34,10 @@ use crate::{
     TakeSnapshot, WaitForEnd,
 };
 
-/// See the [module](self).
+/// The actor that runs a [`Group`]. See the [module documentation](self).
 pub(crate) struct Node {
     pub(crate) group: Group<Shell>,
-    /// The timer behind [`Ports::gather_for`](crate::group::ports::Ports::gather_for).
+    /// The timer that implements [`Ports::gather_for`](crate::group::ports::Ports::gather_for).
     pub(crate) timer: Option<SpawnHandle>,
 }
 
@@ -46,13 +46,14 @@ pub(crate) struct Node {
 #[rtype(result = "()")]
 pub(crate) struct QueueRead(pub(crate) ReadJob);
 
-/// Reads have been queued. The node sends this to itself, behind up to 256 messages in its mailbox.
+/// Signals that reads are queued. The node sends this message to itself, so it arrives after up to 256 messages that
+/// are already in the mailbox.
 #[derive(Message)]
 #[rtype(result = "()")]
 struct ReadsQueued;
 
-/// [`Leave`] from the handle [`Raft`](crate::Raft). The actix system may end with the node, before it delivers the
-/// response of a handler, so the result is sent through a channel.
+/// A [`Leave`] request from the [`Raft`](crate::Raft) handle. The actix system may stop together with the node, before
+/// it delivers a handler's response, so the result is sent through a channel.
 #[derive(Message)]
 #[rtype(result = "()")]
 pub(crate) struct LeaveWithChannel(pub(crate) tokio::sync::oneshot::Sender<LeaveResult>);
@@ -123,7 +124,7 @@ impl Actor for Node {
     }
 }
 
-/// Messages that become events without an answer.
+/// Implements handlers that turn messages into events and send no answer.
 macro_rules! events {
     ($($message:ty => $event:expr,)*) => {$(
         impl Handler<$message> for Node {
@@ -150,7 +151,7 @@ events! {
     AllowUpgrade => |_| Event::AllowUpgrade,
 }
 
-/// Requests that are answered later, each with the answer that is given if the node's actor dies.
+/// Implements handlers for requests that are answered later. Each has a fallback answer in case the node's actor dies.
 macro_rules! requests {
     ($($message:ty => $result:ty, $fallback:expr, $event:expr;)*) => {$(
         impl Handler<$message> for Node {
@@ -208,7 +209,7 @@ impl Handler<StorageProgress> for Node {
     type Result = ();
 
     fn handle(&mut self, _: StorageProgress, ctx: &mut Self::Context) {
-        self.group.ports.report.wakeup_received();
+        self.group.ports.report.on_wakeup();
         self.event(Event::WriteCompleted, ctx);
     }
 }
@@ -217,7 +218,7 @@ impl Handler<GetStatus> for Node {
     type Result = MessageResult<GetStatus>;
 
     fn handle(&mut self, _: GetStatus, ctx: &mut Self::Context) -> Self::Result {
-        // This includes what the disk has written since the last event.
+        // Process completed writes first, so that the status includes them.
         self.event(Event::WriteCompleted, ctx);
         MessageResult(self.group.status())
     }
@@ -227,7 +228,7 @@ impl Handler<GetVersions> for Node {
     type Result = MessageResult<GetVersions>;
 
     fn handle(&mut self, _: GetVersions, ctx: &mut Self::Context) -> Self::Result {
-        // After an event, `GetHealth` shows the same versions.
+        // Handle an event first, so that `GetHealth` reports the same versions.
         self.event(Event::WriteCompleted, ctx);
         MessageResult(self.group.version_status())
     }

@@ -13,14 +13,14 @@ use tokio::time::timeout;
 use crate::NodeFailure;
 use crate::delivery::{Delivery, Finish};
 
-/// How long to wait for connections to close. They do so at once, unless the thread is busy.
+/// How long to wait for connections to close. They close immediately unless their thread is busy.
 const CONNECTIONS_TIMEOUT: Duration = Duration::from_secs(2);
-/// How long to wait for [`Delivery`], which may be applying a command, and saves its cursors.
+/// How long to wait for [`Delivery`] to stop. It may have to finish applying a command, and must save its cursors.
 const DELIVERY_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long to wait for the storage, which may be in the middle of a sync.
 const STORAGE_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// The addresses of the parts. Clones refer to the same parts.
+/// The actor addresses of the node's parts. Clones refer to the same parts.
 #[derive(Clone)]
 pub(crate) struct Parts {
     pub(crate) storage: Addr<LogStorage>,
@@ -31,7 +31,7 @@ pub(crate) struct Parts {
     pub(crate) snapshots: SnapshotSender,
 }
 
-/// The connections of a node, for its threads.
+/// The node's connections to its peers, shared between its threads.
 #[derive(Clone, Default)]
 pub(crate) struct Senders(Arc<Mutex<BTreeMap<NodeId, PeerSender>>>);
 
@@ -54,11 +54,11 @@ impl Senders {
 }
 
 impl Parts {
-    /// Ends all parts, and waits until the address and the data folder are free. [`Delivery`] answers its callers at
-    /// once.
+    /// Stops all parts, and waits until the address and the data folder are free. [`Delivery`] answers its waiting
+    /// callers immediately.
     ///
     /// # Errors
-    /// The storage could not be closed in order, or not in time.
+    /// Fails if the storage could not be closed cleanly, or did not close in time.
     pub(crate) async fn release(self) -> Result<(), NodeFailure> {
         let finish = self.delivery.send(Finish);
         self.snapshots.stop();
@@ -73,7 +73,7 @@ impl Parts {
             (finished, closed)
         };
         let connections = async {
-            // If the listener has ended already, this is an error, and the address is free.
+            // Sending fails if the listener has already stopped, in which case the address is free.
             let _ = self.listener.send(raft_net::StopListener).await;
             for sender in &senders {
                 sender.stopped().await;

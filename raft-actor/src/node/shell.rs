@@ -1,9 +1,8 @@
 //! The [`Ports`] of a running node: its actors, connections and threads.
 //!
 //! Invariants:
-//! - Work that takes time runs as a task or a thread of its own, which sends the result to the node's actor as an
-//!   [`Event`].
-//! - What only the actor's context can do is noted in [`ContextActions`], and done when the event has been handled.
+//! - Slow work runs in its own task or thread, which sends the result to the node's actor as an [`Event`].
+//! - Actions that need the actor's context are collected in [`ContextActions`], and run after the event is handled.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -31,7 +30,7 @@ use crate::node::join::ask_for_nodes;
 use crate::node::parts::Parts;
 use crate::node::write_report::WriteReport;
 use crate::proposals::OwnSessionReply;
-use crate::snapshots::file::{Captured, Outgoing};
+use crate::snapshots::file::{Captured, OutgoingSnapshot};
 use crate::view::link::send_frame;
 use crate::view::{NotSent, Urgency};
 
@@ -40,7 +39,7 @@ const REACH_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long to wait for a peer's answer with the addresses of the cluster's nodes.
 const FIND_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// See the [module](self).
+/// Implements [`Ports`] for a real node. See the [module documentation](self).
 pub(crate) struct Shell {
     pub(crate) node: Addr<Node>,
     pub(crate) front: Addr<RaftActor>,
@@ -56,13 +55,13 @@ pub(crate) struct Shell {
     pub(crate) next: ContextActions,
 }
 
-/// What the actor does when it has handled an event.
+/// The actions that the actor runs after it has handled an event.
 #[derive(Debug, Default)]
 pub(crate) struct ContextActions {
     pub(crate) proposals: bool,
     pub(crate) reads: bool,
     pub(crate) disk: bool,
-    /// See [`Ports::gather_for`].
+    /// A pending change to the batch timer; see [`Ports::gather_for`].
     pub(crate) gather: Option<Option<Duration>>,
     pub(crate) stop: bool,
 }
@@ -101,7 +100,7 @@ impl Ports for Shell {
     }
 
     fn await_write(&mut self, awaited: bool) {
-        self.next.disk |= self.report.awaits(awaited);
+        self.next.disk |= self.report.set_awaited(awaited);
     }
 
     fn deliver(&mut self, message: ToDelivery<PeerSender>) {
@@ -129,7 +128,7 @@ impl Ports for Shell {
                 let sent = self.reads.send(read);
                 self.report(sent, move |result| Event::EntriesRead(request, result));
             }
-            // If the storage has died, the next tick notices.
+            // If the storage actor has died, the node detects that on the next tick.
             Task::Record { record, then } => {
                 let sent = self.parts.storage.send(record);
                 self.report(sent, move |result| Event::MetadataWritten(then, result));
@@ -159,7 +158,7 @@ impl Ports for Shell {
                 question,
                 invitation,
             } => self.invite(address, question, invitation),
-            Task::AskListener => {
+            Task::GetListenerStats => {
                 let sent = self.parts.listener.send(GetListenerStats);
                 self.report(sent, Event::ListenerStats);
             }
@@ -233,7 +232,7 @@ impl Shell {
         match (self.snapshots.open(last), address) {
             (Ok(source), Some(address)) => {
                 tracing::info!(peer = %to, %last, bytes = source.info().bytes, "sending a snapshot to node {to}");
-                let outgoing = Outgoing(source);
+                let outgoing = OutgoingSnapshot(source);
                 let offer = outgoing.offer(message);
                 let (source, told) = (Box::new(outgoing), self.node.clone().recipient());
                 let sender = &self.parts.snapshots;

@@ -62,7 +62,7 @@ impl RaftActor {
     }
 }
 
-/// Continues with the node in the data folder, or starts a new one with the configured peers.
+/// Restarts the node that the data folder belongs to, or starts a new node with the configured peers.
 fn start(config: Config, machine: Option<Box<dyn Machine>>) -> Result<Addr<RaftActor>, StartError> {
     let prepared = PreparedNode::new(config, machine)?;
     let identity = &prepared.opened.identity;
@@ -84,12 +84,12 @@ pub(crate) struct PreparedNode {
     pub(crate) addresses: BTreeMap<NodeId, String>,
     /// The addresses of nodes, as other nodes have reported them.
     pub(crate) found: BTreeMap<NodeId, String>,
-    /// The TLS files, without a check of the node's own name, because its id may not be known yet.
+    /// The TLS configuration. The node's own name has not been checked, because its id may not be known yet.
     pub(crate) tls: Option<Tls>,
     files: Option<TlsFiles>,
     tls_names: BTreeMap<NodeId, TlsName>,
     pub(crate) opened: OpenedStore,
-    /// `None` while another listener answers requests, before the node has an id.
+    /// `None` while the node has no id and a temporary listener answers requests.
     pub(crate) bound: Option<BoundListener>,
 }
 
@@ -100,7 +100,7 @@ impl PreparedNode {
     ) -> Result<Self, StartError> {
         System::try_current().ok_or(StartError::NoSystem)?;
         if config.current_thread {
-            // The actors will be tasks of this thread's runtime, so it must be running.
+            // The actors will run as tasks on this thread's runtime, so a runtime must be running.
             let runs = tokio::runtime::Handle::try_current().is_ok();
             let here = Arbiter::try_current().filter(|_| runs);
             here.ok_or(StartError::NoSystem)?;
@@ -187,7 +187,7 @@ impl PreparedNode {
         own.or_else(listed).unwrap_or_else(|| TlsName::of(id))
     }
 
-    /// Starts the node. `id` is the one that its data folder records.
+    /// Starts the node. `id` is the node id recorded in its data folder.
     pub(crate) fn start(self, id: NodeId) -> Result<Addr<RaftActor>, StartError> {
         let own_name = self.own_tls_name(id);
         let tls = self.files.map(|files| Tls::load(files, Some(own_name)));
@@ -254,19 +254,20 @@ fn assemble(
     let shared = start.handles(store.as_ref(), config.max_unapplied_bytes, Instant::now());
     let has_machine = replica.has_machine();
     if has_machine {
-        // These entries are not applied again, but can be part of the margin of the next snapshot.
+        // These entries are not applied again, but they can be among those kept behind the next snapshot.
         let last = replica.applied().index;
         let first = LogIndex(last.0.saturating_sub(config.snapshots.margin_entries));
         let (sizes, log) = (&shared.lag.sizes, store.reader());
         sizes.measure(log.as_ref(), first.max(start.first), last);
     }
 
-    // The longest frame is the same on every node, whatever its settings: an entry of the log must reach all members.
+    // The frame size limit is the same on every node, regardless of its settings, because every log entry must reach
+    // all members.
     let limits = Limits {
         snapshot_bytes_per_s: config.max_snapshot_bytes_per_second,
         ..Limits::default()
     };
-    // A member that runs the first release, with the same settings, accepts responses only up to this length.
+    // A member that runs the library's first release with the same settings accepts responses only up to this length.
     let answer_limits = Limits {
         frame_len_max: config.frame_len_max(start.view.core_config.append_bytes_max),
         ..Limits::default()
@@ -315,7 +316,7 @@ fn assemble(
         last: start.last,
         cursors,
     };
-    // The program's code may be slow, and must not delay the protocol.
+    // Application code may be slow, and must not delay the protocol.
     let delivery = match &config.delivery_arbiter {
         Some(thread) => {
             Delivery::start_in_arbiter(thread, |_| Delivery::new(making, Thread::Configured))

@@ -1,15 +1,15 @@
-//! What the thread that writes the log reports, to the peers and to the node.
+//! How the log writer thread reports completed writes to the peers and to the node.
 //!
 //! The thread itself sends acknowledgements to the peers. The node learns of a write with its next event, or at once if
 //! it waits for it. Otherwise, every write would wake the node's thread between a proposal and its commit.
 //!
 //! Invariants:
 //! - Votes and acknowledgements are sent here and nowhere else, after the sync that they depend on.
-//! - The node can read the report before a peer can receive such a message, and the node reads it at the beginning of
-//!   every event. So no consequence of a write arrives before the write itself.
+//! - The report is updated before a peer can receive such a message, and the node reads the report at the start of
+//!   every event. So the node always learns of a write before it sees any consequence of that write.
 //! - When the node has failed or is ending, nothing more is sent.
-//! - The node is woken only if it [waits](WriteReport::awaits), or if a write has failed. Otherwise it reads the report
-//!   with the next tick.
+//! - The node is woken only if it [waits](WriteReport::set_awaited), or if a write has failed. Otherwise it reads the
+//!   report with the next tick.
 //!
 //! Limit: the report has at most one item for each write that the node has handed over.
 
@@ -33,7 +33,7 @@ pub(crate) struct WriteReport(Arc<SharedReport>);
 #[derive(Default)]
 struct SharedReport {
     state: Mutex<ReportState>,
-    /// Whether there is something that the node has not read.
+    /// Whether the report contains results that the node has not read yet.
     is_new: AtomicBool,
 }
 
@@ -63,7 +63,7 @@ impl ReportState {
     }
 }
 
-/// The report contains something that cannot wait for the node's next event.
+/// Wakes the node, because the report contains a result that cannot wait for the node's next event.
 #[derive(Message)]
 #[rtype(result = "()")]
 pub(crate) struct StorageProgress;
@@ -78,7 +78,7 @@ pub(crate) struct WriteReporter {
 }
 
 impl WriteReport {
-    /// The listener for the store of the node `own`.
+    /// Creates the listener that the store of node `own` calls with its write results.
     pub(crate) fn reporter(
         &self,
         own: NodeId,
@@ -95,8 +95,8 @@ impl WriteReport {
         }
     }
 
-    /// Sets whether the node waits for the next write. Returns whether there is something to read already.
-    pub(crate) fn awaits(&self, awaited: bool) -> bool {
+    /// Sets whether the node is waiting for the next write. Returns whether the report already has unread results.
+    pub(crate) fn set_awaited(&self, awaited: bool) -> bool {
         let mut state = self.0.state();
         state.awaited = awaited;
         state.needs_wakeup()
@@ -107,7 +107,7 @@ impl WriteReport {
         self.0.state().is_muted = true;
     }
 
-    /// What has been reported since the last call.
+    /// Returns the write results that were reported since the last call.
     pub(crate) fn take(&self) -> Written {
         if !self.0.is_new.load(Ordering::Acquire) {
             return Written::default();
@@ -117,8 +117,8 @@ impl WriteReport {
         std::mem::take(&mut state.written)
     }
 
-    /// The [`StorageProgress`] has arrived.
-    pub(crate) fn wakeup_received(&self) {
+    /// Records that the node has received the [`StorageProgress`] message.
+    pub(crate) fn on_wakeup(&self) {
         self.0.state().is_wakeup_pending = false;
     }
 }
@@ -155,7 +155,7 @@ impl WriteListener for WriteReporter {
 }
 
 impl WriteReporter {
-    /// Sends a message of the protocol. It may be lost, which the protocol expects.
+    /// Sends a Raft message. The message may be lost, which Raft tolerates.
     fn send(&mut self, to: NodeId, message: DurableMessage) {
         let Some(sender) = self.senders.of(to) else {
             return;
@@ -164,7 +164,7 @@ impl WriteReporter {
         #[cfg(feature = "simulation")]
         crate::simulation::tape::sent(self.own, to, &frame);
         match self.encoder.encode_for(&sender, frame) {
-            // The connection counts what it drops.
+            // The connection counts dropped frames itself.
             Ok(frame) => drop(sender.try_send_now(frame)),
             Err(error) => {
                 let own = self.own;

@@ -1,12 +1,12 @@
-//! Keeps the leadership with a node that [can serve](crate::serving), and exchanges the reports that tell which
-//! nodes can.
+//! Keeps the leadership on a node that [can serve](crate::serving), and exchanges the reports that say which nodes can
+//! serve.
 //!
 //! Invariants:
-//! - A leader that cannot serve hands over only to a voter that has been ahead of it for a while. So a command that is
-//!   slow on all nodes causes no election.
-//! - The leadership moves only by a transfer, which ends the lease of the leader first.
-//! - A voter ignores the pre-votes of a node that cannot serve only while a better one can be elected, and only for
-//!   [`MAX_IGNORED_ELECTIONS`] election timeouts.
+//! - A leader that cannot serve transfers the leadership only to a voter that has been ahead of it for a while. So a
+//!   command that is slow on all nodes causes no election.
+//! - The leadership moves only by a transfer, which first ends the leader's lease.
+//! - A voter ignores the pre-votes of a node that cannot serve only while a better candidate can be elected, and for at
+//!   most [`MAX_IGNORED_ELECTIONS`] election timeouts.
 
 use std::time::Instant;
 
@@ -22,21 +22,21 @@ use crate::membership::requests::Op;
 use crate::serving::{REPORT_INTERVAL, Report};
 use crate::view::Lifecycle;
 
-/// After this many of the longest election timeouts without a leader, any leader is better than none.
+/// After this many maximum election timeouts without a leader, any leader is better than none.
 const MAX_IGNORED_ELECTIONS: u32 = 4;
-/// The number of requests whose answer is not needed. No other request has it.
+/// The request number for requests that need no answer. No other request uses this number.
 const NO_ANSWER: u64 = 0;
 
-/// The timers of this module.
+/// The timestamps that decide when to send reports and when to transfer the leadership.
 pub(crate) struct Handover {
     /// The last report to the peers, and when it was sent.
     sent: (Report, Instant),
     /// When this node last knew a leader.
     leader_seen: Instant,
-    /// Since when this node leads and cannot serve, and whether that was logged.
+    /// When this leader became unable to serve, and whether that has been logged.
     stuck: Option<(Instant, bool)>,
-    /// Since when another voter could take over.
-    overtaken: Option<Instant>,
+    /// When another voter first became able to take over.
+    overtaken_since: Option<Instant>,
 }
 
 impl Handover {
@@ -45,13 +45,13 @@ impl Handover {
             sent: (Report::default(), now),
             leader_seen: now,
             stuck: None,
-            overtaken: None,
+            overtaken_since: None,
         }
     }
 }
 
 impl<P: Ports> Group<P> {
-    /// Called with every tick.
+    /// Sends reports that are due, and moves the leadership if the leader cannot serve. Called on every tick.
     pub(crate) fn check_serving(&mut self) {
         let now = self.view.now.instant;
         self.view.serving.progress = self.ports.applied();
@@ -88,7 +88,7 @@ impl<P: Ports> Group<P> {
         }
     }
 
-    /// Sends a peer the report of this node. Learners need none from each other.
+    /// Sends this node's report to a peer. Learners do not need reports from other learners.
     pub(crate) fn report_to(&mut self, id: NodeId) {
         let Some(raft) = self.view.raft() else { return };
         let learns = |id| raft.configuration().learners.contains(id);
@@ -103,14 +103,14 @@ impl<P: Ports> Group<P> {
         self.send_encoded(to, |data| Frame::Manage { request, data }, data);
     }
 
-    pub(crate) fn report_received(&mut self, from: NodeId, report: Report) {
+    pub(crate) fn handle_report(&mut self, from: NodeId, report: Report) {
         let view = &mut self.view;
         view.record_report(from, report);
         let is_member = view.peers.get(&from).is_some_and(|p| !p.is_provisional);
-        // Followers do not correct each other while they have a leader, or the fastest clock would prevail.
+        // Followers do not correct each other's log clocks while they have a leader, or the fastest clock would win.
         let is_leader = view.leader() == Some(from);
         if is_leader || view.leader().is_none() && is_member {
-            // This node may not know yet that its leader has restarted, which sets that node's clock back.
+            // The leader may have restarted without this node knowing yet, and a restart sets its log clock back.
             let exact = is_leader && report.leads;
             view.log_clock.correct(report.time, exact, view.now.instant);
         }
@@ -121,7 +121,7 @@ impl<P: Ports> Group<P> {
         let (now, progress) = (view.now.instant, view.serving.progress);
         let is_stuck = view.leads() && !view.can_serve(view.id);
         let Some(raft) = view.raft().filter(|_| is_stuck) else {
-            (state.stuck, state.overtaken) = (None, None);
+            (state.stuck, state.overtaken_since) = (None, None);
             return;
         };
         let (wait, index) = (view.max_lag() / 2, progress.index.next());
@@ -143,12 +143,12 @@ impl<P: Ports> Group<P> {
             })
         };
         let Some(to) = view.successor(raft, is_ahead) else {
-            state.overtaken = None;
+            state.overtaken_since = None;
             return;
         };
-        let since = *state.overtaken.get_or_insert(now);
+        let since = *state.overtaken_since.get_or_insert(now);
         if progress.waits_for_program || now >= since + wait {
-            state.overtaken = None;
+            state.overtaken_since = None;
             if self
                 .step(Input::TransferLeadership { to: Some(to) })
                 .is_none()
@@ -158,15 +158,15 @@ impl<P: Ports> Group<P> {
         }
     }
 
-    /// Whether this node could lead, and would serve.
+    /// Whether this node is eligible to lead, and could serve if it did.
     fn would_serve_as_leader(&self) -> bool {
         let id = self.view.id;
         matches!(&self.view.life, Lifecycle::Running(raft) if raft.configuration().voters.contains(&id))
             && self.view.can_serve(id)
     }
 
-    /// Asks a leader whose program is too old for the leadership. A program that sends no reports does not hand over by
-    /// itself.
+    /// Requests the leadership from a leader that runs a release too old for the cluster. A release that sends no
+    /// reports does not transfer the leadership on its own.
     fn replace_old_leader(&mut self) {
         if let Some(leader) = self.view.leader()
             && let Some(peer) = self.view.peers.get(&leader)
@@ -180,8 +180,8 @@ impl<P: Ports> Group<P> {
         }
     }
 
-    /// Whether to ignore a pre-vote, because its sender cannot serve and a node that can is able to win: this one, or
-    /// one of a majority that does not need the sender's vote.
+    /// Whether to ignore a pre-vote, because its sender cannot serve and a node that can serve is able to win. That
+    /// node is either this one, or a member of a majority that does not need the sender's vote.
     pub(crate) fn ignores_pre_vote(&self, from: NodeId, vote: &PreVote) -> bool {
         let view = &self.view;
         let Some(raft) = view.raft() else {

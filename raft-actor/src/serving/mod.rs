@@ -1,5 +1,5 @@
 //! Whether a node *can serve*: it has applied every entry that was committed [`max_lag`](GroupView::max_lag) ago, and
-//! its program supports the versions of the cluster.
+//! its software supports the versions that the cluster uses.
 //!
 //! This one definition decides whether a node is ready, whether it is healthy, and whether it should lead. Nodes send
 //! each other a [`Report`], from which a follower learns what is committed even if it lacks the entries.
@@ -7,8 +7,8 @@
 //!
 //! Invariants:
 //! - Safety does not depend on anything here.
-//! - Entries from before the start of a process are due at once, because their age is not known.
-//! - A peer whose program sends no reports can serve unless that program is too old.
+//! - Entries from before this process started are due immediately, because their age is unknown.
+//! - A peer whose release sends no reports counts as able to serve, unless that release is too old for the cluster.
 
 pub(crate) mod handover;
 
@@ -29,9 +29,9 @@ use crate::view::{GroupView, Peer};
 pub(crate) const REPORT_INTERVAL: Duration = Duration::from_millis(100);
 /// The lower limit of [`GroupView::max_lag`].
 const DEFAULT_MAX_LAG: Duration = Duration::from_secs(2);
-/// The first bytes of a report: a version and a kind, as in the requests that share its frame.
+/// The first two bytes of a report: a version and a kind, as in the requests that use the same frame type.
 const REPORT_TAG: [u8; 2] = [1, 6];
-/// How often the time is doubled for which a node must serve before its priority counts again.
+/// Each failure doubles the time that a node must serve before its priority counts again, at most this many times.
 const MAX_DOUBLINGS: u32 = 5;
 /// When a node has been reliable for this long, its earlier failures no longer count.
 const FAILURE_EXPIRY: Duration = Duration::from_secs(600);
@@ -42,7 +42,7 @@ pub(crate) struct Report {
     pub(crate) serves: bool,
     pub(crate) leads: bool,
     pub(crate) applied: LogIndex,
-    /// Every node should have applied the log up to here, according to the sender's own commit index.
+    /// Every node should have applied the log up to this index, according to the sender's commit index.
     pub(crate) due: LogIndex,
     pub(crate) time: LogTime,
     /// The library version of new entries, if the sender leads and knows it.
@@ -62,27 +62,27 @@ impl Report {
     }
 }
 
-/// The last report of a peer, and what the earlier ones have shown.
-pub(crate) struct Reported {
+/// A peer's latest report, and the reliability history from its earlier reports.
+pub(crate) struct PeerReportState {
     pub(crate) report: Report,
     at: Instant,
-    /// When the peer counts as reliable if it serves without interruption until then. `None` before it first serves.
+    /// The time from which the peer counts as reliable, if it keeps serving until then. `None` until it first serves.
     reliable_from: Option<Instant>,
-    /// How often it was interrupted while it led.
+    /// How many times the peer stopped serving while it was the leader.
     failures: u32,
 }
 
-/// How far this node has applied the log, and how far it should have.
+/// How far this node has applied the log, and how far it should have applied it by now.
 #[derive(Default)]
 pub(crate) struct Serving {
     pub(crate) progress: ApplyProgress,
-    /// The last entry that was in the log when this process started, and still is.
+    /// The last entry that was in the log when this process started and has not been truncated since.
     last_at_start: LogIndex,
     /// The commit indexes that are not due yet, with the time at which this node learned each.
     commits: VecDeque<(Instant, LogIndex)>,
-    /// What is due by the commit index of this node.
+    /// The index that should be applied by now, according to this node's commit index.
     pub(crate) own_due: LogIndex,
-    /// What is due by that of any member.
+    /// The index that should be applied by now, according to the commit index of any member.
     due: LogIndex,
 }
 
@@ -95,19 +95,19 @@ impl Serving {
         }
     }
 
-    /// The entries from `first` on were removed from the log.
-    pub(crate) fn truncated(&mut self, first: LogIndex) {
+    /// Records that the log was truncated from index `first` on.
+    pub(crate) fn on_truncated(&mut self, first: LogIndex) {
         self.last_at_start = self.last_at_start.min(first.prev());
     }
 }
 
 impl<L> Peer<L> {
-    /// Whether its program sends and understands reports.
+    /// Whether the peer's release sends and understands reports.
     pub(crate) fn reports(&self) -> bool {
         self.abilities.has(Abilities::PROGRESS_REPORTS)
     }
 
-    /// Its last report, unless it runs an older program since.
+    /// The peer's latest report, or `None` if the peer now runs a release that sends no reports.
     pub(crate) fn report(&self) -> Option<&Report> {
         let reported = self.reported.as_ref().filter(|_| self.reports());
         reported.map(|reported| &reported.report)
@@ -120,7 +120,8 @@ impl<L> GroupView<L> {
         DEFAULT_MAX_LAG.max(2 * self.offline_timeout())
     }
 
-    /// A longer time without a report is an interruption: a leader would have been replaced.
+    /// The longest gap between reports that does not count as an interruption. A leader that is silent for longer would
+    /// be replaced.
     fn max_report_gap(&self) -> Duration {
         (TICK * self.core_config.election_timeout_ticks_min).max(3 * REPORT_INTERVAL)
     }
@@ -152,7 +153,7 @@ impl<L> GroupView<L> {
         let Some(peer) = self.peers.get_mut(&from) else {
             return;
         };
-        let last = peer.reported.get_or_insert(Reported {
+        let last = peer.reported.get_or_insert(PeerReportState {
             report,
             at: now,
             reliable_from: None,
@@ -196,7 +197,7 @@ impl<L> GroupView<L> {
         is_informed && !progress.waits_for_program && progress.index >= required
     }
 
-    /// Whether a peer has just reported, so that its process is not paused.
+    /// Whether a peer has sent a report very recently, which shows that its process is not paused.
     pub(crate) fn has_reported(&self, id: NodeId) -> bool {
         let peer = self.peers.get(&id).filter(|peer| peer.connected);
         let reported = peer.and_then(|peer| peer.reported.as_ref());

@@ -1,4 +1,4 @@
-//! The storage's real actor, on a simulated thread.
+//! Runs the real storage actor on a simulated thread.
 
 use std::sync::mpsc::{Receiver, Sender, channel};
 
@@ -9,20 +9,20 @@ use raft_storage::{
     Close, LogStorage, LogStore, MetadataUpdate, StorageError, Write, WriteListener, WriteResult,
 };
 
-use super::thread::Thread;
+use super::thread::SimThread;
 
-/// See the [module](self).
+/// The disk of a simulated node: the real storage actor on a simulated thread.
 pub(super) struct Disk {
     storage: Addr<LogStorage>,
     results: Receiver<WriteResult>,
-    thread: Thread,
+    thread: SimThread,
 }
 
 struct Listener(Sender<WriteResult>);
 
 impl WriteListener for Listener {
     fn hear(&mut self, written: WriteResult) {
-        // If this fails, the node has crashed.
+        // Sending fails only if the node has crashed.
         let _ = self.0.send(written);
     }
 
@@ -33,7 +33,7 @@ impl WriteListener for Listener {
 
 impl Disk {
     pub(super) fn new(store: Box<dyn LogStore>) -> Self {
-        let (thread, (sender, results)) = (Thread::default(), channel());
+        let (thread, (sender, results)) = (SimThread::default(), channel());
         let storage = thread.start(|| LogStorage::start_on_current_thread(store, Listener(sender)));
         Self {
             storage: storage.addr,
@@ -42,7 +42,7 @@ impl Disk {
         }
     }
 
-    /// Syncs these writes.
+    /// Writes and syncs a batch.
     pub(super) fn write(&mut self, writes: Vec<Persist>) {
         self.storage.do_send(Write(writes));
         self.thread.run();

@@ -31,7 +31,7 @@ impl Reach {
 /// The next step of a joining node after an answer to its request.
 #[derive(Debug)]
 pub enum Admission {
-    /// The node has this id. Its disk has recorded that, so it can be started.
+    /// The node has joined with this id. The id is recorded on its disk, so the node can be started.
     Joined(NodeId),
     /// The node must repeat its request at this address.
     Redirect(String),
@@ -39,7 +39,7 @@ pub enum Admission {
     Wait,
 }
 
-/// The request to join of a node with this configuration and disk.
+/// Encodes the join request of a node with this configuration and disk.
 #[must_use]
 pub fn join_request(config: &Config, disk: Incarnation) -> Bytes {
     InquiryRequest::Join(JoinRequest::of(config, disk)).encode()
@@ -48,7 +48,7 @@ pub fn join_request(config: &Config, disk: Incarnation) -> Bytes {
 /// Handles the answer to [`join_request`].
 ///
 /// # Errors
-/// The disk cannot record the membership.
+/// Fails if the membership cannot be written to the disk.
 pub fn join_answered(disk: &MemoryDisk, answer: &[u8]) -> Result<Admission, StartError> {
     let welcome = match InquiryAnswer::decode(answer) {
         Some(InquiryAnswer::Welcome(welcome)) => welcome,
@@ -68,7 +68,7 @@ pub fn join_answered(disk: &MemoryDisk, answer: &[u8]) -> Result<Admission, Star
 /// Records that the node with this configuration and disk is the first member of a new cluster.
 ///
 /// # Errors
-/// The disk cannot record it.
+/// Fails if the membership cannot be written to the disk.
 pub fn lead(config: &Config, disk: &MemoryDisk, folder: Incarnation) -> Result<(), StartError> {
     let (id, mut known) = (NodeId(1), Configuration::of([NodeId(1)]));
     known
@@ -94,7 +94,7 @@ fn record(
 }
 
 impl Node {
-    /// Passes in a request from a node that need not be a peer, and returns the receiver of the answer.
+    /// Delivers a request from a node that may not be a peer. Returns a receiver for the answer.
     pub fn inquire(
         &mut self,
         now: Duration,
@@ -112,7 +112,8 @@ impl Node {
         answer
     }
 
-    /// Passes in the result of [`Output::Reach`](super::Output::Reach): the disk of the node that has answered, if any.
+    /// Delivers the result of [`Output::Reach`](super::Output::Reach). `disk` identifies the node that answered, if
+    /// any.
     pub fn reached(&mut self, now: Duration, Reach(request): Reach, disk: Option<Incarnation>) {
         let found = match disk == Some(request.incarnation()) {
             true => Reachability::Reached,
@@ -127,7 +128,7 @@ impl Node {
         self.handle(now, event);
     }
 
-    /// Passes in the answer to [`Output::FindNodes`](super::Output::FindNodes).
+    /// Delivers the answer to [`Output::FindNodes`](super::Output::FindNodes).
     pub fn nodes_found(&mut self, now: Duration, answer: &[u8]) {
         if let Some(InquiryAnswer::Nodes(nodes)) = InquiryAnswer::decode(answer) {
             self.handle(now, Event::NodesFound(nodes));

@@ -1,13 +1,12 @@
 //! A whole node in memory, for the simulation in `tests/nodes`. Not for users.
 //!
-//! A [`Node`] has the parts of a real node that make decisions: the queue for proposals, the [`Group`], the [`Applier`]
-//! the storage's actor, and the rules of handshakes. Threads, connections and timers are replaced by queues.
-//! The simulation decides when the next message of each queue is handled ([`Work`]), so that everything follows from
-//! one seed.
+//! A [`Node`] has the parts of a real node that make decisions: the proposal queue, the [`Group`], the [`Applier`], the
+//! storage actor, and the handshake rules. Threads, connections and timers are replaced by queues. The simulation
+//! decides when the next message of each queue is handled ([`Work`]), so one seed determines the whole execution.
 //!
 //! Invariants:
 //! - A node acts only within a call, and depends on neither a clock nor randomness.
-//! - The messages of one queue are handled in their order, as those of an actor are.
+//! - The messages in each queue are handled in order, as in an actor's mailbox.
 
 mod disk;
 pub mod joining;
@@ -62,18 +61,18 @@ use joining::Reach;
 use ports::{SharedQueues, SimApplierPorts, SimPorts};
 use subscribers::Subscribers;
 
-/// The limit of committed entries that wait in memory, in bytes. Further ones are read from the log when they are
-/// applied. The limit of a real node is at least a megabyte, which no simulation reaches.
-const UNAPPLIED_BYTES: usize = 2_000;
+/// The maximum size of the committed entries that wait in memory, in bytes. Further entries are read from the log when
+/// they are applied. A real node's limit is at least a megabyte, which no simulation would reach.
+const MAX_UNAPPLIED_BYTES: usize = 2_000;
 
 thread_local! {
-    /// The time that the state machine has taken in the current turn of an applier.
-    static SPENT: Cell<Duration> = const { Cell::new(Duration::ZERO) };
+    /// The simulated time that the state machine has used in the applier's current turn.
+    static TIME_SPENT: Cell<Duration> = const { Cell::new(Duration::ZERO) };
 }
 
-/// Called by a state machine: the current command takes this time, in which its thread does nothing else.
+/// Simulates a slow command. A state machine calls this to keep the applier thread busy for `time`.
 pub fn spend(time: Duration) {
-    SPENT.set(SPENT.get() + time);
+    TIME_SPENT.set(TIME_SPENT.get() + time);
 }
 
 /// Work that a node has to do. The simulation decides when it is done.
@@ -87,11 +86,11 @@ pub enum Work {
     ApplyMore,
     /// The thread that applies commands receives the entries that it has requested from the log.
     ApplyRead,
-    /// The thread that applies commands has [spent](spend) the time that its commands take.
+    /// The thread that applies commands finishes the commands that kept it [busy](spend).
     Applied,
     /// The disk syncs all pending writes.
     Sync,
-    /// The oldest task ends: a read of the log, a record, or the file of a snapshot.
+    /// The oldest task completes: a log read, a metadata write, or a snapshot file operation.
     Task,
     /// The group sends the proposals that it has held back to gather a larger batch.
     Gathered,
@@ -147,7 +146,7 @@ pub enum Output {
 pub struct Transfer {
     /// The id of the peer that receives the snapshot.
     pub to: NodeId,
-    /// The offer that the receiver gets first.
+    /// The description of the snapshot, which is sent before the content.
     pub offer: SnapshotOffer,
     /// The content of the file.
     pub chunks: Vec<Bytes>,
@@ -156,17 +155,17 @@ pub struct Transfer {
 /// A bug that the simulation adds between the parts of a node, to show that its checks find it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Bug {
-    /// Proposals that a leader cannot answer any more, because it was deposed, are dropped.
+    /// A deposed leader drops the proposals that it can no longer answer.
     LostAnswer,
     /// Proposals are forwarded to the leader twice.
     SentTwice,
-    /// Reads are answered as soon as the leader has confirmed them, however little is applied.
+    /// Reads are answered as soon as the leader confirms them, without waiting for entries to be applied.
     EarlyRead,
     /// Reads are answered although the lease on which they rely has ended.
     LateRead,
 }
 
-/// See the [module](self).
+/// A simulated node. See the [module documentation](self).
 pub struct Node {
     group: Group<SimPorts>,
     applier: Applier<SimApplierPorts>,
@@ -181,13 +180,13 @@ pub struct Node {
 }
 
 impl Node {
-    /// Starts a node on `disk`. `base` is the same for all nodes, and `now` the time since then. `cluster` is the id of
-    /// the cluster, should this node be the first leader of a new one.
+    /// Starts a node on `disk`. `base` is the start of the simulation, which is the same for all nodes, and `now` is
+    /// the time since then. `cluster` becomes the cluster id if this node is the first leader of a new cluster.
     ///
     /// The caller must have entered a Tokio runtime with timers, and must not run it.
     ///
     /// # Errors
-    /// As for a real node.
+    /// Returns the same errors as starting a real node.
     pub fn start(
         config: Config,
         disk: &MemoryDisk,
@@ -196,7 +195,7 @@ impl Node {
         cluster: u128,
     ) -> Result<Self, StartError> {
         let now = time(base, now);
-        let mut node = Self::start_at(config, disk, machine, now, cluster, UNAPPLIED_BYTES)?;
+        let mut node = Self::start_at(config, disk, machine, now, cluster, MAX_UNAPPLIED_BYTES)?;
         node.base = base;
         node.group.handle(now, Event::Started);
         Ok(node)
@@ -284,7 +283,7 @@ impl Node {
             Work::Apply => !ports.delivery.is_empty(),
             Work::ApplyRead => self.applier_ports().read.is_some(),
             // The applier handles the waiting messages first.
-            Work::ApplyMore => self.applier_ports().goes_on && ports.delivery.is_empty(),
+            Work::ApplyMore => self.applier_ports().has_postponed_work && ports.delivery.is_empty(),
             Work::Sync => !ports.writes.is_empty(),
             Work::Task => !ports.tasks.is_empty(),
             Work::Gathered => ports.gather.is_some(),
@@ -303,13 +302,14 @@ impl Node {
         Some(self.applier_ports().busy_until? - self.base)
     }
 
-    /// Does the next piece of this work. Nothing happens if there is none.
+    /// Performs the next item of this kind of work, if there is one.
     pub fn run(&mut self, work: Work, now: Duration) {
         let now = self.time(now);
         self.run_at(work, now);
     }
 
-    /// Must be called every 10 ms. Every fifth call sets `sweeps`, so that the applier checks its deadlines.
+    /// Advances the timers. Call it every 10 ms, and set `sweeps` on every fifth call so that the applier checks its
+    /// deadlines.
     pub fn tick(&mut self, now: Duration, sweeps: bool) {
         let now = self.time(now);
         self.group.handle(now, Event::Tick);
@@ -318,7 +318,7 @@ impl Node {
         }
     }
 
-    /// Passes in frames from a peer. `starts` is how often that peer has been started, which identifies its process.
+    /// Delivers frames from a peer. `starts` is the peer's start count, which identifies its process.
     pub fn receive(&mut self, now: Duration, from: NodeId, starts: u64, frames: Vec<Frame>) {
         let inbound = Inbound {
             from,
@@ -334,13 +334,13 @@ impl Node {
         &self.group.ports.local
     }
 
-    /// How often the node has been started, which identifies its process.
+    /// How many times the node has been started. The count identifies the current process.
     #[must_use]
     pub fn starts(&self) -> u64 {
         self.group.view.core_config.start
     }
 
-    /// Passes in a change of a connection's state.
+    /// Delivers a change in a connection's state.
     pub fn peer_event(&mut self, now: Duration, event: PeerEvent) {
         self.track_connection(&event);
         self.handle(now, Event::ConnectionChanged(event));
@@ -359,7 +359,7 @@ impl Node {
         }
     }
 
-    /// Passes in a snapshot from a peer. Returns whether the node uses it.
+    /// Delivers a snapshot from a peer. Returns whether the node uses it.
     pub fn receive_snapshot(
         &mut self,
         now: Duration,
@@ -369,7 +369,7 @@ impl Node {
     ) -> bool {
         let received = self
             .group
-            .incoming
+            .incoming_snapshots
             .begin(from, &transfer.offer)
             .and_then(|mut sink| {
                 for chunk in &transfer.chunks {
@@ -426,7 +426,7 @@ impl Node {
         answer
     }
 
-    /// Reads the state machine, which is an `S`.
+    /// Reads the state machine, which must be of type `S`.
     pub fn read<S: 'static, R: Send + 'static>(
         &mut self,
         now: Duration,
@@ -536,20 +536,20 @@ impl Node {
         self.observed.health()
     }
 
-    /// The versions of the cluster and of the node's program.
+    /// The versions that the cluster uses, and those that the node supports.
     #[must_use]
     pub fn versions(&self) -> VersionStatus {
         self.group.version_status()
     }
 
-    /// The commit index and the members as of it, while the node takes part.
+    /// The commit index and the configuration at that index. `None` unless Raft is running.
     #[must_use]
     pub fn committed(&self) -> Option<(LogIndex, &Configuration)> {
         let raft = self.group.view.life.raft()?;
         Some((raft.commit(), raft.committed_configuration()))
     }
 
-    /// The role and the term of the node, while it takes part.
+    /// The node's role and term. `None` unless Raft is running.
     #[must_use]
     pub fn role(&self) -> Option<(Role, Term)> {
         let raft = self.group.view.raft()?;

@@ -1,4 +1,4 @@
-//! The queues around the parts of a simulated node.
+//! The in-memory queues that connect the parts of a simulated node.
 
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeSet, VecDeque};
@@ -11,7 +11,7 @@ use raft_net::{Abilities, Claim, Frame, LocalNode, PeerStats};
 use raft_storage::ReadEntries;
 
 use super::subscribers::Subscribers;
-use super::{Bug, Output, SPENT};
+use super::{Bug, Output, TIME_SPENT};
 use crate::NodeFailure;
 use crate::delivery::subscription::Log;
 use crate::delivery::{ApplierPorts, FromDelivery};
@@ -27,7 +27,7 @@ pub(super) struct SharedQueues {
     events: Arc<Mutex<VecDeque<Event>>>,
     pub(super) outputs: RefCell<Vec<Output>>,
     progress: Cell<ApplyProgress>,
-    /// See [`Bug::LostAnswer`].
+    /// Whether [`Bug::LostAnswer`] is enabled.
     pub(super) loses_answers: Cell<bool>,
 }
 
@@ -81,8 +81,8 @@ pub(crate) struct SimPorts {
     pub(super) gather: Option<Duration>,
     pub(super) connected: BTreeSet<NodeId>,
     pub(super) local: LocalNode,
-    /// What the peers of a replay support, which has no handshakes.
-    pub(super) replayed: Option<Abilities>,
+    /// The abilities that all peers are assumed to have during a replay, which has no handshakes.
+    pub(super) replay_abilities: Option<Abilities>,
     /// Whether the node has stopped sending frames.
     pub(super) is_muted: bool,
     pub(super) bug: Option<Bug>,
@@ -100,7 +100,7 @@ impl SimPorts {
             gather: None,
             connected: BTreeSet::new(),
             local,
-            replayed: None,
+            replay_abilities: None,
             is_muted: false,
             bug: None,
         }
@@ -138,11 +138,12 @@ impl Ports for SimPorts {
     }
 
     fn abilities_of(&self, peer: NodeId) -> Option<Abilities> {
-        self.replayed.or_else(|| self.local.abilities_of(peer))
+        self.replay_abilities
+            .or_else(|| self.local.abilities_of(peer))
     }
 
     fn witness(&mut self, peer: NodeId, starts: u64, claim: Option<Claim>) -> bool {
-        self.replayed.is_some() || self.local.witness(peer, starts, claim)
+        self.replay_abilities.is_some() || self.local.witness(peer, starts, claim)
     }
 
     fn write(&mut self, writes: Vec<Persist>) {
@@ -186,7 +187,7 @@ impl Ports for SimPorts {
 
     fn start(&mut self, task: Task) {
         match task {
-            Task::AskListener => {}
+            Task::GetListenerStats => {}
             Task::Record {
                 then: AfterRecord::Depart,
                 ..
@@ -220,13 +221,13 @@ pub(crate) struct SimApplierPorts {
     pub(super) subscribers: Subscribers,
     pub(super) now: Now,
     pub(super) read: Option<ReadEntries>,
-    pub(super) goes_on: bool,
-    pub(super) tries_later: bool,
+    pub(super) has_postponed_work: bool,
+    pub(super) has_pending_retry: bool,
     /// Whether a sweep was due while the applier was busy.
     pub(super) must_sweep: bool,
-    /// Until when the state machine works on the commands that it has received.
+    /// When the state machine will finish the commands that it has received.
     pub(super) busy_until: Option<Instant>,
-    /// What other threads and nodes learn only then.
+    /// Effects that other threads and nodes see only once the applier is no longer busy.
     effects: Vec<Effect>,
 }
 
@@ -243,23 +244,23 @@ impl SimApplierPorts {
             subscribers,
             now,
             read: None,
-            goes_on: false,
-            tries_later: false,
+            has_postponed_work: false,
+            has_pending_retry: false,
             must_sweep: false,
             busy_until: None,
             effects: Vec::new(),
         }
     }
 
-    /// The applier has handled a message. If that has taken time, it is busy for so long.
+    /// Ends the applier's turn. If the commands used simulated time, the applier stays busy for that long.
     pub(super) fn end_turn(&mut self) {
-        match SPENT.take() {
+        match TIME_SPENT.take() {
             Duration::ZERO => self.release(),
             spent => self.busy_until = Some(self.now.instant + spent),
         }
     }
 
-    /// The applier is no longer busy.
+    /// Ends the applier's busy period, and releases the effects that were held back.
     pub(super) fn release(&mut self) {
         self.busy_until = None;
         for effect in self.effects.drain(..) {
@@ -276,11 +277,11 @@ impl ApplierPorts for SimApplierPorts {
     type Link = SimLink;
 
     fn now(&self) -> Instant {
-        self.now.instant + SPENT.get()
+        self.now.instant + TIME_SPENT.get()
     }
 
     fn boot_time(&self) -> Duration {
-        self.now.boot + SPENT.get()
+        self.now.boot + TIME_SPENT.get()
     }
 
     fn send(&mut self, to: &SimLink, frame: Frame) -> Result<(), NotSent> {
@@ -296,8 +297,9 @@ impl ApplierPorts for SimApplierPorts {
             return;
         }
         match message {
-            // A real applier takes proposals only after the commands, so the node can end them while it is blocked.
-            // Here they are taken at once, and must not be out of the node's reach for that time.
+            // A real applier takes proposals only after it has applied the commands, so the node can fail them while
+            // the applier is blocked. The simulated applier takes them immediately, so it must return them without
+            // delay.
             FromDelivery::Returned(_) => self.queues.push(Event::FromApplier(message)),
             _ => self
                 .effects
@@ -314,11 +316,11 @@ impl ApplierPorts for SimApplierPorts {
     }
 
     fn resume_later(&mut self) {
-        self.goes_on = true;
+        self.has_postponed_work = true;
     }
 
     fn retry_later(&mut self) {
-        self.tries_later = true;
+        self.has_pending_retry = true;
     }
 
     fn log(&self) -> &Log {

@@ -10,7 +10,7 @@ use raft_storage::{LogReads, LogStore};
 use tokio::sync::{Semaphore, watch};
 
 use super::Node;
-use super::thread::Thread;
+use super::thread::SimThread;
 use crate::delivery::Replica;
 use crate::delivery::recent::Recent;
 use crate::delivery::subscription::{Log, Subscription};
@@ -18,17 +18,18 @@ use crate::group::start::GroupStart;
 use crate::ledger::ApplyProgress;
 use crate::{Compacted, Delivered, DeliveredBatch};
 
-/// The applied entries that stay in memory, in bytes. This is so little that subscribers often read the log.
-const RECENT_BYTES: usize = 1_000;
+/// How many bytes of applied entries stay in memory. The limit is small, so that subscribers often have to read the
+/// log.
+const MAX_RECENT_BYTES: usize = 1_000;
 
 /// What a subscriber receives.
 #[derive(Debug)]
 pub enum Received {
     /// A committed command.
     Command(Delivered),
-    /// A snapshot in place of commands that are no longer in the log.
+    /// A snapshot that replaces commands that are no longer in the log.
     Compacted(Compacted),
-    /// The subscription has failed, which ends a real node.
+    /// The subscription has failed. A real node would stop.
     Failed(crate::NodeFailure),
 }
 
@@ -37,9 +38,9 @@ pub(super) struct Subscribers {
     pub(super) log: Rc<Log>,
     pub(super) progress: watch::Sender<ApplyProgress>,
     /// The thread of the subscriptions and their subscribers.
-    thread: Thread,
-    /// The thread that reads the log for them.
-    reader: Thread,
+    thread: SimThread,
+    /// The thread that reads the log for the subscriptions.
+    reader: SimThread,
 }
 
 impl Subscribers {
@@ -48,9 +49,9 @@ impl Subscribers {
         store: &dyn LogStore,
         replica: &Rc<RefCell<Replica>>,
     ) -> Self {
-        let reader = Thread::default();
+        let reader = SimThread::default();
         let log = Log {
-            recent: RefCell::new(Recent::new(RECENT_BYTES)),
+            recent: RefCell::new(Recent::new(MAX_RECENT_BYTES)),
             replica: Rc::clone(replica),
             snapshots: store.snapshots(),
             reads: reader.start(|| LogReads::start_on_current_thread(store.reader())),
@@ -64,7 +65,7 @@ impl Subscribers {
         Self {
             log: Rc::new(log),
             progress: watch::Sender::new(replica.borrow().progress()),
-            thread: Thread::default(),
+            thread: SimThread::default(),
             reader,
         }
     }
@@ -111,7 +112,8 @@ impl Handler<Compacted> for Subscriber {
 }
 
 impl Node {
-    /// Subscribes to single events or to batches, from this entry on. Dropping the receiver ends the subscription.
+    /// Subscribes to single events or to batches, starting at index `from`. Dropping the receiver ends the
+    /// subscription.
     pub fn subscribe(&self, from: LogIndex, is_batched: bool) -> Receiver<Received> {
         let (subscribers, (sender, receiver)) = (&self.applier_ports().subscribers, channel());
         subscribers.thread.start(|| {
@@ -132,8 +134,8 @@ impl Node {
         receiver
     }
 
-    /// Runs the subscriptions, unless the state machine keeps their thread busy. With `reads`, they first receive what
-    /// they have requested from the log.
+    /// Runs the subscriptions, unless the state machine is keeping their thread busy. If `reads` is set, their pending
+    /// log reads complete first.
     pub fn run_subscriptions(&mut self, reads: bool) {
         if self.group.ports.is_muted {
             return; // A node that ends stops its subscriptions before it closes its store.

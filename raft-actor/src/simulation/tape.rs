@@ -26,7 +26,7 @@ thread_local! {
 #[derive(Default)]
 pub struct Tape(Vec<Entry>);
 
-/// One thing that a part of the node has done, or a frame that it has sent.
+/// One recorded action of a part of the node, or one frame that the node sent.
 pub(crate) enum Entry {
     Created(Now),
     Event(Now, RecordedEvent),
@@ -49,7 +49,7 @@ pub(crate) enum RecordedEvent {
 }
 
 impl Tape {
-    /// Records the node with this id, which is about to start on this thread.
+    /// Starts recording the node with this id. Call it on the node's thread, before the node starts.
     pub fn record(node: NodeId) {
         TAPE.set(Some((node, Self::default())));
     }
@@ -70,7 +70,7 @@ impl Tape {
     /// Replays the recording on a simulated node. `cluster` is the id of the cluster.
     ///
     /// # Errors
-    /// The first difference between the recording and the replay.
+    /// Returns a description of the first difference between the recording and the replay.
     pub fn replay(
         self,
         config: Config,
@@ -86,7 +86,7 @@ impl Tape {
         let unapplied = config.max_unapplied_bytes;
         let node = Node::start_at(config, disk, machine, first, cluster, unapplied);
         let mut node = node.map_err(|error| error.to_string())?;
-        node.group.ports.replayed = Some(node.abilities);
+        node.group.ports.replay_abilities = Some(node.abilities);
         let mut sent = VecDeque::new();
         for (number, entry) in self.0.into_iter().enumerate() {
             let error = |text: String| Err(format!("entry {number}: {text}"));
@@ -186,8 +186,8 @@ impl RecordedEvent {
     }
 }
 
-/// Copies the changes of a connection that affect the replay. A fixed reason replaces the real one, which can contain
-/// an I/O error.
+/// Copies a connection event if it affects the replay. The real reason can contain an I/O error, so the copy has a
+/// fixed reason instead.
 fn copy_without_reason(change: &PeerEvent) -> Option<PeerEvent> {
     Some(match *change {
         PeerEvent::Connected { peer, ref hello } => PeerEvent::Connected {

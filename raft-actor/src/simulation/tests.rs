@@ -33,8 +33,15 @@ impl Node {
         let config =
             Config::new(view.id).peers(VOTERS.map(|id| (id, format!("127.0.0.1:700{id}"))));
         let disk = MemoryDisk::new();
-        let mut node =
-            Self::start_at(config, &disk, EmptyMachine, view.now, 1, UNAPPLIED_BYTES).unwrap();
+        let mut node = Self::start_at(
+            config,
+            &disk,
+            EmptyMachine,
+            view.now,
+            1,
+            MAX_UNAPPLIED_BYTES,
+        )
+        .unwrap();
         node.swap_protocol(view);
         node.group.view.leads_since = view.leads_since;
         for id in view.peers.keys() {

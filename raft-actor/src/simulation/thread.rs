@@ -1,4 +1,4 @@
-//! Runs real actors only when the simulation says so.
+//! A simulated thread, which runs real actors only when the simulation schedules it.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -9,7 +9,7 @@ use tokio::task::LocalSet;
 
 /// The tasks of one thread of a node. Their timers never fire, because the runtime is entered but does not run.
 #[derive(Default)]
-pub(super) struct Thread {
+pub(super) struct SimThread {
     tasks: LocalSet,
     woken: Arc<Woken>,
 }
@@ -23,14 +23,14 @@ impl Wake for Woken {
     }
 }
 
-impl Thread {
-    /// Calls `start`, whose actors and tasks belong to this thread.
+impl SimThread {
+    /// Calls `start`. The actors and tasks that it spawns run on this simulated thread.
     pub(super) fn start<R>(&self, start: impl FnOnce() -> R) -> R {
         let _entered = self.tasks.enter();
         start()
     }
 
-    /// Runs the tasks until all of them wait.
+    /// Runs the tasks until none of them can make progress.
     pub(super) fn run(&mut self) {
         let waker = Waker::from(Arc::clone(&self.woken));
         loop {

@@ -1,4 +1,4 @@
-//! Does the work that waits for the disk, the applier and the tasks of a node.
+//! Performs the pending work of a simulated node's disk, applier and tasks.
 
 use std::time::Duration;
 
@@ -11,7 +11,7 @@ use crate::group::event::Event;
 use crate::group::ports::Task;
 use crate::membership::joining::InquiryRequest;
 use crate::simulation::{Node, Output, Reach, Transfer, Work};
-use crate::snapshots::file::Outgoing;
+use crate::snapshots::file::OutgoingSnapshot;
 use crate::view::Now;
 
 impl Node {
@@ -26,7 +26,7 @@ impl Node {
             Work::Apply | Work::ApplyMore | Work::ApplyRead if self.busy_until().is_some() => {}
             Work::Apply => self.apply(),
             Work::ApplyMore => {
-                if std::mem::take(&mut self.applier_ports_mut().goes_on) {
+                if std::mem::take(&mut self.applier_ports_mut().has_postponed_work) {
                     self.applier.resume();
                     self.applier_ports_mut().end_turn();
                 }
@@ -61,7 +61,7 @@ impl Node {
             return;
         }
         self.applier.sweep();
-        if std::mem::take(&mut self.applier_ports_mut().tries_later) {
+        if std::mem::take(&mut self.applier_ports_mut().has_pending_retry) {
             self.applier.apply_committed();
         }
         self.applier_ports_mut().end_turn();
@@ -75,7 +75,7 @@ impl Node {
         self.applier_ports_mut().end_turn();
     }
 
-    /// Hands everything that waits to the storage, and sends the messages that it releases.
+    /// Passes all pending writes to the storage, and sends the messages that were waiting for those writes.
     fn sync(&mut self, now: Now) {
         let ports = &mut self.group.ports;
         self.disk.write(std::mem::take(&mut ports.writes));
@@ -98,7 +98,7 @@ impl Node {
         }
     }
 
-    /// Ends the oldest task.
+    /// Completes the oldest task.
     pub(crate) fn end_task(&mut self) {
         let Some(task) = self.group.ports.tasks.pop_front() else {
             return;
@@ -145,7 +145,7 @@ impl Node {
                 return self.group.ports.queues.output(find);
             }
             // The simulation invites no nodes, and has no listener.
-            Task::Invite { .. } | Task::AskListener => return,
+            Task::Invite { .. } | Task::GetListenerStats => return,
         };
         self.group.ports.queues.push(event);
     }
@@ -155,7 +155,7 @@ impl Node {
         let count = source.info().chunks();
         let chunks = (0..count).map(|number| source.read_chunk(number));
         let chunks = chunks.collect::<Result<_, _>>()?;
-        let offer = Outgoing(source).offer(message);
+        let offer = OutgoingSnapshot(source).offer(message);
         Ok(Transfer { to, offer, chunks })
     }
 }

@@ -7,7 +7,8 @@
 //!
 //! The storage checks each chunk of the file. Numbers are big-endian.
 //!
-//! Invariant: neither the whole file nor the whole state is ever in memory here. The ledger is, but it has a limit.
+//! Invariant: this module never holds the whole file or the whole state in memory. It does hold the whole ledger, whose
+//! size is limited.
 
 use std::io::{self, Read, Write};
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -29,15 +30,15 @@ use crate::machine::{SnapshotCheck, SnapshotWriter, codec, stack, write_and_chec
 
 /// The version of this layout.
 const VERSION: u8 = 1;
-/// The length of the part before the ledger.
+/// The length of the header that precedes the ledger, in bytes.
 const HEADER_LEN: usize = 26;
-/// The longest ledger that is read. Sessions, outcomes and responses are limited to an eighth of it. The rest is for
-/// suppressed entries of the log, which need 16 bytes for each run.
+/// The maximum size of a ledger that can be read. Sessions, outcomes and responses are limited to an eighth of this
+/// size. The rest is for suppressed log entries, which need 16 bytes for each run of consecutive entries.
 const MAX_LEDGER_BYTES: u64 = 1 << 30;
 
-/// The state at one log entry, on its way to a file.
+/// The state as of one log entry, captured so that it can be written to a snapshot file.
 pub(crate) struct Captured {
-    /// The cluster to which it belongs, if that is known.
+    /// The cluster to which the state belongs, if known.
     pub(crate) cluster: Option<ClusterId>,
     pub(crate) ledger: Ledger,
     pub(crate) machine: Option<CapturedMachine>,
@@ -51,7 +52,7 @@ pub(crate) struct CapturedMachine {
 }
 
 impl Captured {
-    /// The last entry that it includes.
+    /// The index of the last entry that the captured state includes.
     pub(crate) fn index(&self) -> LogIndex {
         self.ledger.applied().index
     }
@@ -59,8 +60,8 @@ impl Captured {
     /// Writes the state to a new file, and checks the file. Blocks until that is done.
     ///
     /// # Errors
-    /// An error of the storage or the state machine, or the reason why the file cannot be read. The file is removed
-    /// then.
+    /// Returns an error from the storage or the state machine, or the reason why the file cannot be read back. The file
+    /// is removed on error.
     pub(crate) fn write(
         self,
         snapshots: &dyn Snapshots,
@@ -137,13 +138,13 @@ pub(crate) struct Reading {
     source: Box<dyn SnapshotSource>,
     next: u64,
     chunk: Bytes,
-    /// How many bytes at the end of the next chunk are unread, if the chunk was loaded before.
+    /// If the next chunk was partly read and then freed, the number of unread bytes at its end.
     unread: Option<usize>,
 }
 
 impl Reading {
     /// Frees the current chunk until the next read, because a subscriber may never read.
-    fn unloaded(mut self) -> Self {
+    fn without_cached_chunk(mut self) -> Self {
         self.unread = Some(std::mem::take(&mut self.chunk).len()).filter(|unread| *unread > 0);
         self.next -= u64::from(self.unread.is_some());
         self
@@ -172,18 +173,18 @@ impl Read for Reading {
 }
 
 /// A snapshot whose ledger has been read.
-pub(crate) struct Opened {
+pub(crate) struct OpenedSnapshot {
     pub(crate) cluster: Option<ClusterId>,
     pub(crate) ledger: Ledger,
     /// The data of the state machine, if there is one.
     pub(crate) machine: Option<Reading>,
 }
 
-/// Opens the snapshot through `last`, and reads its ledger.
+/// Opens the snapshot whose last entry is `last`, and reads its ledger.
 ///
 /// # Errors
-/// The file is damaged, or has another format.
-pub(crate) fn open(snapshots: &dyn Snapshots, last: LogId) -> Result<Opened, String> {
+/// Fails if the file is damaged or has an unknown format.
+pub(crate) fn open(snapshots: &dyn Snapshots, last: LogId) -> Result<OpenedSnapshot, String> {
     let source = snapshots.open(last).map_err(text)?;
     let mut reading = Reading {
         source,
@@ -214,17 +215,17 @@ pub(crate) fn open(snapshots: &dyn Snapshots, last: LogId) -> Result<Opened, Str
         let applied = ledger.applied();
         return Err(format!("its bookkeeping ends at another entry, {applied}"));
     }
-    Ok(Opened {
+    Ok(OpenedSnapshot {
         cluster: (cluster != 0).then_some(ClusterId(cluster)),
         ledger,
-        machine: has_machine.then(|| reading.unloaded()),
+        machine: has_machine.then(|| reading.without_cached_chunk()),
     })
 }
 
-/// Sends a snapshot's file.
-pub(crate) struct Outgoing(pub(crate) Box<dyn SnapshotSource>);
+/// A snapshot file that is being sent to a peer.
+pub(crate) struct OutgoingSnapshot(pub(crate) Box<dyn SnapshotSource>);
 
-impl Outgoing {
+impl OutgoingSnapshot {
     /// The description that the receiver gets before the transfer.
     pub(crate) fn offer(&self, message: raft_core::InstallSnapshot) -> SnapshotOffer {
         let info = self.0.info();
@@ -237,22 +238,22 @@ impl Outgoing {
     }
 }
 
-impl ChunkSource for Outgoing {
+impl ChunkSource for OutgoingSnapshot {
     fn chunk(&mut self, number: u64) -> Result<Bytes, String> {
         self.0.read_chunk(number).map_err(text)
     }
 }
 
-/// Receives snapshots into files.
+/// Receives snapshots from peers, and writes them to files.
 #[derive(Clone)]
-pub(crate) struct Incoming {
+pub(crate) struct IncomingSnapshots {
     pub(crate) snapshots: Arc<dyn Snapshots>,
-    /// Whether this program has a state machine.
+    /// Whether this node has a state machine.
     pub(crate) has_machine: bool,
     pub(crate) filter: Arc<Mutex<SnapshotFilter>>,
 }
 
-impl Incoming {
+impl IncomingSnapshots {
     pub(crate) fn filter(&self) -> MutexGuard<'_, SnapshotFilter> {
         raft_net::lock(&self.filter)
     }
@@ -266,13 +267,13 @@ pub(crate) struct SnapshotFilter {
     pub(crate) leader: Option<NodeId>,
     pub(crate) commit: LogIndex,
     pub(crate) cluster: Option<ClusterId>,
-    /// The last entry of a snapshot that was refused because this node is already further, and its sender. At the end
-    /// of its next turn, the node checks whether it has the same entry.
+    /// The sender and the last entry of a snapshot that was refused because this node has committed more. At the end of
+    /// its next turn, the node checks that its log contains the same entry.
     pub(crate) refused: Option<(NodeId, LogId)>,
 }
 
 impl SnapshotFilter {
-    /// Whether `from` may send this snapshot. The message is valid.
+    /// Checks whether `from` may send this snapshot. The message itself must already have been validated.
     fn check_offer(&self, from: NodeId, message: &InstallSnapshot) -> Result<(), String> {
         let (term, own) = (message.term, self.term);
         if term < own {
@@ -301,7 +302,7 @@ impl SnapshotFilter {
     }
 }
 
-impl SnapshotReceiver for Incoming {
+impl SnapshotReceiver for IncomingSnapshots {
     fn begin(&self, from: NodeId, offer: &SnapshotOffer) -> Result<Box<dyn ChunkSink>, String> {
         let (mut filter, last) = (self.filter(), offer.message.snapshot.last);
         if last.index <= filter.commit && offer.message.term >= filter.term {
@@ -319,7 +320,7 @@ impl SnapshotReceiver for Incoming {
 }
 
 struct IncomingFile {
-    incoming: Incoming,
+    incoming: IncomingSnapshots,
     last: LogId,
     sink: Box<dyn SnapshotSink>,
 }
@@ -373,7 +374,7 @@ mod tests {
         }
     }
 
-    /// Otherwise, any peer could replace the file of this node's own snapshot.
+    /// Without this check, any peer could replace the file of this node's own snapshot.
     #[test]
     fn only_the_leader_can_send_a_snapshot() {
         let filter = SnapshotFilter {

@@ -1,8 +1,8 @@
-//! Takes snapshots, and shortens the log after them.
+//! Takes snapshots, and compacts the log after each one.
 //!
-//! To take one, the [`Applier`](crate::delivery::Applier) captures the state between two entries, and a thread of its
-//! own writes it to a file. The next write to the log then records the file, and lets the log begin after it, except
-//! for a margin. Nothing waits for any of this.
+//! To take a snapshot, the [`Applier`](crate::delivery::Applier) captures the state between two entries, and a separate
+//! thread writes it to a file. The next log write then records the file and compacts the log, keeping a margin of
+//! entries behind the snapshot. None of these steps blocks the node.
 //!
 //! Invariants:
 //! - One snapshot is taken at a time. If a threshold is exceeded meanwhile, it is checked again afterwards.
@@ -30,30 +30,32 @@ use crate::snapshots::retention::Retention;
 use crate::snapshots::sizes::MIB;
 use crate::view::Lifecycle;
 
-/// The log now begins at the entry `first`, after this snapshot.
+/// Reports that the log now begins at index `first`, and that `snapshot` covers the entries before it.
 pub(crate) struct LogBegins {
     pub(crate) first: LogIndex,
     pub(crate) snapshot: LogId,
 }
 
-/// The pause after a snapshot could not be written. It doubles with each failure in a row.
+/// The delay before retrying a snapshot that could not be written. It doubles with each consecutive failure.
 const RETRY_PAUSE: Duration = Duration::from_secs(10);
-/// The longest such pause. It is long because each attempt writes the whole state, and some read it back.
+/// The maximum retry delay. It is long because each attempt writes the whole state, and may also read it back.
 const MAX_RETRY_PAUSE: Duration = Duration::from_secs(10 * 60);
 
-/// The margin is limited to a quarter of the bytes between two snapshots, but to no less than this.
+/// The log kept behind a snapshot is limited to a quarter of the bytes between two snapshots, but the limit is never
+/// lower than this.
 const MIN_MARGIN_BYTES: u64 = 64 * MIB;
-/// A leader keeps up to this many times as much for its followers, or as much as the snapshot that they would need.
+/// For lagging followers, a leader keeps up to this many times the margin, or up to the size of the snapshot that they
+/// would otherwise need.
 const MAX_HELD_MARGINS: u64 = 16;
 
 const TOO_OLD: &str = "this program does not support the version that the cluster uses";
 
-/// See the [module](self).
+/// Decides when to take snapshots, and tracks the one in progress. See the [module documentation](self).
 pub(crate) struct SnapshotSchedule {
     every_entries: u64,
     every_bytes: u64,
     margin_bytes: u64,
-    /// Set on a node without a state machine, whose log is kept short.
+    /// Set if the node has no state machine and keeps its log at a configured length.
     retention: Option<Retention>,
     /// The last entry that the latest snapshot covers, and how many bytes had been applied then.
     latest_index: LogIndex,
@@ -63,7 +65,7 @@ pub(crate) struct SnapshotSchedule {
     /// The number of failures in a row.
     failures: u32,
     callers: Vec<Reply<Result<LogId, SnapshotError>>>,
-    /// The writes under way that record a snapshot, and where the log begins after them.
+    /// The pending writes that record a snapshot, each with the position at which the log will then begin.
     pending_writes: VecDeque<(WriteId, LogBegins)>,
 }
 
@@ -71,7 +73,7 @@ enum SnapshotStage {
     Idle,
     Capturing,
     Writing(LogId),
-    /// The write that records it is under way.
+    /// The log write that records the snapshot is in progress.
     Recording(LogId),
 }
 
@@ -109,7 +111,7 @@ impl SnapshotSchedule {
             && applied > self.latest_index
     }
 
-    /// Remembers a write of the protocol if it records a snapshot.
+    /// Tracks a log write if it records a snapshot.
     pub(crate) fn track_write(&mut self, persist: &Persist, applied_bytes: u64) {
         if let Some(write) = &persist.snapshot {
             let (last, first) = (write.snapshot.last, write.log_start.index.next());
@@ -134,12 +136,12 @@ impl SnapshotSchedule {
         writes.any(|(_, begins)| begins.snapshot == last)
     }
 
-    /// The state belongs to a version that this program does not support.
-    pub(crate) fn not_captured(&mut self) {
+    /// Fails the current snapshot because the cluster uses a version that this node does not support.
+    pub(crate) fn on_capture_unsupported(&mut self) {
         self.finish(&Err(SnapshotError::Write(TOO_OLD.into())));
     }
 
-    /// The snapshot could not be written.
+    /// Handles a snapshot that could not be written, and schedules a retry.
     fn failed(&mut self, why: String, now: Instant) {
         let pause = RETRY_PAUSE * (1 << self.failures.min(6));
         let pause = pause.min(MAX_RETRY_PAUSE);
@@ -156,7 +158,7 @@ impl SnapshotSchedule {
         }
     }
 
-    /// Answers all callers, because the node ends.
+    /// Answers all waiting callers, because the node is stopping.
     pub(crate) fn end(&mut self) {
         self.finish(&Err(SnapshotError::NodeEnded));
     }
@@ -200,12 +202,12 @@ impl<P: Ports> Group<P> {
     }
 
     /// Starts a thread that writes the captured state to a file.
-    pub(crate) fn captured(&mut self, mut captured: Box<Captured>) {
+    pub(crate) fn on_state_captured(&mut self, mut captured: Box<Captured>) {
         let Some(raft) = self.view.life.running() else {
             return self.snapshots.end();
         };
         let Some(meta) = raft.snapshot_at(captured.index()) else {
-            // A snapshot from another node covers more, or the protocol does not know enough yet.
+            // Either a snapshot from another node covers more entries, or the protocol cannot describe this one yet.
             self.snapshots.not_before = Some(self.view.now.instant + RETRY_PAUSE);
             return self.snapshots.finish(&Err(SnapshotError::NothingNew));
         };
@@ -215,7 +217,7 @@ impl<P: Ports> Group<P> {
     }
 
     /// Lets the protocol record a snapshot whose file is written, or schedules another attempt.
-    pub(crate) fn snapshot_written(
+    pub(crate) fn on_snapshot_written(
         &mut self,
         meta: SnapshotMeta,
         result: Result<SnapshotInfo, String>,
@@ -229,9 +231,9 @@ impl<P: Ports> Group<P> {
                 return self.snapshots.failed(why, now);
             }
         };
-        self.observer.snapshot_taken(took);
+        self.observer.on_snapshot_taken(took);
         if let Some(retention) = &mut self.snapshots.retention {
-            retention.snapshot_taken(took, now);
+            retention.on_snapshot_taken(took, now);
             tracing::debug!(%last, "compacted the log after a snapshot in {took:?}");
         } else {
             tracing::info!(%last, bytes, "took a snapshot in {took:?}");
@@ -246,11 +248,11 @@ impl<P: Ports> Group<P> {
         }
     }
 
-    /// Converts the limits in bytes for the log behind a new snapshot into entries, and passes them to the protocol.
+    /// Converts the byte limits for the log behind a new snapshot into entry counts, and passes them to the protocol.
     fn limit_log(&mut self, last: LogIndex, snapshot_bytes: u64) {
         let (sizes, margin_bytes) = (self.backlog.sizes(), self.snapshots.margin_bytes);
         let mut margin = self.view.core_config.compaction_margin_entries;
-        // Without a state machine, the log is the data, and its length is what the program has requested.
+        // Without a state machine, the log is the data, so it keeps the length that the application has configured.
         if self.snapshots.retention.is_none() && margin != u64::MAX {
             margin = margin.min(sizes.entries_within(last, margin_bytes));
         }
@@ -261,8 +263,8 @@ impl<P: Ports> Group<P> {
         }
     }
 
-    /// Removes the file of a snapshot, unless a write records it or is about to. If the protocol has ended, the next
-    /// start removes the file.
+    /// Removes a snapshot's file, unless a write records it or is about to. If the protocol has stopped, the file is
+    /// removed at the next restart instead.
     pub(crate) fn remove_if_unused(&mut self, last: LogId) {
         let Some(raft) = self.view.raft() else { return };
         let is_used = raft.snapshot().is_some_and(|latest| latest.last == last)
@@ -274,7 +276,7 @@ impl<P: Ports> Group<P> {
     }
 
     /// Completes the snapshots that the durable writes up to `through` have recorded.
-    pub(crate) fn snapshots_recorded(&mut self, through: WriteId) {
+    pub(crate) fn on_snapshots_recorded(&mut self, through: WriteId) {
         let schedule = &mut self.snapshots;
         while schedule
             .pending_writes
@@ -306,7 +308,7 @@ mod tests {
             .callers
             .push(Reply::to(Some(caller), || Err(SnapshotError::NodeEnded)));
         schedule.stage = SnapshotStage::Capturing;
-        schedule.not_captured();
+        schedule.on_capture_unsupported();
         let expected = Err(SnapshotError::Write(TOO_OLD.into()));
         assert_eq!(answer.try_recv().unwrap(), expected);
         assert!(matches!(schedule.stage, SnapshotStage::Idle));

@@ -8,15 +8,15 @@
 
 use std::time::{Duration, Instant};
 
-/// The log may be longer than configured by this many entries, or by a tenth.
+/// The log may exceed its configured length by this many entries or by a tenth, whichever is more.
 const MIN_EXCESS_ENTRIES: u64 = 100;
 /// The shortest pause between two snapshots that only shorten the log.
 const MIN_PAUSE: Duration = Duration::from_millis(100);
-/// After such a snapshot, the pause is at least this many times as long as the snapshot took, so that a slow disk has
-/// time for the log.
+/// The pause after a snapshot is at least this many times as long as the snapshot took, so that a slow disk has time to
+/// write the log.
 const PAUSE_FACTOR: u32 = 20;
 
-/// See the [module](self).
+/// Decides when the log of a node without a state machine is compacted. See the [module documentation](self).
 #[derive(Debug)]
 pub(crate) struct Retention {
     max_excess: u64,
@@ -24,7 +24,7 @@ pub(crate) struct Retention {
 }
 
 impl Retention {
-    /// Keeps about this many entries.
+    /// Creates a policy that keeps about `entries` entries.
     pub(crate) fn new(entries: u64) -> Self {
         Self {
             max_excess: (entries / 10).max(MIN_EXCESS_ENTRIES),
@@ -32,13 +32,13 @@ impl Retention {
         }
     }
 
-    /// Whether the log is too long, with so many entries applied since the last snapshot.
+    /// Whether the log is too long, given that `since_snapshot` entries have been applied since the last snapshot.
     pub(crate) fn is_exceeded(&self, since_snapshot: u64, now: Instant) -> bool {
         since_snapshot >= self.max_excess && self.not_before.is_none_or(|at| now >= at)
     }
 
-    /// A snapshot was taken, which needed this time.
-    pub(crate) fn snapshot_taken(&mut self, took: Duration, now: Instant) {
+    /// Starts the pause after a snapshot. `took` is how long the snapshot took.
+    pub(crate) fn on_snapshot_taken(&mut self, took: Duration, now: Instant) {
         self.not_before = Some(now + (took * PAUSE_FACTOR).max(MIN_PAUSE));
     }
 }
@@ -61,10 +61,10 @@ mod tests {
             assert!(retention.is_exceeded(excess, now), "{entries}");
         }
         let mut retention = Retention::new(1);
-        retention.snapshot_taken(Duration::from_millis(1), now);
+        retention.on_snapshot_taken(Duration::from_millis(1), now);
         assert!(!retention.is_exceeded(1_000, now + MIN_PAUSE / 2));
         assert!(retention.is_exceeded(1_000, now + MIN_PAUSE));
-        retention.snapshot_taken(Duration::from_secs(1), now);
+        retention.on_snapshot_taken(Duration::from_secs(1), now);
         assert!(!retention.is_exceeded(1_000, now + Duration::from_secs(19)));
         assert!(retention.is_exceeded(1_000, now + Duration::from_secs(20)));
     }

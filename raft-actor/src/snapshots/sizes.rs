@@ -16,7 +16,7 @@ impl LogSizes {
         raft_net::lock(&self.0)
     }
 
-    /// Adds entries that follow `offset` bytes of earlier ones. Returns the offset after them.
+    /// Adds entries that start at byte `offset` of the log. Returns the offset after the last of them.
     pub(crate) fn add(&self, offset: u64, entries: &[Entry]) -> u64 {
         let mut marks = self.marks();
         entries.iter().fold(offset, |start, entry| {
@@ -26,7 +26,8 @@ impl LogSizes {
         })
     }
 
-    /// Adds entries that were applied before the start. An error only ends this: other readers report a damaged log.
+    /// Adds the entries that were applied before this process started. Stops silently on a read error, because other
+    /// readers report a damaged log.
     pub(crate) fn measure(&self, log: &dyn LogReader, mut from: LogIndex, through: LogIndex) {
         let mut offset = 0;
         while let Ok(entries) = log.read(from, through, MIB as usize)

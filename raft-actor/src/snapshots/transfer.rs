@@ -1,4 +1,4 @@
-//! Sends snapshots to peers, and accepts theirs.
+//! Sends snapshots to peers, and accepts snapshots from peers.
 
 use raft_core::{Input, InstallSnapshot, NodeId, Raft};
 use raft_net::{SnapshotArrived, SnapshotSent};
@@ -9,9 +9,9 @@ use crate::metrics::SnapshotEvent;
 use crate::view::Link;
 
 impl<P: Ports> Group<P> {
-    /// Sends this node's snapshot to a peer. The protocol learns the result.
+    /// Sends this node's snapshot to a peer. The result is later passed to the protocol.
     pub(crate) fn send_snapshot(&mut self, to: NodeId, message: InstallSnapshot) {
-        // An older program cannot read the state after a switch of versions.
+        // An older release cannot read a snapshot that was taken after a version switch.
         let is_too_old = self.is_too_old(to);
         if is_too_old {
             self.disconnect_old_peer(to);
@@ -25,8 +25,8 @@ impl<P: Ports> Group<P> {
         });
     }
 
-    /// The transfer of a snapshot has ended.
-    pub(crate) fn snapshot_sent(&mut self, SnapshotSent { to, arrived }: SnapshotSent) {
+    /// Handles the end of a snapshot transfer to a peer.
+    pub(crate) fn on_snapshot_sent(&mut self, SnapshotSent { to, arrived }: SnapshotSent) {
         match &arrived {
             Ok(()) => tracing::info!(peer = %to, "node {to} has received the snapshot"),
             Err(error) => {
@@ -42,15 +42,15 @@ impl<P: Ports> Group<P> {
         self.step(Input::SnapshotSent { to, arrived });
     }
 
-    /// Whether the state machine has not restored the latest snapshot yet. The record of a newer one would delete its
-    /// file.
+    /// Whether the state machine has yet to restore the latest snapshot. Recording a newer snapshot would delete the
+    /// file that it needs.
     fn is_restoring(&self) -> bool {
         let latest = self.view.raft().and_then(Raft::snapshot);
         latest.is_some_and(|latest| latest.last.index > self.ports.applied().index)
     }
 
-    /// A snapshot has arrived in a file of its own. Returns whether this node uses it.
-    pub(crate) fn snapshot_arrived(&mut self, arrived: SnapshotArrived) -> bool {
+    /// Handles a snapshot that has been received into its own file. Returns whether this node uses it.
+    pub(crate) fn on_snapshot_arrived(&mut self, arrived: SnapshotArrived) -> bool {
         let SnapshotArrived {
             from,
             starts,

@@ -1,56 +1,56 @@
-//! How a node detects that the process of a peer has ended, and not only the connection.
+//! How a node detects that a peer's process has ended, as opposed to only losing the connection.
 //!
-//! When a process ends, its host closes its connections, and refuses new ones. When a link breaks, neither event. So
-//! three signs are necessary: the peer's host closed our connection, it then refused a dial, and the connection that
-//! the peer had opened was read to its end. The last one matters because messages of the old leader may still wait in
-//! this node's sockets. If they were handled afterwards, the leader would seem to be alive.
+//! When a process ends, its host closes its connections and refuses new ones. When a network link breaks, neither
+//! happens. So three signs are required: the peer's host closed our connection, it then refused a dial, and the
+//! connection that the peer had opened was read to its end. The last sign matters because messages from the old leader
+//! may still be in this node's sockets. If they were handled afterwards, the leader would seem to be alive.
 //!
-//! Invariants: the process of a peer is found to have ended at most once for each connection to it. No other event of a
-//! connection shows that the process has ended.
+//! Invariants: the end of a peer's process is reported at most once per connection to that peer. No other connection
+//! event counts as evidence that the process has ended.
 
-/// What is known about the end of a peer's process. See the [module](self).
+/// The evidence that a peer's process has ended. See the [module documentation](self).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Departure {
     /// The peer's host has closed our connection, and the peer has not answered since.
     reset: bool,
-    /// After that, its host has refused a dial.
+    /// The peer's host has refused a dial since it closed our connection.
     refused: bool,
     /// The connection that the peer has opened still exists.
     has_inbound_connection: bool,
 }
 
 impl Departure {
-    /// The peer has answered a dial, even if it has refused this node.
-    pub(crate) fn connected(&mut self) {
+    /// Records that the peer has answered a dial, even if it then refused this node.
+    pub(crate) fn on_connected(&mut self) {
         (self.reset, self.refused) = (false, false);
     }
 
-    /// Our connection is lost. `reset` says whether the other side closed it.
-    pub(crate) fn lost(&mut self, reset: bool) {
+    /// Records that our connection to the peer was lost. `reset` says whether the other side closed it.
+    pub(crate) fn on_connection_lost(&mut self, reset: bool) {
         (self.reset, self.refused) = (reset, false);
     }
 
-    /// A dial has failed. `refused` says whether the peer's host refused it.
-    pub(crate) fn unreachable(&mut self, refused: bool) {
-        // Another address of the peer does not change this.
+    /// Records a failed dial. `refused` says whether the peer's host refused it.
+    pub(crate) fn on_dial_failed(&mut self, refused: bool) {
+        // A refusal still counts if a later dial to another of the peer's addresses fails differently.
         self.refused |= self.reset && refused;
     }
 
-    /// The peer's dial was accepted.
-    pub(crate) fn accepted(&mut self) {
+    /// Records that this node has accepted a connection from the peer.
+    pub(crate) fn on_inbound_accepted(&mut self) {
         self.has_inbound_connection = true;
     }
 
-    /// Everything that the peer has sent on its connection has been handled.
-    pub(crate) fn closed(&mut self) {
+    /// Records that the peer's connection to this node has closed, and that all of its messages have been handled.
+    pub(crate) fn on_inbound_closed(&mut self) {
         self.has_inbound_connection = false;
     }
 
-    /// Whether the process has ended. After `true`, another connection must have existed before it is `true` again.
-    pub(crate) fn is_complete(&mut self) -> bool {
+    /// Whether the peer's process has ended. Returns `true` only once, until a new connection has been opened and lost.
+    pub(crate) fn has_process_ended(&mut self) -> bool {
         let gone = self.reset && self.refused && !self.has_inbound_connection;
         if gone {
-            self.connected();
+            self.on_connected();
         }
         gone
     }
@@ -62,20 +62,20 @@ mod tests {
 
     type ConnectionEvent = fn(&mut Departure);
 
-    const RESET: ConnectionEvent = |d| d.lost(true);
-    const BROKEN: ConnectionEvent = |d| d.lost(false);
-    const REFUSED: ConnectionEvent = |d| d.unreachable(true);
-    const NO_ANSWER: ConnectionEvent = |d| d.unreachable(false);
-    const CONNECTED: ConnectionEvent = Departure::connected;
-    const ACCEPTED: ConnectionEvent = Departure::accepted;
-    const CLOSED: ConnectionEvent = Departure::closed;
+    const RESET: ConnectionEvent = |d| d.on_connection_lost(true);
+    const BROKEN: ConnectionEvent = |d| d.on_connection_lost(false);
+    const REFUSED: ConnectionEvent = |d| d.on_dial_failed(true);
+    const NO_ANSWER: ConnectionEvent = |d| d.on_dial_failed(false);
+    const CONNECTED: ConnectionEvent = Departure::on_connected;
+    const ACCEPTED: ConnectionEvent = Departure::on_inbound_accepted;
+    const CLOSED: ConnectionEvent = Departure::on_inbound_closed;
 
-    /// How often the process was found to be gone.
+    /// Counts how often these events lead to the conclusion that the peer's process has ended.
     fn count_detections(events: &[ConnectionEvent]) -> usize {
         let mut departure = Departure::default();
         let seen = events.iter().filter(|event| {
             event(&mut departure);
-            departure.is_complete()
+            departure.has_process_ended()
         });
         seen.count()
     }
@@ -88,7 +88,7 @@ mod tests {
         // The last messages of the peer must be handled first.
         assert_eq!(count_detections(&[ACCEPTED, RESET, REFUSED]), 0);
         assert_eq!(count_detections(&[ACCEPTED, RESET, REFUSED, CLOSED]), 1);
-        // Its connection is read to the end only after another address was dialled.
+        // The peer's connection is read to the end only after another address has been dialled.
         assert_eq!(
             count_detections(&[ACCEPTED, RESET, REFUSED, NO_ANSWER, CLOSED]),
             1
@@ -98,7 +98,7 @@ mod tests {
     }
 
     #[test]
-    fn fewer_signs_show_nothing() {
+    fn fewer_signs_do_not_show_that_a_process_has_ended() {
         let all: [&[ConnectionEvent]; 7] = [
             &[RESET],
             &[REFUSED],

@@ -9,12 +9,12 @@ pub(crate) trait Link: Clone {
     fn stats(&self) -> PeerStats;
 }
 
-/// When a frame leaves the node.
+/// How soon a frame is sent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Urgency {
-    /// During this call, if no other frame waits.
+    /// The frame is sent during this call, unless other frames are queued.
     Now,
-    /// Together with other frames that follow closely.
+    /// The frame is batched with the frames that follow shortly after it.
     Gathered,
 }
 
@@ -54,7 +54,7 @@ pub(crate) fn send_frame(
         Urgency::Now => to.try_send_now(frame),
         Urgency::Gathered => to.try_send(frame),
     };
-    // The connection counts what it drops.
+    // The connection counts dropped frames itself.
     sent.map_err(|error| match error {
         SendError::TooLarge { .. } => NotSent::TooLarge,
         SendError::Full { .. } => NotSent::Full,

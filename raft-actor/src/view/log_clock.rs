@@ -1,12 +1,13 @@
 //! The clock from which a leader takes the log time of new entries.
 //!
-//! Every node counts while it knows a leader, so the next leader continues where the last one stopped, and an idle
-//! cluster writes nothing. A node corrects its clock with the entries that it appends and the reports of its peers.
+//! Every node runs its clock while it knows a leader. So the next leader continues where the last one stopped, and an
+//! idle cluster needs no writes. A node corrects its clock from the entries that it appends and the reports of its
+//! peers.
 //!
 //! Invariants:
 //! - A leader's clock is not corrected. So between two of its entries, the log time advances by the real time.
-//! - A reading belongs to the term of the leader from which it comes, and one of a later term replaces it even if it is
-//!   lower. Otherwise, a node that was cut off while the others restarted would make the log time jump.
+//! - Each reading carries the term of the leader that it comes from. A reading from a later term wins, even if its time
+//!   is lower. Otherwise, a node that was partitioned while the others restarted would make the log time jump.
 
 use std::time::{Duration, Instant};
 
@@ -36,22 +37,23 @@ impl LogTime {
     }
 }
 
-/// See the [module](self).
+/// The source of the log time for new entries. See the [module documentation](self).
 #[derive(Debug)]
 pub(crate) struct LogClock {
     time: LogTime,
-    /// When the clock showed `time`. `None` while it stands still.
+    /// The instant at which the clock showed `time`. `None` while the clock is stopped.
     since: Option<Instant>,
-    /// The first entry with a log time, so that its truncation is noticed. 0 if it is in a snapshot or from before this
-    /// start, and `None` if there is none.
-    first_timed: Option<LogIndex>,
+    /// The index of the first entry with a log time, used to detect the truncation of that entry. It is 0 if the entry
+    /// is in a snapshot or predates this process, and `None` if there is no such entry.
+    first_timed_index: Option<LogIndex>,
 }
 
 impl LogClock {
-    /// A clock that shows the last time in a log that ends at `last`, and is applied as far as `applied`.
+    /// Creates a clock that shows the last log time in the log. The log ends at `last`, and `applied` says how far it
+    /// has been applied.
     ///
     /// # Errors
-    /// The log cannot be read.
+    /// Fails if the log cannot be read.
     pub(crate) fn recover(
         log: &dyn LogReader,
         applied: &ApplyProgress,
@@ -68,7 +70,7 @@ impl LogClock {
         Ok(Self {
             time: time.unwrap_or_default(),
             since: None,
-            first_timed: time.map(|_| LogIndex::ZERO),
+            first_timed_index: time.map(|_| LogIndex::ZERO),
         })
     }
 
@@ -81,38 +83,40 @@ impl LogClock {
 
     /// Whether no entry has a log time yet, so that the cluster has never had a command or a version switch.
     pub(crate) fn is_unused(&self) -> bool {
-        self.first_timed.is_none()
+        self.first_timed_index.is_none()
     }
 
-    /// Takes over a reading, unless this clock has a more recent one. With `exact`, it also goes back within a term.
+    /// Sets the clock to `time`, unless its own reading is more recent. With `exact`, the clock can also move backward
+    /// within a term.
     pub(crate) fn correct(&mut self, time: LogTime, exact: bool, now: Instant) {
         if time > self.read(now) || exact && time.term == self.time.term {
             (self.time, self.since) = (time, self.since.map(|_| now));
         }
     }
 
-    /// Notes a write to the log, and returns the last log time in it.
+    /// Tracks a log write, and returns the last log time among its entries.
     pub(crate) fn written(&mut self, write: &Persist) -> Option<LogTime> {
         if write.snapshot.is_some() {
-            self.first_timed = Some(LogIndex::ZERO);
+            self.first_timed_index = Some(LogIndex::ZERO);
         }
-        if write.truncate_from.is_some() && write.truncate_from <= self.first_timed {
-            self.first_timed = None;
+        if write.truncate_from.is_some() && write.truncate_from <= self.first_timed_index {
+            self.first_timed_index = None;
         }
-        if self.first_timed.is_none() {
+        if self.first_timed_index.is_none() {
             let first = write.append.iter().find(|e| LogTime::of(e).is_some());
-            self.first_timed = first.map(|entry| entry.id.index);
+            self.first_timed_index = first.map(|entry| entry.id.index);
         }
         write.append.iter().rev().find_map(LogTime::of)
     }
 
-    /// Lets the clock run or stand still. If this node leads, `leads` is its term.
+    /// Starts or stops the clock, depending on whether there is a leader. If this node is the leader, `leads` is its
+    /// term.
     pub(crate) fn leader_changed(&mut self, has_leader: bool, leads: Option<Term>, now: Instant) {
         (self.time, self.since) = (self.read(now), has_leader.then_some(now));
         self.time.term = leads.unwrap_or(self.time.term);
     }
 
-    /// Does not count a time in which this process was paused, because the cluster may have had no leader.
+    /// Excludes a pause of this process from the clock, because the cluster may have had no leader during the pause.
     pub(crate) fn skip(&mut self, paused: Duration, now: Instant) {
         self.since = self.since.map(|since| (since + paused).min(now));
     }
@@ -133,7 +137,7 @@ mod tests {
         let mut clock = LogClock {
             time: time(1, 50),
             since: None,
-            first_timed: None,
+            first_timed_index: None,
         };
         clock.leader_changed(true, None, at(100));
         assert_eq!(clock.read(at(130)), time(1, 80));

@@ -1,14 +1,13 @@
-//! The nodes to which this node connects: they follow from the membership in its log.
+//! The nodes to which this node connects, derived from the membership in its log.
 //!
 //! Invariants:
 //! - The node connects to a new member as soon as its entry is appended. It disconnects from a former member when no
 //!   configuration that may still take effect contains it, and this leader no longer sends it entries.
 //! - Only committed entries make a data folder, a TLS name or a node id final. Other entries may be truncated, and
 //!   another node may then get the same id.
-//! - While the log does not contain this node, the members that were recorded when it joined or the cluster formed
-//!   count.
-//! - A provisional peer is a node of this cluster that this node's log does not contain yet. It is dialled at the
-//!   address that it gives, as long as it is connected to this node.
+//! - Until this node appears in its log, it uses the members that were recorded when it joined or the cluster formed.
+//! - A provisional peer is a node of this cluster that does not appear in this node's log yet. It is dialled at the
+//!   address that it advertises, for as long as it is connected to this node.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -19,14 +18,14 @@ use raft_net::{KnownMember, TlsName};
 /// What this node knows about the members of its cluster.
 #[derive(Default)]
 pub(crate) struct KnownMembers {
-    /// The members that were recorded on the disk. They count until the log contains this node. Empty while the cluster
-    /// forms.
+    /// The members that were recorded on disk. They are used until this node appears in the log. Empty while the
+    /// cluster is forming.
     pub(crate) known: Configuration,
     /// The addresses that are configured on this node.
     pub(crate) listed: BTreeMap<NodeId, String>,
     /// The names that the certificates of nodes must contain, as configured on this node.
     pub(crate) tls_names: BTreeMap<NodeId, TlsName>,
-    /// Whether another configuration may be in effect than at the last check.
+    /// Whether the configuration may have changed since the last check.
     pub(crate) changed: bool,
     /// Which configuration was in effect at the last check.
     pub(crate) last_checked: Option<ConfigurationStatus>,
@@ -40,7 +39,7 @@ pub(crate) struct ConfigurationStatus {
 }
 
 impl KnownMembers {
-    /// What handshakes need to know about `id`. `bound` is its final description, if there is one.
+    /// Returns what handshakes need to know about node `id`. `bound` is the node's final description, if it has one.
     fn known_member(&self, id: NodeId, bound: Option<&Member>, address: String) -> KnownMember {
         let own = |bound: &Member| TlsName::new(bound.tls_name.clone()).ok();
         let listed = || self.tls_names.get(&id).cloned();
@@ -62,7 +61,7 @@ impl KnownMembers {
         member.tls_name.unwrap_or_else(|| TlsName::of(id))
     }
 
-    /// The members for a node whose log does not name any: those that were recorded, or else the configured ones.
+    /// Returns the members to use while the log contains none: the recorded members, or else the configured ones.
     pub(crate) fn first(&self) -> BTreeMap<NodeId, KnownMember> {
         let mut ids = self.known.members();
         if ids.is_empty() {
@@ -92,7 +91,7 @@ impl KnownMembers {
                 from.contains(id).then(about)
             };
             let bound = about(committed).into_iter().chain(about(&self.known));
-            // A node id has one data folder for good, so either record may name it.
+            // A node's data folder never changes, so the folder id can be taken from either description.
             let bound = bound.reduce(|one, other| {
                 if one.incarnation.is_some() {
                     one

@@ -17,7 +17,7 @@ use tokio::sync::Semaphore;
 
 use crate::config::TICK;
 use crate::formation::Forming;
-use crate::serving::{Reported, Serving};
+use crate::serving::{PeerReportState, Serving};
 use crate::view::departure::Departure;
 use crate::view::log_clock::LogClock;
 use crate::view::members::KnownMembers;
@@ -28,14 +28,14 @@ pub(crate) use link::{Link, NotSent, Urgency};
 /// The time of one event. Everything that the event causes happens at this time.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Now {
-    /// The monotonic clock, for timeouts. It stands still while the machine is suspended.
+    /// The monotonic clock, used for timeouts. It stops while the machine is suspended.
     pub(crate) instant: Instant,
-    /// The time since the machine was started, for the ticks of the protocol. It goes on while the machine is
-    /// suspended, because leases do.
+    /// The time since the machine booted, used for the protocol's ticks. It keeps running while the machine is
+    /// suspended, because leases keep expiring.
     pub(crate) boot: Duration,
 }
 
-/// See the [module](self). `L` is the connection to a peer.
+/// The state that all parts of a group can read. `L` is the type of a connection to a peer.
 pub(crate) struct GroupView<L> {
     /// The time of the event that is being handled.
     pub(crate) now: Now,
@@ -52,39 +52,39 @@ pub(crate) struct GroupView<L> {
     pub(crate) leads_since: Option<Instant>,
     pub(crate) log_clock: LogClock,
     pub(crate) serving: Serving,
-    /// Whether this process has known a leader.
-    pub(crate) took_part: bool,
+    /// Whether this process has ever known a leader.
+    pub(crate) has_known_leader: bool,
     /// Whether the first entry, which names the cluster, is being read from the log.
     pub(crate) is_reading_first_entry: bool,
 }
 
-/// What a node is doing.
+/// The phase of a node's lifecycle.
 pub(crate) enum Lifecycle {
-    /// It waits until every configured peer has answered, because its data folder is new.
+    /// The data folder is new, so the node waits until every configured peer has answered.
     Forming {
         forming: Forming,
         recovered: Recovered,
         /// The id of the cluster, if this node becomes its first leader.
         cluster: ClusterId,
     },
-    /// It takes part.
+    /// The node is taking part in its cluster.
     Running(Box<Raft>),
-    /// It is shutting down, and waits for earlier proposals to be committed.
+    /// The node is shutting down, and waits for earlier proposals to be committed.
     Draining {
         raft: Option<Box<Raft>>,
         until: Instant,
-        /// Whether this is done, and the leadership is being transferred.
+        /// Whether draining has finished, and the leadership is being transferred.
         hands_over: bool,
     },
-    /// Its parts are ending.
+    /// The node's parts are stopping.
     Closing,
-    /// It has failed.
+    /// The node has failed.
     Failed {
         why: NodeFailure,
         since: Instant,
         /// Whether all parts have ended.
         is_closed: bool,
-        /// Whether the callers that wait for the end were answered.
+        /// Whether the callers that wait for the node to stop have been answered.
         is_reported: bool,
     },
 }
@@ -92,31 +92,31 @@ pub(crate) enum Lifecycle {
 /// A peer as this node sees it.
 pub(crate) struct Peer<L> {
     pub(crate) link: L,
-    /// Whether the log of this node does not contain it yet. Then it is forgotten when it disconnects.
+    /// Whether the peer does not appear in this node's log yet. Such a peer is removed when it disconnects.
     pub(crate) is_provisional: bool,
     pub(crate) connected: bool,
-    /// Whether its program does not support switches of versions.
+    /// Whether the peer runs the library's first release, which does not support version switches.
     pub(crate) is_first_release: bool,
-    /// What its program supports, according to the last handshake.
+    /// What the peer supports, according to its last handshake.
     pub(crate) abilities: Abilities,
-    pub(crate) reported: Option<Reported>,
-    /// The signs that its process has ended.
+    pub(crate) reported: Option<PeerReportState>,
+    /// The evidence that the peer's process has ended.
     pub(crate) departure: Departure,
-    /// Why it is not connected.
+    /// Why the peer is not connected.
     pub(crate) disconnect_reason: Option<String>,
-    /// Whether it refuses this node permanently.
+    /// Whether the peer refuses this node permanently.
     pub(crate) refuses: bool,
-    /// Whether it does so because this node was removed.
+    /// Whether the peer refuses this node because this node was removed from the cluster.
     pub(crate) reports_removal: bool,
-    /// [`MAX_PENDING_DIGESTS`] permits for its digests.
+    /// Limits the peer's queued digests to [`MAX_PENDING_DIGESTS`].
     pub(crate) digests: Arc<Semaphore>,
 }
 
-/// The most digests of one peer that wait to be compared. It sends ten per second.
+/// The maximum number of digests per peer that wait to be compared. A peer sends ten per second.
 pub(crate) const MAX_PENDING_DIGESTS: usize = 16;
 
 impl Lifecycle {
-    /// The protocol, while it runs.
+    /// Returns the Raft instance if it is running.
     pub(crate) fn raft(&self) -> Option<&Raft> {
         match self {
             Self::Draining { raft, .. } => raft.as_deref(),
@@ -124,7 +124,7 @@ impl Lifecycle {
         }
     }
 
-    /// The protocol, while it runs and the node is not shutting down.
+    /// Returns the Raft instance if it is running and the node is not shutting down.
     pub(crate) fn running(&self) -> Option<&Raft> {
         match self {
             Self::Running(raft) => Some(raft),
@@ -157,7 +157,7 @@ impl<L> Peer<L> {
 }
 
 impl<L> GroupView<L> {
-    /// The protocol, while it runs.
+    /// Returns the Raft instance if it is running.
     pub(crate) fn raft(&self) -> Option<&Raft> {
         self.life.raft()
     }
@@ -172,7 +172,7 @@ impl<L> GroupView<L> {
         matches!(&self.life, Lifecycle::Running(raft) if raft.role() == Role::Leader)
     }
 
-    /// The protocol, if this node leads, even if it is about to end.
+    /// Returns the Raft instance if this node is the leader, even if the node is shutting down.
     pub(crate) fn leading(&self) -> Option<&Raft> {
         self.raft().filter(|raft| raft.role() == Role::Leader)
     }

@@ -1,4 +1,4 @@
-//! Views for the tests of single parts.
+//! Helpers that create `GroupView`s for unit tests.
 
 use raft_core::membership::Configuration;
 use raft_core::{Effect, Envelope, Input, LogIndex, Message};
@@ -22,7 +22,7 @@ impl Link for () {
     }
 }
 
-/// The view of a follower with an empty log, which is not connected to the other [`VOTERS`].
+/// Creates the view of a follower that has an empty log and is not connected to the other [`VOTERS`].
 pub(crate) fn view(id: NodeId) -> View {
     let mut core_config = Config::new(id).core(id, VOTERS);
     core_config.seed = id.0;
@@ -48,7 +48,7 @@ pub(crate) fn view(id: NodeId) -> View {
         leads_since: None,
         log_clock: LogClock::recover(&*log, &ApplyProgress::default(), LogIndex::ZERO).unwrap(),
         serving: Serving::default(),
-        took_part: false,
+        has_known_leader: false,
         is_reading_first_entry: false,
         config: crate::Config::without_id(),
     }
@@ -80,7 +80,7 @@ pub(crate) fn run(views: &mut [View]) {
     }
 }
 
-/// The views of a new cluster, beginning with that of its leader.
+/// Creates the views of a new cluster. The leader's view comes first.
 pub(crate) fn cluster() -> [View; 3] {
     let mut views = VOTERS.map(view);
     run(&mut views);

@@ -1,4 +1,4 @@
-//! How the first request of the queue begins: its checks, and the input for the protocol.
+//! Begins the first queued request: validates it, and passes it to the protocol.
 
 use std::time::Instant;
 
@@ -117,12 +117,13 @@ impl<P: Ports> Group<P> {
                 Ok(true)
             }
             Some(Proposed::Rejected(Rejection::Change(error))) => Err(error.into()),
-            // For example, because a transfer is in progress.
+            // The request has to wait, for example because a transfer is in progress.
             _ => Ok(false),
         }
     }
 
-    /// Transfers the leadership, because the first change removes this leader's vote. Returns `false` if it must wait.
+    /// Transfers the leadership before a change that removes this leader as a voter. Returns `false` if the change must
+    /// wait.
     fn transfer_before_change(&mut self, to: NodeId) -> bool {
         tracing::info!(%to, "transferring the leadership to node {to}, because this node will no longer be a voter");
         let answer = self.step(Input::TransferLeadership { to: Some(to) });
@@ -136,7 +137,8 @@ impl<P: Ports> Group<P> {
         true
     }
 
-    /// Begins a transfer that was requested at `since`. A node that is catching up gets some time to finish.
+    /// Begins a transfer that was requested at `since`. If the target is still catching up, it gets some time to
+    /// finish.
     fn begin_transfer(&mut self, to: Option<NodeId>, since: Instant) -> BeginResult {
         let view = &self.view;
         let Some(raft) = view.raft() else {
@@ -209,7 +211,7 @@ fn replace_only_voter(raft: &Raft) -> Result<Option<Change>, MembershipError> {
     }
 }
 
-/// Returns the same steps, provided that each concerns a member, or removes a former member.
+/// Returns the steps unchanged if each one refers to a member or removes a former member, and an error otherwise.
 fn check_members(
     steps: &[MemberChange],
     configuration: &Configuration,

@@ -1,8 +1,8 @@
 //! How the leader admits nodes.
 //!
 //! Invariants:
-//! - At most [`MAX_JOINS`] nodes join at the same time, each for as long as its connection waits. If the leader
-//!   changes, they ask the next one.
+//! - At most [`MAX_JOINS`] nodes join at the same time. A node counts as joining while it waits for an answer on its
+//!   connection. If the leader changes, the nodes ask the new leader.
 //! - Changes are made one at a time, and a new node gets its id when its change begins. So two nodes that join at the
 //!   same time get different ids.
 
@@ -31,7 +31,7 @@ use crate::{Config, MembershipError};
 
 /// The maximum number of nodes that join at the same time.
 const MAX_JOINS: usize = 8;
-/// The maximum number of joining nodes per host, because each makes the leader dial an address.
+/// The maximum number of joining nodes per host. There is a limit because each one makes the leader dial an address.
 const MAX_JOINS_PER_HOST: usize = 2;
 /// How long an admission or a maintenance change may stay queued. A joining node waits for 4 s in all, and then asks
 /// again.
@@ -50,7 +50,7 @@ pub(crate) struct Admissions {
     pub(super) waiting: BTreeMap<Incarnation, (IpAddr, InquiryReply)>,
     /// The nodes that this leader has recently admitted, and when.
     pub(super) admitted: BTreeMap<NodeId, Instant>,
-    /// The admitted nodes that have not connected since.
+    /// The admitted nodes that have not connected since their admission.
     pub(super) never_connected: BTreeSet<NodeId>,
     /// This node's data folder, if it has one.
     pub(crate) folder: Option<PathBuf>,
@@ -90,11 +90,11 @@ impl Admissions {
 pub(crate) enum Reachability {
     Unreachable,
     Reached,
-    /// The node was reached, but runs the first release, and the cluster has switched to a later version.
+    /// The node was reached, but it runs the library's first release, and the cluster has switched to a later version.
     TooOld,
 }
 
-/// The answer of a node that does not know the leader.
+/// The answer to a join request while this node does not know a leader.
 const NO_LEADER: &str = "it knows no leader, so no node can join at the moment: a majority of the cluster's voters must run, \
                          and the log of this member names those that are missing";
 
@@ -103,7 +103,7 @@ const TOO_OLD: &str = "the cluster uses features that this node's program does n
                        version that the other nodes run";
 
 impl<P: Ports> Group<P> {
-    /// Handles a request from a node that is not a peer, or not yet.
+    /// Handles a request from a node that is not a peer, such as a joining node.
     pub(crate) fn handle_inquiry(&mut self, inquiry: Inquiry) {
         let Some(request) = InquiryRequest::decode(&inquiry.data) else {
             return send_answer(inquiry.reply, Err(unknown_request_refusal()));
@@ -151,7 +151,7 @@ impl<P: Ports> Group<P> {
         });
     }
 
-    /// The answer to a request to join, unless this leader can begin to admit the node.
+    /// Returns the answer to a join request, or `None` if this leader can begin to admit the node.
     fn immediate_answer(
         &self,
         request: &JoinRequest,
@@ -251,7 +251,7 @@ impl Admissions {
             MemberChange::Join(id)
         };
         let mut steps = vec![join, MemberChange::Describe(id, request.member())];
-        // The addresses of members that are not recorded yet, so that the new node finds them.
+        // Also record the addresses that the configuration lacks, so that the new node can find those members.
         let members = configuration.members().into_iter();
         for id in members.filter(|id| Some(*id) != old) {
             let about = configuration.about.get(&id).cloned().unwrap_or_default();
@@ -311,7 +311,7 @@ impl Admissions {
 }
 
 fn send_answer(reply: InquiryReply, answer: Result<InquiryAnswer, Refusal>) {
-    // If this fails, the other node has stopped waiting.
+    // Sending fails only if the other node has stopped waiting.
     let _ = reply.send(answer.map(|answer| answer.encode()));
 }
 

@@ -15,7 +15,7 @@ use crate::{Invite, MembershipError};
 /// The maximum number of invited nodes that this node waits for at the same time.
 const MAX_INVITATIONS: usize = 64;
 
-/// The nodes that this one has invited, and that are not members yet.
+/// The nodes that this node has invited and that are not members yet.
 #[derive(Default)]
 pub(crate) struct Invitations(Vec<Invitation>);
 
@@ -34,7 +34,7 @@ impl Invitation {
         now: Instant,
     ) -> Self {
         Self {
-            // The invited node's answer provides the real value.
+            // This is a placeholder until the invited node answers with the id of its data folder.
             incarnation: Incarnation(0),
             since: now,
             until: now + timeout.min(MAX_TIMEOUT),
@@ -44,7 +44,7 @@ impl Invitation {
 }
 
 impl<P: Ports> Group<P> {
-    /// Asks a node that waits at an address to join.
+    /// Invites the node that is waiting at the given address to join the cluster.
     pub(crate) fn invite(&mut self, invite: Invite, reply: Reply<Result<NodeId, MembershipError>>) {
         if self.view.raft().is_none() {
             return reply.give(Err(MembershipError::NodeEnded));
@@ -76,7 +76,7 @@ impl<P: Ports> Group<P> {
 
 impl Invitations {
     /// Handles the invited node's answer, or the failure to reach it.
-    pub(crate) fn answered(
+    pub(crate) fn on_answer(
         &mut self,
         address: String,
         answer: Result<InquiryAnswer, String>,

@@ -1,7 +1,7 @@
 //! Requests between nodes that are not peers, and their answers.
 //!
-//! Each consists of a version and a body. Programs refuse versions and kinds that they do not know: a node that joins
-//! must run the program of its cluster.
+//! Each message consists of a version and a body. A node refuses versions and message kinds that it does not know, so a
+//! joining node must run the same release as its cluster.
 
 use bytes::Bytes;
 use raft_core::membership::{Configuration, Member};
@@ -26,11 +26,11 @@ pub(crate) struct JoinRequest {
     incarnation: EncodedId,
     /// The address at which other nodes can reach the joining node.
     pub(crate) address: String,
-    /// The name in its certificate, or empty for the default name of its id.
+    /// The name in the joining node's certificate. Empty if the node uses the default name for its id.
     pub(crate) tls_name: String,
-    /// Whether it remains a learner.
+    /// Whether the joining node wants to remain a learner.
     pub(crate) learner: bool,
-    /// The member that it replaces, or 0.
+    /// The id of the member that the joining node replaces, or 0 for none.
     pub(crate) replacing: u64,
 }
 
@@ -51,7 +51,7 @@ impl JoinRequest {
         }
     }
 
-    /// The request of a node with this configuration and data folder.
+    /// Creates the join request for a node with this configuration and data folder.
     pub(crate) fn of(config: &Config, incarnation: Incarnation) -> Self {
         let address = config.own_address().unwrap_or_default();
         let tls_name = config.own_tls_name.clone().unwrap_or_default();
@@ -68,7 +68,7 @@ impl JoinRequest {
         Incarnation(u128::from_be_bytes(*self.incarnation))
     }
 
-    /// The node, as the configuration describes it.
+    /// Returns the joining node's description for the cluster configuration.
     pub(crate) fn member(&self) -> Member {
         Member {
             incarnation: Some(self.incarnation()),
@@ -96,11 +96,11 @@ pub(crate) enum InquiryRequest {
         learner: bool,
         replacing: u64,
     },
-    /// Asks for the addresses of the nodes of this cluster, to which the sender belongs.
+    /// Asks for the addresses of the nodes in this cluster. The sender belongs to the cluster.
     #[serde(rename = "Who")]
     FindNodes(EncodedId),
-    /// As `Reach`, after the cluster has switched versions. Programs of the first release would misread what follows
-    /// the switch, and do not know this request.
+    /// Like `Reach`, but sent after the cluster has switched versions. The library's first release does not know this
+    /// request, which keeps it out: it would misread the entries after the switch.
     ReachUpgraded(EncodedId),
 }
 
@@ -126,7 +126,7 @@ impl InquiryRequest {
     }
 }
 
-/// The answer to a [`InquiryRequest`]. The names of the variants are part of the encoding.
+/// The answer to an [`InquiryRequest`]. The names of the variants are part of the encoding.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum InquiryAnswer {
     /// The requesting node is a member now.
@@ -176,8 +176,8 @@ impl Welcome {
         Configuration::decode(&self.configuration).ok()
     }
 
-    /// The members as the new node records them: with itself as a learner. Only the first members of a cluster record
-    /// themselves as voters, and this node learns the voters from the log.
+    /// Returns the configuration that the new node writes to disk, in which the node itself is a learner. Only the
+    /// first members of a cluster record themselves as voters. A new node learns the voters from the log.
     pub(crate) fn configuration_to_record(&self) -> Option<Configuration> {
         let (id, mut known) = (self.id(), self.configuration()?);
         known.voters.remove(&id);
@@ -304,7 +304,7 @@ mod tests {
     }
 
     #[test]
-    fn other_bytes_are_not_decoded() {
+    fn invalid_bytes_are_rejected() {
         for bytes in [&b""[..], &[0xc0], &[0x92, 2, 0xc0], &[0x92, 1, 0xa4]] {
             assert_eq!(InquiryRequest::decode(bytes), None);
             assert_eq!(InquiryAnswer::decode(bytes), None);

@@ -7,8 +7,8 @@
 //! Invariants:
 //! - A node that joins is identified by its data folder. If it asks again, it gets the same id, so a join can be
 //!   interrupted anywhere and repeated.
-//! - The leader reveals an id only when the entry that assigns it is committed. If the entry is truncated, no node has
-//!   had the id.
+//! - The leader reveals an id only when the entry that assigns it is committed. So if the entry is truncated, no node
+//!   has ever used the id.
 //! - The leader adds only nodes that it has just reached at their addresses.
 //! - Nothing from a node that is not a peer reaches the protocol.
 
@@ -25,9 +25,9 @@ use raft_core::{Incarnation, NodeId};
 pub(crate) use admission::{Admissions, Reachability};
 pub(crate) use invite::{Invitation, Invitations};
 pub(crate) use message::{InquiryAnswer, InquiryRequest, JoinRequest};
-pub(crate) use search::Search;
+pub(crate) use search::MemberSearch;
 
-/// The member that has this data folder.
+/// Returns the member whose data folder has the id `folder`.
 fn member_with(folder: Incarnation, configuration: &Configuration) -> Option<NodeId> {
     let mut folders = configuration.folders().into_iter();
     folders.find_map(|(id, other)| (other == folder).then_some(id))

@@ -15,7 +15,7 @@ use crate::view::{GroupView, Link};
 pub(super) enum JoinCheck {
     /// The node is a member already.
     AlreadyMember(NodeId),
-    /// The node may join, and replaces this member.
+    /// The node may join. It replaces the member `old`, if that is set.
     Admit { old: Option<NodeId> },
 }
 
@@ -36,7 +36,7 @@ impl From<JoinObstacle> for MembershipError {
 }
 
 impl Admissions {
-    /// Checks a request against the current state of the cluster. It is checked again when the change begins.
+    /// Checks a join request against the current state of the cluster. The check is repeated when the change begins.
     pub(super) fn check_request<L: Link>(
         &self,
         request: &JoinRequest,
@@ -73,8 +73,8 @@ impl Admissions {
         Ok(JoinCheck::Admit { old })
     }
 
-    /// The member that the new node replaces: the one that it names, or one that is offline and had the same address or
-    /// name.
+    /// Returns the member that the new node replaces: the member named in the request, or else an offline member with
+    /// the same address or name.
     fn replaced_member<L: Link>(
         &self,
         raft: &Raft,

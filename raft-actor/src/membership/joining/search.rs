@@ -1,8 +1,8 @@
 //! A node that cannot reach a member asks other nodes for the current addresses.
 //!
-//! It asks at the addresses that were passed to `join`. If it cannot reach a leader either, it also asks its peers: all
-//! nodes may have moved while it was offline, and the leader may have joined since. A node that it does not know is a
-//! provisional peer until the log contains it. New addresses of members are tried in addition to the known ones.
+//! The node asks at the addresses that were passed to `join`. If it cannot reach a leader either, it also asks its
+//! peers: all nodes may have moved while it was offline, and the current leader may have joined since. An unknown node
+//! is a provisional peer until it appears in the log. New addresses of members are tried in addition to the known ones.
 
 use std::time::{Duration, Instant};
 
@@ -16,11 +16,11 @@ use crate::view::{GroupView, Lifecycle};
 
 /// How often a node asks for addresses while it cannot reach all members.
 const SEARCH_INTERVAL: Duration = Duration::from_secs(2);
-/// The maximum number of peers that are asked at the same time, and of unknown nodes that are dialled.
+/// The maximum number of peers to ask at the same time. Also the maximum number of unknown nodes to dial.
 const MAX_SEARCHED_NODES: usize = 16;
 
 /// The state of the search for members.
-pub(crate) struct Search {
+pub(crate) struct MemberSearch {
     join_addresses: Vec<String>,
     last_search: Option<Instant>,
     /// The unknown nodes that are dialled because a peer has reported their addresses.
@@ -71,7 +71,7 @@ impl<P: Ports> Group<P> {
     }
 
     /// Dials the nodes and addresses that a peer has reported, if they are new.
-    pub(crate) fn nodes_found(&mut self, nodes: Vec<(u64, String)>) {
+    pub(crate) fn on_nodes_found(&mut self, nodes: Vec<(u64, String)>) {
         for (id, address) in nodes.into_iter().take(MAX_ADDRESSES) {
             let id = NodeId(id);
             let Some(is_new) = self.search.check_reported_address(id, &address, &self.view) else {
@@ -88,7 +88,7 @@ impl<P: Ports> Group<P> {
     }
 }
 
-impl Search {
+impl MemberSearch {
     pub(crate) fn new(config: &Config) -> Self {
         let join_addresses = config.join_addresses.iter().take(MAX_ADDRESSES);
         Self {
@@ -121,7 +121,7 @@ impl Search {
             self.last_search = None;
             return Vec::new();
         }
-        // An election usually takes less time than this.
+        // Wait one interval before searching, because an election usually ends sooner.
         let now = view.now.instant;
         let last_search = self.last_search.get_or_insert(now);
         if now - *last_search < SEARCH_INTERVAL {

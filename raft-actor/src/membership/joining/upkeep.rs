@@ -1,5 +1,5 @@
-//! Changes that a leader makes without a request: it records new addresses, and removes nodes that were admitted and
-//! never connected, or that have been silent for long.
+//! Changes that a leader makes without a request: it records new addresses, and removes admitted nodes that have never
+//! connected or have been silent for a long time.
 
 use std::time::{Duration, Instant};
 
@@ -19,7 +19,7 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 const ADDRESS_UPDATE_INTERVAL: Duration = Duration::from_secs(10);
 /// The number of catch-up rounds between two warnings about a node that is too slow.
 const ROUNDS_PER_WARNING: u32 = 10;
-/// The number of silent learners that are kept, because each may come back with its data. Without this limit, nodes
+/// The maximum number of silent learners to keep, in case they come back with their data. Without this limit, nodes
 /// that are repeatedly started with empty folders would accumulate.
 const MAX_SILENT_LEARNERS: usize = 8;
 
@@ -98,7 +98,7 @@ impl Admissions {
         steps
     }
 
-    /// Reports nodes that do not catch up, and removes those that have never connected, and silent ones if there are
+    /// Warns about nodes that do not catch up. Removes nodes that have never connected, and silent nodes if there are
     /// too many.
     fn check_joining_nodes(&mut self, raft: &Raft, now: Instant) -> Vec<MemberChange> {
         let joining = raft.configuration().joining.clone();
@@ -134,7 +134,8 @@ impl Admissions {
         for id in &to_remove {
             tracing::warn!(peer = %id, "removing node {id}: it was admitted {timeout:?} ago and has never connected");
         }
-        // Those with the highest ids are removed. The others are older, and more likely former voters with data.
+        // Remove the learners with the highest ids. The others are older, and more likely to be former voters with
+        // data.
         for id in silent.into_iter().skip(MAX_SILENT_LEARNERS) {
             tracing::warn!(
                 peer = %id,
@@ -146,7 +147,7 @@ impl Admissions {
         to_remove.into_iter().map(MemberChange::Remove).collect()
     }
 
-    /// Calls the test hook for the steps of a join that show as changes of the configuration.
+    /// Calls the test hook for those steps of a join that are visible as configuration changes.
     pub(crate) fn report_steps<L>(&mut self, view: &GroupView<L>) {
         if view.config.steps.0.is_none() {
             return;

@@ -6,11 +6,11 @@
 //!          | 4 not the leader: nil | 5 error: (number, ids, ids)
 //! ```
 //!
-//! The two numbers are bytes, and MessagePack follows. A number never changes its meaning. Request 6 is a
+//! The version and the kind are one byte each, and the rest is MessagePack. Kinds are never reused. Request kind 6 is a
 //! [`Report`](crate::serving::Report).
 //!
-//! Invariant: a peer cannot request more than a user of its node could. No node becomes a member or a voter through
-//! these requests.
+//! Invariant: a peer can request only what the application on that peer could request. These requests cannot make a
+//! node a member or a voter.
 
 use bytes::Bytes;
 use raft_core::membership::{ChangeError, Configuration, MEMBERS_MAX, MemberChange};
@@ -28,7 +28,7 @@ use crate::{
 
 const VERSION: u8 = 1;
 
-/// The maximum number of steps in one change: each kind once for each member.
+/// The maximum number of steps in one change: one step of each kind for each member.
 pub(crate) const MAX_STEPS: usize = 4 * MEMBERS_MAX;
 
 const CHANGE: u8 = 1;
@@ -70,7 +70,7 @@ numbered! {
     2 [MemberChange::Join(id)]
     3 [MemberChange::AddLearner(id)]
     4 [MemberChange::SetPriority(id, priority)]
-    // Only the leader itself makes these steps.
+    // Only the leader creates these steps, so peers cannot request them.
     not sent: MemberChange::AddVoter(_) | MemberChange::Describe(..)
 }
 
@@ -191,7 +191,7 @@ impl LeaderAnswer {
 /// The number of an error, and two lists with its details. Most errors have one node id in the first list, or nothing.
 type WireError = (u8, Vec<NodeId>, Vec<NodeId>);
 
-/// The errors that the leader sends to other nodes. A node reports the others itself.
+/// Encodes an error that the leader sends to other nodes. Returns `None` for errors that only occur locally.
 fn encode_error(error: &MembershipError) -> Option<WireError> {
     use MembershipError as E;
     let one = |number, id: &NodeId| (number, vec![*id], Vec::new());
@@ -210,7 +210,7 @@ fn encode_error(error: &MembershipError) -> Option<WireError> {
         E::Change(ChangeError::TooManyMembers(count)) => one(11, &NodeId(*count as u64)),
         E::Change(ChangeError::BadAddress(id)) => one(12, id),
         E::Change(ChangeError::OtherFolder(id)) => one(13, id),
-        // No request leads to these.
+        // No request from a peer can cause these errors.
         E::Change(
             ChangeError::AlreadyJoint
             | ChangeError::NotJoint

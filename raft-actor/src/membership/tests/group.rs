@@ -27,7 +27,7 @@ fn change(step: MemberChange) -> Goal {
     Goal::Change { steps, forced }
 }
 
-/// Why the leader's next request has failed.
+/// Returns the failure of the next request that has ended on the leader.
 fn failure(node: &mut Node) -> RequestFailure {
     let group = node.group();
     group.changes.end_finished_requests(&group.view);
@@ -74,7 +74,7 @@ async fn a_failed_transfer_does_not_block_later_requests() {
     let [mut leader, follower, _] = cluster();
     let (mut node, to) = (Node::take_protocol_of(&mut leader), follower.id);
     assert!(begin(&mut node, Goal::Transfer { to: Some(to) }));
-    node.group().transfer_ended(to);
+    node.group().on_transfer_ended(to);
     assert_eq!(
         failure(&mut node),
         MembershipError::NotTransferred { to }.into()
@@ -109,7 +109,8 @@ async fn the_leadership_is_not_transferred_to_a_node_that_cannot_serve() {
     );
 }
 
-/// Node 1, which has asked to leave and has received an answer with these voters, and the result for its caller.
+/// Makes node 1 ask to leave, and answers with a configuration of these voters. Returns the node and the receiver of
+/// the result.
 fn leave_with_answer(voters: &[NodeId]) -> (Node, Receiver<Result<(), MembershipError>>) {
     let mut node = Node::take_protocol_of(&mut view(NodeId(1)));
     let (caller, result) = oneshot::channel();
@@ -236,7 +237,7 @@ async fn a_refusal_does_not_count_after_another_leader_was_asked() {
 }
 
 #[actix::test]
-async fn a_new_leader_fulfils_only_a_transfer_to_any_node() {
+async fn a_leader_change_completes_only_untargeted_transfers() {
     let transfer = || Op::Transfer { to: None };
     for (op, leader_has_changed, is_fulfilled, is_repeated) in [
         (transfer(), false, false, false),

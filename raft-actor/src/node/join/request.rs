@@ -21,18 +21,19 @@ use crate::membership::joining::message::{
 use crate::node::spawn::PreparedNode;
 use crate::{JoinError, StartError};
 
-/// The maximum number of queued requests from other nodes, and of their queued connection attempts.
+/// The capacity of the queues for requests and for connection attempts from other nodes.
 const MAX_QUEUED_INQUIRIES: usize = 16;
-/// The pause after all addresses were tried.
+/// The pause before the next round of attempts, after all addresses have been tried.
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
 /// The minimum time for which a request is repeated after a refusal that may be temporary, for example because the
 /// member that this node replaces has only just stopped.
 const MIN_RETRY_PERIOD: Duration = Duration::from_secs(5);
 const TLS_NAME_RETRY_PERIOD: Duration = Duration::from_secs(1);
-/// After this time without a leader, a warning says that one node must call `lead`.
+/// After this long without a leader, the node logs a warning that one node must call `lead`.
 const NO_LEADER_WARNING_DELAY: Duration = Duration::from_secs(5);
 
-/// Answers a request while this node has no id. If it `waits` for an invitation, returns one that has arrived.
+/// Answers a request while this node has no id. If the node `waits` for an invitation and the request is one, returns
+/// the invitation.
 pub(super) fn answer_inquiry(
     inquiry: Inquiry,
     incarnation: Incarnation,
@@ -68,7 +69,7 @@ pub(super) fn answer_inquiry(
         }
         None => (Err(unknown_request_refusal()), None),
     };
-    // If this fails, the other node does not wait any more.
+    // Sending fails only if the other node has stopped waiting.
     let _ = inquiry.reply.send(answer.map(|answer| answer.encode()));
     invited
 }
@@ -78,7 +79,7 @@ pub(super) fn answer_inquiry(
 pub(super) struct ReceivedInvitation {
     addresses: Vec<String>,
     learner: bool,
-    /// The id of the member that this node replaces, or 0.
+    /// The id of the member that this node replaces, or 0 for none.
     replacing: u64,
 }
 
@@ -120,7 +121,7 @@ pub(super) struct Joining {
     results: Vec<(String, String)>,
     /// When the current series of temporary refusals began.
     refused_since: Option<Instant>,
-    /// Whether the warning that no node leads was logged.
+    /// Whether the warning about a missing leader has been logged.
     warned_of_no_leader: bool,
 }
 
@@ -166,7 +167,7 @@ impl Joining {
                     inquiry = inquiries.recv() => match inquiry {
                         Some(inquiry) => {
                             if let Some(invitation) = answer_inquiry(inquiry, incarnation, waits, ANSWER_JOINING) {
-                                // One invitation is enough.
+                                // Further invitations are dropped, because one is enough.
                                 let _ = invitations.try_send(invitation);
                             }
                         }
@@ -208,7 +209,7 @@ impl Joining {
                 self.request.replacing = invitation.replacing;
             }
             let mut next: VecDeque<_> = resolve_addresses(&self.seeds).await.into();
-            // Each address is tried at most once in a round, even that of the leader, to which all others may refer.
+            // Each address is tried at most once per round, even the leader's, to which all other nodes may redirect.
             let mut asked = BTreeSet::new();
             let mut pause = RETRY_PAUSE;
             while let Some(address) = next.pop_front() {
@@ -235,7 +236,7 @@ impl Joining {
         }
     }
 
-    /// Sends the request to join to one address.
+    /// Sends the join request to one address.
     async fn ask_at(&mut self, address: &str) -> Result<NextStep, JoinError> {
         self.steps.at(Step::JoinAsked);
         let question = InquiryRequest::Join(self.request.clone()).encode();
@@ -273,13 +274,14 @@ impl Joining {
         }
     }
 
-    /// Returns an error if the refusal is final. It is not if it may be temporary, or if the other node is busy or is
-    /// not a member itself.
+    /// Returns an error if the refusal is final. A refusal is not final if it may be temporary, or if the other node is
+    /// busy or is not a member itself.
     fn check_refusal(&mut self, address: &str, refusal: Refusal) -> Result<(), JoinError> {
         let retry_period = match &refusal {
             Refusal::Joining | Refusal::TooManyConnections | Refusal::Slow { .. } => return Ok(()),
             Refusal::Unreachable { .. } | Refusal::Alive { .. } => self.retry_period,
-            // This node's certificate is for a later id, and another node is still being admitted with the next one.
+            // This node's certificate may be for a later id, while another node is still being admitted with the next
+            // free id.
             Refusal::TlsName { .. } if self.request.tls_name.is_empty() => TLS_NAME_RETRY_PERIOD,
             _ => Duration::ZERO,
         };

@@ -80,7 +80,7 @@ fn peers_cannot_add_members_or_voters() {
     let many: WireSteps = vec![(1, NodeId(1), 0); MAX_STEPS + 1];
     let bytes = encode_body(CHANGE, &(many, false)).unwrap();
     assert_eq!(Op::decode(&bytes), Err(Undecodable));
-    // Another version, an unknown request, and nothing at all.
+    // The inputs are an unknown version, an unknown request, and truncated or empty data.
     for bytes in [&[2, 3, 0xc0][..], &[1, 99, 0xc0], &[1], &[]] {
         assert_eq!(Op::decode(bytes), Err(Undecodable));
     }
@@ -172,7 +172,7 @@ fn largest_members() -> Members {
     ];
     let members: Vec<_> = (0..MEMBERS_MAX).map(member).collect();
     let why = members.iter().enumerate();
-    // All but a few have the longest text.
+    // All but the last few members get the longest possible text.
     let why = why.map(|(at, member)| (member.id, whys[at.saturating_sub(MEMBERS_MAX - 4)].clone()));
     Members {
         leader: NodeId(1),

@@ -6,7 +6,7 @@ const FROZEN: &str = include_str!("../../../../../fixtures/visit.hex");
 
 const FOLDER: Incarnation = Incarnation(0x0102_0304_0506_0708_090a_0b0c_0d0e_0f10);
 
-fn questions() -> Vec<(&'static str, InquiryRequest)> {
+fn requests() -> Vec<(&'static str, InquiryRequest)> {
     let (address, name) = ("10.0.0.2:7001".to_owned(), "two.example".to_owned());
     let voter = JoinRequest::new(FOLDER, address.clone(), String::new(), false, None);
     let learner = JoinRequest::new(FOLDER, address.clone(), name, true, Some(NodeId(300)));
@@ -60,7 +60,7 @@ fn answers() -> Vec<(&'static str, InquiryAnswer)> {
 #[test]
 fn the_encoding_of_join_requests_does_not_change() {
     let mut now = String::new();
-    for (name, question) in questions() {
+    for (name, question) in requests() {
         let bytes = question.encode();
         assert_eq!(InquiryRequest::decode(&bytes), Some(question), "{name}");
         now += &format!("{name} {bytes:x}\n");
