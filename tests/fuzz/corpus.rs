@@ -1,7 +1,7 @@
-//! Runs a fuzz target on the inputs that are committed for it, without a fuzzer.
+//! Runs a fuzz target on its committed corpus, without a fuzzer.
 //!
-//! The crates that have fuzz targets include this file in their tests. `scripts/fuzz` packs the inputs of a target into a tar
-//! archive, `corpus/TARGET.tar`, which is not compressed: git does that.
+//! The crates that have fuzz targets include this file in their tests. `scripts/fuzz` packs a target's inputs into
+//! the tar archive `corpus/TARGET.tar`. The archive is not compressed, because git already compresses it.
 
 /// Runs `target` on every file of the archive.
 pub(super) fn replay(archive: &[u8], target: fn(&[u8])) {
@@ -13,7 +13,7 @@ pub(super) fn replay(archive: &[u8], target: fn(&[u8])) {
 fn files(mut archive: &[u8]) -> Vec<&[u8]> {
     const BLOCK: usize = 512;
     let mut files = Vec::new();
-    // A header in a block of its own, then the file, filled up to whole blocks. Blocks of zeros are the end.
+    // Each file has one header block, followed by its contents padded to whole blocks. Zero blocks end the archive.
     while let Some((header, rest)) = archive.split_first_chunk::<BLOCK>()
         && header[0] != 0
     {

@@ -1,8 +1,8 @@
-//! A node that was offline receives a large snapshot, which is interrupted and resumed three times, while the others
-//! commit at full load. The transfer must not affect them.
+//! A node that was offline receives a large snapshot while the other nodes commit at full load. The transfer is
+//! interrupted and resumed three times, and must not affect the other nodes.
 //!
-//! The same load runs twice, without and with the transfer; the difference is its cost. The node that neither sends nor
-//! receives has the same state and load, so any extra memory on the receiver is due to receiving.
+//! The same workload runs without and with the transfer, and the difference is the cost of the transfer. The third
+//! node has the same state and workload as the receiver, so any extra memory on the receiver is due to the transfer.
 
 use std::collections::BTreeMap;
 use std::process::Command as Process;
@@ -13,7 +13,7 @@ use anyhow::{Context as _, Result, bail, ensure};
 
 use crate::replicas::client::propose;
 use crate::replicas::cluster::{Network, Replicas};
-use crate::replicas::load::{Load, LoadStats, Pace};
+use crate::replicas::load::{Load, LoadStats, Workload};
 use crate::replicas::machine::Command;
 use crate::replicas::memory;
 use crate::replicas::protocol::{ProposalName, Request};
@@ -22,22 +22,22 @@ use crate::report::{self, Report, RunOptions};
 /// The node that is offline. Any id would do.
 const OFFLINE_NODE: u64 = 3;
 /// The number of entries that the log keeps before a snapshot.
-const MARGIN: u64 = 100;
-const PACE: Pace = Pace::new(8, Duration::ZERO);
+const RETAINED_ENTRIES: u64 = 100;
+const WORKLOAD: Workload = Workload::new(8, Duration::ZERO);
 const INTERRUPTIONS: u64 = 3;
 /// The timeout of steps whose duration depends on the disk.
 const DISK_TIMEOUT: Duration = Duration::from_secs(600);
-/// The limit on memory in addition to the state, and on snapshot data that is sent twice.
+/// The limit both on a node's extra memory use and on the amount of snapshot data that is sent twice.
 const MAX_EXTRA_MIB: u64 = 64;
-/// The limit on the p99 latency during the transfer, in percent of the p99 without it: (long form, short form). The
-/// short form measures for only a few seconds, so other activity on the machine affects it more.
+/// The limit on the p99 latency during the transfer, in percent of the p99 without it: (full run, `--quick` run). A
+/// `--quick` run measures for only a few seconds, so other activity on the machine affects it more.
 const MAX_P99_PERCENT: (u64, u64) = (200, 400);
 /// How often the byte counts of the connections are read.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
-pub(crate) fn run(mib: Option<u64>, mib_per_s: Option<u64>, form: RunOptions) -> Result<bool> {
-    report::run("wire catchup", form, |report| {
-        let mib = mib.unwrap_or(report.form(2048, 128));
+pub(crate) fn run(mib: Option<u64>, mib_per_s: Option<u64>, options: RunOptions) -> Result<bool> {
+    report::run("wire catchup", options, |report| {
+        let mib = mib.unwrap_or(report.full_or_quick(2048, 128));
         measure(report, mib, mib_per_s.map(|mib| mib << 20))
     })
 }
@@ -47,13 +47,16 @@ fn measure(report: &mut Report, mib: u64, rate: Option<u64>) -> Result<()> {
         report.skip(&format!("the interrupted snapshot: {why:#}"));
         return Ok(());
     }
-    let (margin, rate) = (MARGIN.to_string(), rate.map(|rate| rate.to_string()));
+    let (margin, rate) = (
+        RETAINED_ENTRIES.to_string(),
+        rate.map(|rate| rate.to_string()),
+    );
     let mut args = vec!["--margin", &margin];
     if let Some(rate) = &rate {
         args.extend(["--snapshot-bytes-per-s", rate]);
     }
     let folder = report.dir().join("nodes");
-    let replicas = Replicas::three(&folder, &args, Network::Loopback)?;
+    let replicas = Replicas::with_three_nodes(&folder, &args, Network::Loopback)?;
     let port = replicas.slot(OFFLINE_NODE).address.port();
     replicas.start_all()?;
     replicas.slot(OFFLINE_NODE).kill()?;
@@ -61,9 +64,9 @@ fn measure(report: &mut Report, mib: u64, rate: Option<u64>) -> Result<()> {
     fill(&replicas, leader, mib)?;
     report.print(&format!("a state of {mib} MiB on two nodes"));
 
-    let load = Load::start(&replicas, &[1, 2], &PACE);
-    // Warm up, until the caches are filled and the log is longer than its margin.
-    thread::sleep(Duration::from_secs(report.form(5, 2)));
+    let load = Load::start(&replicas, &[1, 2], &WORKLOAD);
+    // Warm up until the caches are filled and the log is longer than `RETAINED_ENTRIES`.
+    thread::sleep(Duration::from_secs(report.full_or_quick(5, 2)));
     snapshot(&replicas, leader)?;
     let quiet = measure_baseline(report, &replicas, &load, leader)?;
     let taken = measure_transfer(report, &replicas, &load, leader, mib, port)?;
@@ -81,10 +84,15 @@ fn measure(report: &mut Report, mib: u64, rate: Option<u64>) -> Result<()> {
     let percent = 100 * taken.p99.as_micros() / quiet_p99.as_micros().max(1);
     let again = taken.sent.saturating_sub(mib << 20) >> 20;
     let (long, short) = MAX_P99_PERCENT;
-    let percent_max = report.form(long, short);
+    let percent_max = report.full_or_quick(long, short);
     let figures = &mut report.figures;
     figures.exactly("catchup_state", mib, "MiB", mib);
-    figures.exactly("catchup_breaks", taken.breaks, "count", INTERRUPTIONS);
+    figures.exactly(
+        "catchup_breaks",
+        taken.interruptions,
+        "count",
+        INTERRUPTIONS,
+    );
     figures.at_most("catchup_sent_again", again, "MiB", MAX_EXTRA_MIB);
     figures.exactly("catchup_elections", taken.elections, "elections", 0);
     figures.at_most(
@@ -138,9 +146,9 @@ fn measure_baseline(
     memory::reset_peak(pid)?;
     drop(load.take());
     let started = Instant::now();
-    thread::sleep(Duration::from_secs(report.form(30, 8)));
+    thread::sleep(Duration::from_secs(report.full_or_quick(30, 8)));
     let p99 = print_latencies(report, "quiet", load.take(), started);
-    let sender_kib = memory::look(pid)?.peak;
+    let sender_kib = memory::read_usage(pid)?.peak;
     Ok(Baseline { p99, sender_kib })
 }
 
@@ -148,7 +156,7 @@ fn measure_baseline(
 struct Transfer {
     p99: Duration,
     elections: u64,
-    breaks: u64,
+    interruptions: u64,
     /// Bytes that were sent to the receiver.
     sent: u64,
     sender_kib: u64,
@@ -175,15 +183,15 @@ fn measure_transfer(
     drop(load.take());
     let started = Instant::now();
     replicas.start_node(OFFLINE_NODE)?;
-    // Connections that were closed keep their last count.
+    // The map keeps the last byte count of connections that have been closed.
     let mut sent = BTreeMap::new();
-    let mut breaks = 0;
+    let mut interruptions = 0;
     let sent = loop {
         sent.extend(connections(port)?);
         let sent: u64 = sent.values().sum();
-        let part = (mib << 20) * (breaks + 1) / (INTERRUPTIONS + 1);
-        if breaks < INTERRUPTIONS && sent >= part {
-            breaks += 1;
+        let part = (mib << 20) * (interruptions + 1) / (INTERRUPTIONS + 1);
+        if interruptions < INTERRUPTIONS && sent >= part {
+            interruptions += 1;
             reset_connections(port)?;
             report.print(&format!("interrupted after {} MiB", sent >> 20));
         }
@@ -205,11 +213,11 @@ fn measure_transfer(
     Ok(Transfer {
         p99,
         elections: after.term - before.term,
-        breaks,
+        interruptions,
         sent,
-        sender_kib: memory::look(sender_pid)?.peak,
-        receiver_kib: memory::look(replicas.slot(OFFLINE_NODE).pid()?)?.peak,
-        bystander_kib: memory::look(bystander_pid)?.peak,
+        sender_kib: memory::read_usage(sender_pid)?.peak,
+        receiver_kib: memory::read_usage(replicas.slot(OFFLINE_NODE).pid()?)?.peak,
+        bystander_kib: memory::read_usage(bystander_pid)?.peak,
     })
 }
 

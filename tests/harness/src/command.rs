@@ -1,6 +1,6 @@
 //! The subcommands of the `harness` program.
 //!
-//! Exit code 0: all checks passed. 1: a check failed, and the last lines say which. 2: invalid arguments.
+//! The exit code is 0 if all checks passed, 1 if one failed (the last lines say which), and 2 for invalid arguments.
 
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -12,7 +12,7 @@ use raft_storage::StoreKind;
 use crate::report::RunOptions;
 use crate::{api, catchup, chat, crash, docs, failover, hostile, membership, replicas, upgrade};
 
-/// Checks the guarantees of clusters of real processes while they are killed, cut off, attacked and upgraded.
+/// Checks the guarantees of clusters of real processes while they are killed, partitioned, attacked and upgraded.
 #[derive(Debug, Parser)]
 struct Arguments {
     #[command(subcommand)]
@@ -30,13 +30,13 @@ enum Command {
         #[arg(long)]
         data: Option<PathBuf>,
     },
-    /// Sends from three nodes at once while killing nodes; checks for one order, no losses and no duplicates.
+    /// Sends messages from three nodes while killing nodes, and checks that none is reordered, lost or duplicated.
     Order {
         /// The number of messages in each of the three parts; --quick sends a tenth as many.
         #[arg(long, default_value_t = 10_000)]
         messages: u64,
         #[command(flatten)]
-        form: RunOptions,
+        options: RunOptions,
     },
     /// Repeatedly kills a random node under load.
     Kill {
@@ -47,7 +47,7 @@ enum Command {
         #[arg(long)]
         rounds: Option<u64>,
         #[command(flatten)]
-        form: RunOptions,
+        options: RunOptions,
     },
     /// Checks that no acknowledged data is lost after kills, power losses, file corruption and disk failures.
     Crash {
@@ -63,14 +63,14 @@ enum Command {
         #[arg(long)]
         rounds: Option<u64>,
         #[command(flatten)]
-        form: RunOptions,
+        options: RunOptions,
     },
-    /// Tests outcomes, reads, subscriptions and snapshots of a replicated program under kills, pauses and partitions.
+    /// Tests proposals, reads, subscriptions and snapshots under kills, pauses and partitions.
     Api {
         /// Runs only this part [default: all].
         part: Option<api::Part>,
         #[command(flatten)]
-        form: RunOptions,
+        options: RunOptions,
     },
     /// Adds, removes and replaces members under load.
     Cluster {
@@ -80,26 +80,26 @@ enum Command {
         #[arg(long)]
         runs: Option<u64>,
         #[command(flatten)]
-        form: RunOptions,
+        options: RunOptions,
     },
     /// Upgrades three nodes under load, one at a time, from a released version to this one, then rolls them back.
     Upgrade {
         /// The folder that contains the released programs, as printed by scripts/released.
         #[arg(long)]
         released: PathBuf,
-        /// The commit from which they were built.
+        /// The commit from which the released programs were built.
         #[arg(long, default_value = "6500476")]
         commit: upgrade::Release,
         #[command(flatten)]
-        form: RunOptions,
+        options: RunOptions,
     },
-    /// Measures the time to the next commit after the leader's process is killed or its host is cut off.
+    /// Measures the time to the next commit after the leader's process is killed or its host is partitioned.
     Failover {
-        /// The number of leaders to kill, both with and without the early campaign [default: 50, with --quick: 8].
+        /// How often to kill the leader, once with early elections enabled and once without [default: 50, --quick: 8].
         #[arg(long)]
         rounds: Option<u64>,
         #[command(flatten)]
-        form: RunOptions,
+        options: RunOptions,
     },
     /// Sends a large snapshot to a node that was offline, interrupting and resuming it, with the cluster at full load.
     Catchup {
@@ -110,19 +110,19 @@ enum Command {
         #[arg(long)]
         mib_per_s: Option<u64>,
         #[command(flatten)]
-        form: RunOptions,
+        options: RunOptions,
     },
-    /// Checks that non-members, faulty members and floods are refused for the right reason, with no leader change.
+    /// Checks that non-members, faulty members and floods are refused for the right reason, and depose no leader.
     Hostile {
         #[command(flatten)]
-        form: RunOptions,
+        options: RunOptions,
     },
     /// Runs every command in the README and the other documents.
     Docs {
         /// Checks only these documents, given as paths in the repository [default: all].
         documents: Vec<String>,
         #[command(flatten)]
-        form: RunOptions,
+        options: RunOptions,
     },
     /// Runs a build of the README's first program as three nodes, which must deliver the same commands.
     #[command(hide = true)]
@@ -132,12 +132,12 @@ enum Command {
         /// The folder in which to create the data folders.
         folder: PathBuf,
     },
-    /// Runs one node of a small replicated program.
+    /// Runs one node of a small replicated application.
     #[command(hide = true)]
     Replica(Box<replicas::program::Arguments>),
     #[command(flatten)]
     Crashed(crash::Process),
-    /// Runs the stand-in for a command in the documents' shells.
+    /// Stands in for `make` or `cargo` in the shells that run the documentation's commands.
     #[command(hide = true)]
     StandIn {
         name: String,
@@ -146,7 +146,7 @@ enum Command {
     },
 }
 
-/// Runs the program with the arguments of its process.
+/// Parses the command-line arguments, and runs the subcommand.
 #[must_use]
 pub fn main() -> ExitCode {
     match run(Arguments::parse().command) {
@@ -159,7 +159,7 @@ pub fn main() -> ExitCode {
     }
 }
 
-/// The chosen store, or all that this build has.
+/// Returns the chosen store, or all stores in this build if none was chosen.
 fn stores(chosen: Option<StoreKind>) -> Vec<StoreKind> {
     let mut all = vec![StoreKind::default(), StoreKind::Segments];
     all.dedup();
@@ -170,35 +170,41 @@ fn stores(chosen: Option<StoreKind>) -> Vec<StoreKind> {
 fn run(command: Command) -> Result<bool> {
     match command {
         Command::Demo { port, data } => chat::demo::run(port, data),
-        Command::Order { messages, form } => chat::order::run(messages, form),
+        Command::Order { messages, options } => chat::order::run(messages, options),
         Command::Kill {
             store,
             rounds,
-            form,
-        } => chat::kill::run(&stores(store), rounds, form),
+            options,
+        } => chat::kill::run(&stores(store), rounds, options),
         Command::Crash {
             part,
             store,
             lie,
             rounds,
-            form,
-        } => crash::run(part, &stores(store), lie, rounds, form),
-        Command::Api { part, form } => api::run(part, form),
-        Command::Cluster { part, runs, form } => membership::run(part, runs, form),
+            options,
+        } => crash::run(part, &stores(store), lie, rounds, options),
+        Command::Api { part, options } => api::run(part, options),
+        Command::Cluster {
+            part,
+            runs,
+            options,
+        } => membership::run(part, runs, options),
         Command::Upgrade {
             released,
             commit,
-            form,
-        } => upgrade::run(&released, commit, form),
-        Command::Failover { rounds, form } => failover::run(rounds, form),
+            options,
+        } => upgrade::run(&released, commit, options),
+        Command::Failover { rounds, options } => failover::run(rounds, options),
         Command::Catchup {
             mib,
             mib_per_s,
-            form,
-        } => catchup::run(mib, mib_per_s, form),
-        Command::Hostile { form } => hostile::run(form),
-        Command::Docs { documents, form } => docs::run(&documents, form),
-        Command::First { program, folder } => api::first::deliver(&program, &folder).map(|()| true),
+            options,
+        } => catchup::run(mib, mib_per_s, options),
+        Command::Hostile { options } => hostile::run(options),
+        Command::Docs { documents, options } => docs::run(&documents, options),
+        Command::First { program, folder } => {
+            api::first::test_example(&program, &folder).map(|()| true)
+        }
         Command::Replica(arguments) => std::process::exit(replicas::program::run(&arguments)),
         Command::Crashed(process) => crash::process(process),
         Command::StandIn { name, arguments } => docs::stand_in(&name, &arguments),

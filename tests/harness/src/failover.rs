@@ -1,7 +1,8 @@
-//! Measures how soon proposals commit again after the leader's process is killed or its host is cut off.
+//! Measures how soon proposals commit again after the leader's process is killed or its host is partitioned.
 //!
-//! A killed leader is replaced without waiting for the election timeout. To show the gain, the run is repeated with the
-//! early campaign disabled. Only a timeout can distinguish a silent host from a slow one.
+//! When the leader is killed, the followers start an election early, without waiting for the election timeout. To show
+//! the gain, the run is repeated with early elections disabled. A partitioned leader is detected only by the timeout,
+//! because it cannot be distinguished from a slow one.
 
 use std::thread;
 use std::time::{Duration, Instant};
@@ -10,24 +11,24 @@ use anyhow::{Context as _, Result};
 use processes::{Hosts, Silence};
 
 use crate::replicas::cluster::{Network, Replicas};
-use crate::replicas::load::{Load, Pace, percentile};
+use crate::replicas::load::{Load, Workload, percentile};
 use crate::report::{self, Report, RunOptions};
 
 /// The default minimum election timeout.
 const ELECTION_TIMEOUT_MS: u64 = 500;
-/// The limit on the median failover time after a kill: (long form, short form). The short form shares a busy machine
+/// The limit on the median failover time after a kill: (full run, `--quick` run). A `--quick` run shares a busy machine
 /// with other tests, so it only has to be faster than the election timeout.
 const MAX_MEDIAN_MS: (u64, u64) = (100, 400);
 /// How long the three nodes may take to agree on a leader and catch up.
 const RECOVERY_TIMEOUT: Duration = Duration::from_secs(60);
 /// The pause between a repair and the next fault, so that connections are over a second old, as in normal operation.
 const ROUND_PAUSE: Duration = Duration::from_millis(1200);
-/// Keeps the nodes busy without saturating the machine.
-const PACE: Pace = Pace::new(6, Duration::from_millis(2));
+/// A workload that keeps the nodes busy without saturating the machine.
+const WORKLOAD: Workload = Workload::new(6, Duration::from_millis(2));
 
-pub(crate) fn run(rounds: Option<u64>, form: RunOptions) -> Result<bool> {
-    report::run("wire failover", form, |report| {
-        measure(report, rounds.unwrap_or(report.form(50, 8)))
+pub(crate) fn run(rounds: Option<u64>, options: RunOptions) -> Result<bool> {
+    report::run("wire failover", options, |report| {
+        measure(report, rounds.unwrap_or(report.full_or_quick(50, 8)))
     })
 }
 
@@ -35,7 +36,7 @@ fn measure(report: &mut Report, rounds: u64) -> Result<()> {
     let early = measure_kills(report, "early", &[], rounds)?;
     let waiting = measure_kills(report, "waiting", &["--no-early-campaign"], rounds)?;
     let (long, short) = MAX_MEDIAN_MS;
-    let median_max = report.form(long, short);
+    let median_max = report.full_or_quick(long, short);
     let figures = &mut report.figures;
     figures.exactly("failover_rounds", early.rounds(), "count", rounds);
     figures.at_most("failover_median_ms", early.median(), "ms", median_max);
@@ -45,7 +46,7 @@ fn measure(report: &mut Report, rounds: u64) -> Result<()> {
         "ms",
         4 * ELECTION_TIMEOUT_MS,
     );
-    // The early campaign must be clearly faster than waiting for the timeout.
+    // An early election must be clearly faster than waiting for the timeout.
     let least = early.median() + 100;
     figures.at_least(
         "failover_by_the_clock_median_ms",
@@ -62,9 +63,9 @@ fn measure(report: &mut Report, rounds: u64) -> Result<()> {
 
 /// Repeatedly kills the leader of a cluster under load.
 fn measure_kills(report: &Report, name: &str, args: &[&str], rounds: u64) -> Result<FailoverTimes> {
-    let replicas = Replicas::three(&report.dir().join(name), args, Network::Loopback)?;
+    let replicas = Replicas::with_three_nodes(&report.dir().join(name), args, Network::Loopback)?;
     replicas.start_all()?;
-    let load = Load::start(&replicas, &[1, 2, 3], &PACE);
+    let load = Load::start(&replicas, &[1, 2, 3], &WORKLOAD);
     let kill = |leader| replicas.slot(leader).kill();
     let restart = |leader| replicas.start_node(leader);
     let times = time_failovers(&replicas, &load, rounds, kill, restart)?;
@@ -72,16 +73,17 @@ fn measure_kills(report: &Report, name: &str, args: &[&str], rounds: u64) -> Res
     Ok(times)
 }
 
-/// Repeatedly cuts off the host of the leader of a cluster under load.
+/// Repeatedly partitions the leader's host from the rest of a cluster under load.
 fn measure_partitions(report: &mut Report, hosts: &Hosts) -> Result<()> {
-    let replicas = Replicas::three(&report.dir().join("silent"), &[], Network::Hosts(hosts))?;
+    let replicas =
+        Replicas::with_three_nodes(&report.dir().join("silent"), &[], Network::Hosts(hosts))?;
     replicas.start_all()?;
-    let load = Load::start(&replicas, &[1, 2, 3], &PACE);
+    let load = Load::start(&replicas, &[1, 2, 3], &WORKLOAD);
     for (name, silence) in [("two_way", Silence::Both), ("one_way", Silence::Out)] {
-        let cut = |leader| hosts.silence(leader as u8, silence);
+        let partition = |leader| hosts.silence(leader as u8, silence);
         let restore = |leader| hosts.restore(leader as u8);
-        let rounds = report.form(15, 3);
-        let times = time_failovers(&replicas, &load, rounds, cut, restore).context(name)?;
+        let rounds = report.full_or_quick(15, 3);
+        let times = time_failovers(&replicas, &load, rounds, partition, restore).context(name)?;
         report.print(&format!("silent, {name}: {times}"));
         let figures = &mut report.figures;
         let median = format!("silent_{name}_median_ms");
@@ -92,7 +94,7 @@ fn measure_partitions(report: &mut Report, hosts: &Hosts) -> Result<()> {
     Ok(())
 }
 
-/// In each round, makes the leader `fail`, measures the time until a later proposal commits, and calls `repair`.
+/// In each round, calls `fail` on the leader, measures the time until a later proposal commits, and calls `repair`.
 fn time_failovers(
     replicas: &Replicas,
     load: &Load,
@@ -108,7 +110,7 @@ fn time_failovers(
         drop(load.take());
         let started = Instant::now();
         fail(leader)?;
-        let committed = load.first_since(Instant::now(), replicas, &others);
+        let committed = load.first_response_since(Instant::now(), replicas, &others);
         let committed = committed.with_context(|| format!("round {round}, leader {leader}"))?;
         sorted.push(committed - started);
         repair(leader)?;

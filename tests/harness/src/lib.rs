@@ -1,9 +1,9 @@
-//! The harness drives, kills, cuts off, attacks and upgrades clusters of real processes, and checks their guarantees.
+//! The harness runs, kills, partitions, attacks and upgrades clusters of real processes, and checks their guarantees.
 //!
 //! [`command`] has the subcommands. Each is a module, or a group of them:
 //!
 //! - [`chat`] nodes of demo-chat: `order`, `kill`, `demo`
-//! - [`replicas`] nodes of a small replicated program with a control connection, used by the modules below
+//! - [`replicas`] nodes of a small replicated application with a control connection, used by the modules below
 //! - [`api`] what users of the library rely on; [`linear`] checks histories for linearizability
 //! - [`membership`] (`harness cluster`) nodes that join, leave and are replaced
 //! - [`failover`], [`catchup`], [`hostile`] the network between the nodes

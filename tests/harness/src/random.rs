@@ -1,4 +1,4 @@
-//! Random numbers from a seed that is printed, so that a run can be repeated as far as processes allow.
+//! Seeded random numbers. The seed is printed, so that a run can be repeated, apart from the timing of its processes.
 
 /// The SplitMix64 generator (Steele, Lea, Flood 2014): small, and good enough for choosing faults.
 #[derive(Clone, Debug)]
@@ -27,7 +27,7 @@ impl Random {
 
     /// Returns the numbers from 1 to `count`. If `count` exceeds `max`, splits them into `max` equal ranges and returns
     /// a random number from each.
-    pub fn spread(&mut self, count: u64, max: u64) -> Vec<u64> {
+    pub fn sample_evenly(&mut self, count: u64, max: u64) -> Vec<u64> {
         let parts = count.min(max);
         let start = |part| part * count / parts;
         let choose = |part| 1 + start(part) + self.below(start(part + 1) - start(part));

@@ -1,6 +1,7 @@
 //! The report of a subcommand: its progress lines, faults, skipped parts and figures.
 //!
-//! Each run has its own folder under the target folder. After a failure, it is kept until that subcommand runs again.
+//! Each run has its own folder under the target folder. After a failure, the folder is kept until the same subcommand
+//! runs again.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -15,13 +16,13 @@ use crate::crash::{harm, mounts};
 use crate::programs;
 use crate::random::{Random, fresh_seed};
 
-/// How many times a short form is run before it fails for being too slow.
+/// How many times a `--quick` run is attempted before it fails for being too slow.
 const MAX_ATTEMPTS: u32 = 3;
 
 /// The options that all test subcommands have.
 #[derive(Clone, Copy, Debug, clap::Args)]
 pub(crate) struct RunOptions {
-    /// Runs the short form of the test.
+    /// Runs a shorter version of the test.
     #[arg(long)]
     quick: bool,
     /// Repeats the random choices of the earlier run that printed this seed.
@@ -32,7 +33,7 @@ pub(crate) struct RunOptions {
 /// Collects the faults and figures of one run of a subcommand.
 #[derive(Debug)]
 pub(crate) struct Report {
-    /// Whether this is the short form (`--quick`).
+    /// Whether `--quick` was given.
     pub(crate) quick: bool,
     pub(crate) seed: u64,
     /// The value of `--rounds`, if it was given.
@@ -52,17 +53,17 @@ pub(crate) struct Report {
     started: Instant,
 }
 
-/// Runs a subcommand, and returns whether all checks passed. A short form that was only too slow is retried.
+/// Runs a subcommand, and returns whether all checks passed. A `--quick` run is retried if it only missed time limits.
 ///
 /// The first word of `name` is the prefix of the figures. Subcommands that share a prefix add a second word.
 pub(crate) fn run(
     name: &str,
-    form: RunOptions,
+    options: RunOptions,
     work: impl Fn(&mut Report) -> Result<()>,
 ) -> Result<bool> {
-    let seed = form.seed.unwrap_or_else(fresh_seed);
-    retry_if_slow(form.quick, || {
-        let mut report = Report::new(name, form.quick, seed)?;
+    let seed = options.seed.unwrap_or_else(fresh_seed);
+    retry_if_slow(options.quick, || {
+        let mut report = Report::new(name, options.quick, seed)?;
         let worked = work(&mut report);
         worked.with_context(|| {
             let dir = report.dir.display();
@@ -87,7 +88,7 @@ impl Report {
             }
         }
         let dir = folder.join(format!("{own}{}", std::process::id()));
-        empty(&dir)?;
+        create_empty_folder(&dir)?;
         let form = if quick { "short form, " } else { "" };
         println!("{name}: {form}seed {seed}");
         Ok(Self {
@@ -124,7 +125,7 @@ impl Report {
             let before = (self.faults.clone(), self.figures.verdict());
             self.title = format!("{title} {name}");
             self.dir = dir.join(name);
-            empty(&self.dir)?;
+            create_empty_folder(&self.dir)?;
             let letters = name.bytes().fold(0, |n, byte| n << 8 | u64::from(byte));
             run(part, self, Random::new(self.seed ^ letters))?;
             self.print_figures();
@@ -148,13 +149,13 @@ impl Report {
     }
 
     /// Returns `short` with `--quick`, and `long` otherwise.
-    pub(crate) fn form<T>(&self, long: T, short: T) -> T {
+    pub(crate) fn full_or_quick<T>(&self, long: T, short: T) -> T {
         if self.quick { short } else { long }
     }
 
-    /// The number of rounds: the value of `--rounds`, or else the default of the long or short form.
+    /// The number of rounds: the value of `--rounds` if given, otherwise `short` with `--quick` and `long` without.
     pub(crate) fn rounds(&self, long: u64, short: u64) -> u64 {
-        self.rounds.unwrap_or(self.form(long, short))
+        self.rounds.unwrap_or(self.full_or_quick(long, short))
     }
 
     /// Prints a progress line, prefixed with the title.
@@ -162,7 +163,7 @@ impl Report {
         println!("{}: {words}", self.title);
     }
 
-    /// Records a part that this machine cannot run. That fails the long form, but not the short one.
+    /// Records a part that this machine cannot run. This fails a full run, but not a `--quick` run.
     pub(crate) fn skip(&mut self, what: &str) {
         self.print(&format!("SKIPPED: {what}"));
         self.skipped += 1;
@@ -170,16 +171,21 @@ impl Report {
 
     /// Records a fault. The run then fails and keeps its folder.
     pub(crate) fn fault(&mut self, what: &str) {
-        self.fault_of("faults", what, None);
+        self.fault_of_kind("faults", what, None);
     }
 
-    /// Adds to the count of one kind of fault. The kind gets a figure even if its count is 0.
+    /// Adds to the count of one kind of fault. The count is reported even if it is 0.
     pub(crate) fn count(&mut self, kind: &'static str, faults: u64) {
         *self.faults.entry(kind).or_default() += faults;
     }
 
     /// Records a fault of one kind. `evidence`, a folder that the next round would overwrite, is moved aside.
-    pub(crate) fn fault_of(&mut self, kind: &'static str, what: &str, evidence: Option<&Path>) {
+    pub(crate) fn fault_of_kind(
+        &mut self,
+        kind: &'static str,
+        what: &str,
+        evidence: Option<&Path>,
+    ) {
         self.count(kind, 1);
         let kept = evidence.and_then(|dir| self.keep(dir));
         let kept = kept.unwrap_or_else(|| self.dir());
@@ -224,15 +230,15 @@ impl Report {
 }
 
 /// Creates `folder`, after removing it if it exists.
-pub(crate) fn empty(folder: &Path) -> Result<()> {
+pub(crate) fn create_empty_folder(folder: &Path) -> Result<()> {
     if folder.exists() {
         fs::remove_dir_all(folder).with_context(|| format!("cannot empty {}", folder.display()))?;
     }
     fs::create_dir_all(folder).with_context(|| format!("cannot create {}", folder.display()))
 }
 
-/// Calls `run`, and returns whether all checks passed. A short form that is only too slow gets up to [`MAX_ATTEMPTS`]
-/// attempts: a busy machine is slow temporarily, but a regression is slow every time.
+/// Calls `run`, and returns whether all checks passed. A `--quick` run that is only too slow gets up to
+/// [`MAX_ATTEMPTS`] attempts: a busy machine is slow temporarily, but a regression is slow every time.
 fn retry_if_slow(quick: bool, mut run: impl FnMut() -> Result<Verdict>) -> Result<bool> {
     for _ in 1..MAX_ATTEMPTS {
         match run()? {
@@ -250,7 +256,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_short_form_that_is_only_slow_is_run_again() {
+    fn a_quick_run_that_is_only_slow_is_retried() {
         let run = |quick, verdicts: [Verdict; 3]| {
             let mut left = verdicts.into_iter();
             let ok = retry_if_slow(quick, || left.next().context("a fourth time")).unwrap();

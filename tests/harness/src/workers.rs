@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::{self, JoinHandle};
 
-/// Threads that each repeat one step. Dropping this waits until each has finished its current step.
+/// Threads that each run one step in a loop. Dropping this value waits until each has finished its current step.
 #[derive(Debug, Default)]
 pub struct Workers {
     stop: Arc<AtomicBool>,

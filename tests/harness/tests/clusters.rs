@@ -33,7 +33,7 @@ fn five_nodes_tolerate_two_failures() {
 }
 
 #[test]
-fn a_restart_shows_the_history() {
+fn a_restart_replays_the_history() {
     let (mut cluster, _) = start_cluster("restart", 3);
     check_cluster(&cluster, "before");
     let history = |node: &Arc<Node>| node.output.lock().deliveries.clone();

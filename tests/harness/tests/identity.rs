@@ -1,4 +1,4 @@
-//! Nodes with a wrong id or data folder. Each logs why it is refused and stays out, and the cluster continues.
+//! Tests nodes with a wrong id or data folder. Each must be refused and log the reason, while the cluster continues.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -12,11 +12,11 @@ use processes::free_ports;
 
 use crate::{WAIT, check_cluster, start_cluster, texts};
 
-/// Asserts that a refused node has not led, committed or delivered anything. If it has exited, the code must be an
-/// error. Call this after the other nodes have committed something.
+/// Asserts that a refused node has not led, committed or delivered anything. If the node has exited, its exit code must
+/// be nonzero. Call this after the other nodes have committed something.
 fn assert_excluded(node: &Node) {
     // The node may exit during the request.
-    let status = node.runs().then(|| node.status(WAIT));
+    let status = node.is_running().then(|| node.status(WAIT));
     if let Some(Ok(status)) = status {
         assert_ne!(status.role, "leader", "{status:?}\n{}", node.tail(20));
         assert_eq!(
@@ -152,7 +152,7 @@ fn a_wiped_node_is_refused_and_the_others_continue() {
 
 #[test]
 fn a_wiped_majority_cannot_elect_a_leader() {
-    // Two empty folders must not outvote what the third has committed.
+    // Two nodes with empty folders must not elect a leader that lacks the entries committed on the third node.
     let (mut cluster, _) = start_cluster("two-wiped", 3);
     check_cluster(&cluster, "before");
     cluster.kill(&[1, 2, 3]).unwrap();
@@ -169,7 +169,7 @@ fn a_wiped_majority_cannot_elect_a_leader() {
     for node in &wiped {
         node.logged(&["is known by data folder"], WAIT).unwrap();
     }
-    // By the time of this message, several election timeouts have passed.
+    // By the time this warning is logged, several election timeouts have passed.
     whole.logged(&["no leader has been known"], WAIT).unwrap();
     for node in &wiped {
         assert_excluded(node);
@@ -269,7 +269,7 @@ fn an_old_copy_of_a_folder_is_refused_and_the_node_can_rejoin() {
     assert_replaced(&cluster, victim, &joined);
 }
 
-/// The end of the log is lost and the mark is rolled back with it, so only the leader can detect the loss.
+/// The end of the log is lost and the mark file is rolled back with it, so only the leader can detect the loss.
 #[test]
 fn a_node_that_lost_acknowledged_entries_exits_and_the_others_continue() {
     let (mut cluster, leader) = start_cluster("lost-end", 3);
@@ -300,8 +300,8 @@ fn a_node_that_lost_acknowledged_entries_exits_and_the_others_continue() {
     assert_eq!(cluster.wait_leader(WAIT).unwrap(), leader);
     check_cluster(&cluster, "two of three");
 
-    // The undamaged folder still works, but needs two starts. Its first start has the same start counter as the
-    // damaged run, so peers that saw that run take it for a copy.
+    // The undamaged folder still works, but the node must start twice. The first time, it has the same start counter
+    // as the process on the damaged folder had, so peers that saw that process mistake it for a copy.
     fs::remove_dir_all(&data).unwrap();
     fs::rename(&whole, &data).unwrap();
     cluster.start(victim).unwrap().status(WAIT).unwrap();

@@ -1,4 +1,4 @@
-//! Whole-cluster tests on real processes, sockets and disks. One binary, so that it links once.
+//! Whole-cluster tests on real processes, sockets and disks. They form one binary, so that they are linked only once.
 //!
 //! - [`clusters`] clusters of one, three and five nodes through restarts, pauses and the loss of a majority
 //! - [`plain`] the input and output of `demo-chat --plain`, on which scripts rely

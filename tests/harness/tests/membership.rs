@@ -32,7 +32,7 @@ impl Slots {
         format!("127.0.0.1:{}", self.ports[slot])
     }
 
-    /// The settings for the node in `slot`. It joins through slot `joins`, or founds a cluster without one.
+    /// The settings for the node in `slot`. It joins through slot `joins`, or founds a cluster if `joins` is `None`.
     fn spec(&self, slot: usize, joins: Option<usize>) -> Spec {
         let members = joins.map(|member| self.address(member));
         Spec {
@@ -117,7 +117,7 @@ fn a_cluster_grows_and_shrinks_and_removed_nodes_exit() {
     let first = slots.start(0, None);
     first.send_and_wait("alone", WAIT).unwrap();
     let second = slots.start(1, Some(0));
-    // Two voters would need each other. So the second waits for the third, and then both vote.
+    // Two voters tolerate no failure, so the second node stays a learner until the third joins. Both are then promoted.
     wait_learner(&second, 2);
     wait_voters(&first, &[1], 0);
     let third = slots.start(2, Some(1));
@@ -217,12 +217,12 @@ fn a_node_that_lost_its_folder_replaces_itself_by_joining() {
 }
 
 #[test]
-fn a_node_that_waits_is_added_by_a_member() {
+fn a_member_can_add_a_waiting_node() {
     let slots = Slots::new("added", 2);
     let first = slots.start(0, None);
     first.send_and_wait("here", WAIT).unwrap();
     let mut spec = slots.spec(1, None);
-    // `join` without an address.
+    // This is equivalent to `join` without an address.
     spec.at = Some((slots.address(1), Some(String::new())));
     let second = Node::start(spec).unwrap();
     // Wait until the new node listens.
@@ -406,7 +406,7 @@ fn lead_warns_of_settings_that_apply_only_to_join() {
 }
 
 #[test]
-fn voters_that_hang_are_named_while_their_connections_are_open() {
+fn hung_voters_are_reported_while_still_connected() {
     let slots = Slots::new("hanging", 3);
     let first = slots.start(0, None);
     let others = [slots.start(1, Some(0)), slots.start(2, Some(0))];

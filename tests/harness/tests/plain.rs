@@ -12,7 +12,7 @@ use processes::Signal;
 use crate::{WAIT, check_cluster, cluster, start_cluster, texts, wait_delivery};
 
 #[test]
-fn sigterm_and_quit_end_a_node_with_0() {
+fn sigterm_and_quit_exit_with_code_0() {
     let (cluster, _) = start_cluster("end", 3);
     let nodes = cluster.running();
     nodes[0].signal(Signal::TERM);
@@ -31,7 +31,7 @@ fn sigterm_and_quit_end_a_node_with_0() {
 }
 
 #[test]
-fn signals_that_come_twice_do_not_interrupt_the_shutdown() {
+fn repeated_signals_do_not_interrupt_the_shutdown() {
     let (mut cluster, leader) = start_cluster("twice", 3);
     check_cluster(&cluster, "said");
     let node = cluster.node(leader).unwrap();
@@ -82,7 +82,7 @@ fn first_index(node: &Node) -> u64 {
 }
 
 #[test]
-fn after_a_restart_the_chat_continues_where_the_log_begins_and_says_what_is_missing() {
+fn a_restart_replays_the_log_and_reports_compacted_messages() {
     let mut cluster = cluster("retention", 1);
     let args = [
         "--retention-entries",
@@ -166,7 +166,7 @@ fn the_end_of_input_leaves_the_node_running() {
         .send_and_wait("still there?", SHORT_TIMEOUT)
         .unwrap();
     wait_delivery(&nodes[0], |delivery| delivery.text == "still there?");
-    assert!(nodes[0].runs());
+    assert!(nodes[0].is_running());
     nodes[0].signal(Signal::TERM);
     assert_eq!(nodes[0].wait_exit(SHORT_TIMEOUT).unwrap().code(), Some(0));
 }
@@ -232,7 +232,7 @@ fn a_message_over_the_limit_is_refused_and_the_next_is_not() {
 }
 
 #[test]
-fn many_lines_at_once_are_answered_each() {
+fn every_line_of_a_burst_is_answered() {
     let (cluster, leader) = start_cluster("burst", 3);
     let node = cluster.node(leader % 3 + 1).unwrap();
     for number in 1..=2000 {

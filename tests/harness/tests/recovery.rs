@@ -90,13 +90,13 @@ fn check_recovery(mut cluster: Cluster, survivors: &[u64]) {
 }
 
 #[test]
-fn one_of_three_goes_on_after_a_recovery() {
+fn one_of_three_nodes_continues_after_recovery() {
     let (cluster, _) = start_cluster("recover-one", 3);
     check_recovery(cluster, &[1]);
 }
 
 #[test]
-fn two_of_five_go_on_after_a_recovery() {
+fn two_of_five_nodes_continue_after_recovery() {
     let (cluster, _) = start_cluster("recover-two", 5);
     check_recovery(cluster, &[1, 2]);
 }

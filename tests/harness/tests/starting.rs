@@ -1,4 +1,4 @@
-//! Starts that must fail with exit code 2 and a helpful message, and unusual starts that must succeed.
+//! Tests startups that must fail with exit code 2 and a helpful message, and unusual startups that must succeed.
 
 use std::fs;
 use std::net::TcpListener;
@@ -105,7 +105,7 @@ fn an_address_in_use_is_refused() {
 }
 
 #[test]
-fn a_second_process_on_a_folder_is_refused_and_the_first_goes_on() {
+fn a_second_process_on_a_folder_is_refused() {
     let (mut cluster, _) = start_cluster("locked", 3);
     let mut second = spec(&mut cluster, 2);
     second.args = vec![
@@ -132,7 +132,7 @@ fn a_folder_of_another_node_is_refused() {
 }
 
 #[test]
-fn a_folder_that_is_no_data_folder_is_refused_and_left_alone() {
+fn an_unrelated_folder_is_refused_and_left_unchanged() {
     let mut cluster = cluster("not-empty", 3);
     let spec = spec(&mut cluster, 1);
     fs::create_dir_all(&spec.data).unwrap();
@@ -156,7 +156,7 @@ fn a_changed_list_of_peers_is_refused() {
 }
 
 #[test]
-fn a_folder_that_lost_a_part_is_refused_and_the_others_go_on() {
+fn an_incomplete_folder_is_refused_and_the_others_continue() {
     let (mut cluster, _) = start_cluster("torn", 3);
     check_cluster(&cluster, "before");
     cluster.kill(&[1, 2]).unwrap();
@@ -276,7 +276,7 @@ fn run_single_node(prepare: &str, demo_chat: &Path, data: &Path) -> (Option<i32>
 
 /// As in a Kubernetes volume: root owns the folder, and a group (`fsGroup`) or all users (`emptyDir`) can write to it.
 #[test]
-fn a_folder_of_another_user_is_used_if_this_one_can_write_to_it() {
+fn a_writable_folder_of_another_user_is_accepted() {
     if !rustix::process::geteuid().is_root() {
         eprintln!("not tested: only root can start a node as another user");
         return;

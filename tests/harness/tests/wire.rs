@@ -5,19 +5,19 @@ use std::net::{TcpListener, TcpStream};
 
 use harness::chat::cluster::Cluster;
 use harness::hostile::forge::kind::{CONFIRM, HELLO, REFUSE, WELCOME};
-use harness::hostile::forge::{Introduction, connect, frame, read_frame, send, wait_end};
+use harness::hostile::forge::{Handshake, connect, frame, read_frame, send, wait_end};
 
 use crate::{WAIT, check_cluster, cluster, start_cluster};
 
-/// The introduction of a node with an empty disk that supports this range of protocol versions.
-fn introduction(versions: (u64, u64), from: u64, to: u64) -> Introduction {
-    Introduction {
+/// Builds the handshake of a node that has an empty data folder and supports the protocol `versions` (min, max).
+fn build_handshake(versions: (u64, u64), from: u64, to: u64) -> Handshake {
+    Handshake {
         versions,
         from,
         cluster: Vec::new(),
         known: Vec::new(),
         members: vec![from.min(to), from.max(to)],
-        ..Introduction::made_up(to)
+        ..Handshake::with_fake_identity(to)
     }
 }
 
@@ -43,7 +43,7 @@ fn garbage_closes_the_connection_and_nothing_else() {
     let (cluster, leader) = start_cluster("garbage", 3);
     check_cluster(&cluster, "before");
     let address = address(&cluster, leader);
-    let hello = introduction((1, 1), leader % 3 + 1, leader).frame(HELLO);
+    let hello = build_handshake((1, 1), leader % 3 + 1, leader).frame(HELLO);
     let mut wrong_crc = hello.clone();
     *wrong_crc.last_mut().unwrap() ^= 1;
     let mut endless = hello.clone();
@@ -89,7 +89,7 @@ fn a_caller_with_an_incompatible_version_is_refused() {
     let mut stream = TcpStream::connect(address).unwrap();
     stream.set_read_timeout(Some(WAIT)).unwrap();
     stream
-        .write_all(&introduction((98, 99), leader % 3 + 1, leader).frame(HELLO))
+        .write_all(&build_handshake((98, 99), leader % 3 + 1, leader).frame(HELLO))
         .unwrap();
     let (kind, body) = read_frame(&mut stream).unwrap();
     assert_eq!(kind, REFUSE);
@@ -119,7 +119,7 @@ fn an_incompatible_listener_is_logged_and_retried() {
         let (kind, _) = read_frame(&mut stream).unwrap();
         assert_eq!(kind, HELLO);
         stream
-            .write_all(&introduction((98, 99), 2, 1).frame(WELCOME))
+            .write_all(&build_handshake((98, 99), 2, 1).frame(WELCOME))
             .unwrap();
         // The node first echoes the nonce of the `Welcome`, and then sends its refusal.
         let (kind, _) = read_frame(&mut stream).unwrap();

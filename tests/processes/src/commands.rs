@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 use bytes::Bytes;
 
-/// The commands repeat after this many bytes, which is far more than a compression block of any measured system.
+/// The command data repeats after this many bytes, which far exceeds the compression block of any measured system.
 const POOL_BYTES: usize = 8 << 20;
 
 /// A generator of equally sized commands. They are consecutive slices of one buffer, so they cost almost nothing to

@@ -1,5 +1,5 @@
-//! The figures that decide whether a run passes, one per line: `FIGURE area.name value unit floor ok|missed`, followed
-//! by the target if there is one.
+//! Figures are the measurements that decide whether a run passes. Each is printed on one line, as
+//! `FIGURE area.name value unit floor ok|missed`, where `floor` is the limit. The target follows, if there is one.
 
 use std::fmt::{self, Display, Write as _};
 use std::path::{Path, PathBuf};
@@ -32,7 +32,7 @@ impl Display for Verdict {
     }
 }
 
-/// A list of figures whose names share a prefix, the area.
+/// A list of figures whose names share a prefix, which is called the area.
 #[derive(Debug)]
 pub struct Figures {
     area: String,
@@ -81,8 +81,8 @@ impl Figures {
         self.push_line(name, value, unit, ceiling, ok);
     }
 
-    /// Adds a figure that must not be worse than `floor`, if there is one, and that should reach `target`. Higher
-    /// values are better if the target is at or above the floor. NaN always misses.
+    /// Adds a figure that must not be worse than the limit `floor`, if there is one, and that should reach `target`.
+    /// Higher values are better if the target is at or above the limit. NaN always fails.
     pub fn with_target(
         &mut self,
         name: &str,
@@ -175,7 +175,7 @@ mod tests {
     }
 
     #[test]
-    fn the_target_determines_the_direction_of_the_floor() {
+    fn the_target_determines_the_direction_of_the_limit() {
         let mut figures = Figures::of("area");
         figures.with_target("more", 0.7, "ratio", 0.6, 0.8);
         figures.with_target("less", 1.2, "ratio", 1.35, 1.1);
@@ -195,7 +195,7 @@ mod tests {
     }
 
     #[test]
-    fn nan_misses() {
+    fn nan_never_meets_a_limit() {
         let mut figures = Figures::of("area");
         figures.with_target("none", f64::NAN, "ratio", 1.35, 1.1);
         assert_eq!(figures.verdict(), Verdict::Missed);

@@ -11,7 +11,7 @@ use std::process::{Command, Stdio};
 
 use anyhow::{Context as _, Result, ensure};
 
-/// The prefix of all interface and namespace names. The id of the creating process follows it.
+/// The prefix of all interface and namespace names. It is followed by the id of the creating process.
 const PREFIX: &str = "rwire";
 
 /// Which packets between a host and the others are dropped.
@@ -23,7 +23,7 @@ pub enum Silence {
     Out,
 }
 
-/// Network namespaces on a bridge, numbered from 1. Dropping this removes them.
+/// Network namespaces on a bridge, numbered from 1. They are removed on drop.
 #[derive(Debug)]
 pub struct Hosts {
     count: u8,
@@ -66,7 +66,7 @@ impl Hosts {
         ["netns".to_owned(), "exec".to_owned(), namespace(host)]
     }
 
-    /// Cuts a host off from the others.
+    /// Partitions a host from the others by dropping its packets.
     pub fn silence(&self, host: u8, silence: Silence) -> Result<()> {
         let others = (1..=self.count).filter(|other| *other != host);
         let others: Vec<_> = others
@@ -84,7 +84,7 @@ impl Hosts {
         self.apply_rules(host, &(rules + "}\n"))
     }
 
-    /// Connects a host with the others again.
+    /// Reconnects a host to the others.
     pub fn restore(&self, host: u8) -> Result<()> {
         self.apply_rules(host, "delete table inet silence")
     }

@@ -4,7 +4,7 @@
 //! - [`run`]: a program that is expected to exit on its own
 //! - [`Capture`]: a program's output, in a file or in memory
 //! - [`free_ports`]: ports that are not in use
-//! - [`Proxy`]: the connections from one process to another, which can be cut
+//! - [`Proxy`]: the connections from one process to another, which can be blocked
 //! - [`Hosts`]: network namespaces, each of which can be cut off from the others
 //! - [`Commands`]: the commands that benchmarks propose
 //! - [`Figures`]: the measurements that decide whether a run passes, in all programs that start processes

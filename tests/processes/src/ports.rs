@@ -12,7 +12,7 @@ use anyhow::{Context as _, Result};
 const FIRST_PORT: u64 = 10_000;
 const PORT_COUNT: u64 = 22_000;
 
-/// Returns `count` consecutive free ports. This process gets no port twice until it has used the whole range.
+/// Returns `count` consecutive free ports. A process reuses a port only after it has used the whole range.
 pub fn free_ports(count: usize) -> Result<Vec<u16>> {
     static NEXT: OnceLock<AtomicU64> = OnceLock::new();
     // A random start makes it unlikely that concurrent processes choose the same ports.

@@ -1,9 +1,10 @@
 //! A program that is killed when its parent exits for any reason.
 //!
-//! `setpriv` from util-linux requests this from the kernel (`PR_SET_PDEATHSIG`) and then execs the program, keeping the
-//! process id. The parent may have exited before the request, so a line of shell checks that it is still alive.
+//! `setpriv` from util-linux asks the kernel for this (`PR_SET_PDEATHSIG`) and then execs the program, keeping the
+//! process id. The parent may have exited before that request, so a shell command checks that it is still alive.
 //!
-//! To the kernel, the parent is the *thread* that started the process, so one thread that never exits starts them all.
+//! The kernel treats the *thread* that started a process as its parent, so all processes are started by one thread
+//! that never exits.
 
 use std::ffi::OsStr;
 use std::os::unix::process::CommandExt as _;
@@ -60,7 +61,7 @@ pub struct Process {
 }
 
 impl Process {
-    /// Starts a command that [`command`] created. If there is a `log`, it captures the standard error.
+    /// Starts a command that was built with [`command`]. If `log` is given, it captures the standard error.
     pub fn start(name: &str, mut command: Command, log: Option<Capture>) -> Result<Self> {
         if let Some(log) = &log {
             command.stderr(log.stdio()?);
@@ -167,7 +168,7 @@ pub struct Ended {
     pub errors: String,
 }
 
-/// Runs a command that [`command`] created until it exits. Kills it and fails after `timeout`.
+/// Runs a command that was built with [`command`], and waits for it to exit. Kills it and fails after `timeout`.
 pub fn run(name: &str, mut command: Command, timeout: Duration) -> Result<Ended> {
     let output = Capture::in_memory()?;
     command.stdin(Stdio::null()).stdout(output.stdio()?);

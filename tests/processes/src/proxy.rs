@@ -1,8 +1,8 @@
-//! A TCP proxy from one process to another, which can be cut.
+//! A TCP proxy from one process to another, which can be blocked to simulate a partition.
 //!
-//! While cut, it drops no bytes and closes no connections: data waits, as it does when a network link is down, and new
-//! connections are accepted but receive nothing. When the proxy is restored, it closes all existing connections, and
-//! both sides reconnect.
+//! While blocked, the proxy drops no bytes and closes no connections: data waits, as it does when a network link is
+//! down, and new connections are accepted but receive nothing. When the proxy is restored, it closes all existing
+//! connections, and both sides reconnect.
 
 use std::io::{self, Read as _, Write as _};
 use std::net::{Ipv4Addr, Shutdown, SocketAddr, TcpListener, TcpStream};
@@ -15,22 +15,22 @@ use anyhow::{Context as _, Result};
 
 use crate::free_ports;
 
-/// How often a thread checks whether the proxy was cut or restored.
+/// How often a thread checks whether the proxy was blocked or restored.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// Accepts the connections from one process to another, and forwards their bytes in both directions.
 #[derive(Debug)]
 pub struct Proxy {
     state: Arc<ProxyState>,
-    /// The address to connect to instead of that of the target process.
+    /// The proxy's address, which clients use instead of the address of the target process.
     pub address: SocketAddr,
 }
 
 #[derive(Debug)]
 struct ProxyState {
     to: SocketAddr,
-    cut: AtomicBool,
-    /// The number of restores so server. A connection is closed when this changes.
+    is_blocked: AtomicBool,
+    /// The number of times the proxy has been restored. A connection is closed when this number changes.
     generation: AtomicU64,
     dropped: AtomicBool,
 }
@@ -42,7 +42,7 @@ impl Proxy {
         let listener = TcpListener::bind(address).with_context(|| format!("bind {address}"))?;
         let state = Arc::new(ProxyState {
             to,
-            cut: AtomicBool::new(false),
+            is_blocked: AtomicBool::new(false),
             generation: AtomicU64::new(0),
             dropped: AtomicBool::new(false),
         });
@@ -61,13 +61,13 @@ impl Proxy {
     }
 
     /// Stops all traffic.
-    pub fn cut(&self) {
-        self.state.cut.store(true, Ordering::Relaxed);
+    pub fn block(&self) {
+        self.state.is_blocked.store(true, Ordering::Relaxed);
     }
 
     /// Lets new connections through, and closes the existing ones.
     pub fn restore(&self) {
-        if self.state.cut.swap(false, Ordering::Relaxed) {
+        if self.state.is_blocked.swap(false, Ordering::Relaxed) {
             self.state.generation.fetch_add(1, Ordering::Relaxed);
         }
     }
@@ -84,7 +84,7 @@ impl Drop for Proxy {
 impl ProxyState {
     fn forward_connection(self: Arc<Self>, client: TcpStream) {
         let generation = self.generation.load(Ordering::Relaxed);
-        while self.cut.load(Ordering::Relaxed) && !self.dropped.load(Ordering::Relaxed) {
+        while self.is_blocked.load(Ordering::Relaxed) && !self.dropped.load(Ordering::Relaxed) {
             thread::sleep(POLL_INTERVAL);
         }
         if self.should_close(generation) {
@@ -114,15 +114,16 @@ impl ProxyState {
         let _ = from.set_nodelay(true);
         let _ = from.set_read_timeout(Some(POLL_INTERVAL));
         while !self.should_close(generation) {
-            if self.cut.load(Ordering::Relaxed) {
+            if self.is_blocked.load(Ordering::Relaxed) {
                 thread::sleep(POLL_INTERVAL);
                 continue;
             }
             match from.read(&mut buffer) {
                 Ok(0) => break,
                 Ok(len) => {
-                    // Bytes that were read just before a cut must not be delivered during it.
-                    while self.cut.load(Ordering::Relaxed) && !self.should_close(generation) {
+                    // Bytes that were read just before the proxy was blocked must not be delivered while it is blocked.
+                    while self.is_blocked.load(Ordering::Relaxed) && !self.should_close(generation)
+                    {
                         thread::sleep(POLL_INTERVAL);
                     }
                     if self.should_close(generation) || to.write_all(&buffer[..len]).is_err() {
@@ -147,7 +148,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_cut_proxy_delivers_nothing_and_closes_its_connections_when_it_is_restored() {
+    fn a_blocked_proxy_delivers_nothing_until_restored() {
         let server = TcpListener::bind((Ipv4Addr::LOCALHOST, free_ports(1).unwrap()[0])).unwrap();
         let proxy = Proxy::new(server.local_addr().unwrap()).unwrap();
         let soon = Some(Duration::from_secs(5));
@@ -158,7 +159,7 @@ mod tests {
         other.set_read_timeout(soon).unwrap();
         other.read_exact(&mut read).unwrap();
         assert_eq!(&read, b"one");
-        proxy.cut();
+        proxy.block();
         client.write_all(b"two").unwrap();
         other
             .set_read_timeout(Some(Duration::from_millis(200)))

@@ -38,7 +38,7 @@ mod raft_actor_items {
     include!("../api/raft_actor.rs");
 }
 
-/// The items that commit fcc1f02 added. The modules above cover the members of types that it only renamed.
+/// The items that commit fcc1f02 added. For types that this commit only renamed, the modules above cover the members.
 #[allow(unused_imports)]
 mod fcc1f02 {
     mod raft_core_items {

@@ -20,7 +20,7 @@ fn lines() -> impl Iterator<Item = &'static str> {
 }
 
 #[test]
-fn every_flag_is_known() {
+fn every_released_flag_is_accepted() {
     for line in lines().filter(|line| line.contains(' ')) {
         let (name, arguments) = line.split_once(' ').unwrap();
         let mut command = Command::new(program(name));
@@ -49,7 +49,7 @@ fn every_variable_is_read() {
     let without = refused(None);
     assert!(without.contains("/dev/null"), "{without}");
     for variable in lines().filter(|line| !line.contains(' ')) {
-        // These two do not change the error: one is the folder itself, and the other is checked after the folder.
+        // Two variables do not change the error: `RAFT_DATA` is the folder itself, and `RAFT_LISTEN` is checked later.
         if !["RAFT_DATA", "RAFT_LISTEN"].contains(&variable) {
             assert_ne!(refused(Some(variable)), without, "{variable}");
         }
@@ -58,7 +58,7 @@ fn every_variable_is_read() {
 
 /// Every variable also exists as a key in the settings file.
 #[test]
-fn every_setting_is_known_in_a_file() {
+fn every_setting_is_accepted_in_a_file() {
     let folder = tempfile::tempdir().unwrap();
     let file = folder.path().join("raft.toml");
     let refused = |setting: &str| {
@@ -81,7 +81,7 @@ fn every_setting_is_known_in_a_file() {
 
 /// The exit code is 0 after a requested shutdown, and 2 after a failed start. [`folders`](crate::folders) tests code 3.
 #[test]
-fn demo_chat_ends_as_documented() {
+fn demo_chat_exit_codes_are_unchanged() {
     let folder = tempfile::tempdir().unwrap();
     let port = processes::free_ports(1).unwrap()[0];
     let spec = |data: &str| Spec {
@@ -112,7 +112,7 @@ fn demo_chat_ends_as_documented() {
 
 /// The exit code is 0 on success, 1 for a damaged folder, and 2 for invalid arguments or a missing `--yes`.
 #[test]
-fn raftctl_ends_as_documented() {
+fn raftctl_exit_codes_are_unchanged() {
     let folder = unpack("folders/lead");
     let exit_code = |arguments: &[&str]| {
         let mut command = Command::new(program("raftctl"));
@@ -131,7 +131,7 @@ fn raftctl_ends_as_documented() {
     assert_eq!(exit_code(&["log", "status", "node1"]), Some(1));
 }
 
-/// The released programs did not expand `~`, so their data can be in a folder of this name.
+/// The released programs did not expand `~`, so their data can be in a folder that is literally named `~`.
 #[test]
 fn a_data_folder_below_a_literal_tilde_is_still_used() {
     let (folder, home) = (unpack("folders/lead"), tempfile::tempdir().unwrap());

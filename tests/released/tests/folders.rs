@@ -1,4 +1,4 @@
-//! Opens data folders that the released programs wrote with the current programs.
+//! Checks that the current programs can open data folders that the released programs wrote.
 //!
 //! First, `raftctl` must print what the released one printed. Then nodes start on the folders, and must have all
 //! acknowledged data and accept more. The folders of commit fcc1f02 have switched to library version 1.
@@ -146,9 +146,9 @@ fn check_nodes(nodes: &[Arc<Node>], then: &[String]) {
     }
 }
 
-/// One node, started twice.
+/// The folder belongs to a single node that was started twice.
 #[test]
-fn a_single_node() {
+fn opens_folder_of_a_single_node() {
     let folder = unpack("folders/lead");
     let folder = folder.path();
     check_before_start(folder, 1);
@@ -160,7 +160,7 @@ fn a_single_node() {
 
 /// Three nodes that were started with a list of peers.
 #[test]
-fn a_cluster_with_a_list_of_peers() {
+fn opens_folders_of_a_static_cluster() {
     let folder = unpack("folders/peers");
     let folder = folder.path();
     check_before_start(folder, 3);
@@ -174,12 +174,12 @@ fn a_cluster_with_a_list_of_peers() {
 
 /// Node 1 founded the cluster, and nodes 2 to 5 joined, node 5 as a permanent learner. Node 4 was removed.
 #[test]
-fn a_cluster_with_membership_changes() {
-    open_members(&unpack("folders/members"));
-    open_members(&unpack("fcc1f02/folders/members"));
+fn opens_folders_after_membership_changes() {
+    check_membership_folders(&unpack("folders/members"));
+    check_membership_folders(&unpack("fcc1f02/folders/members"));
 }
 
-fn open_members(folder: &TempDir) {
+fn check_membership_folders(folder: &TempDir) {
     let folder = folder.path();
     check_before_start(folder, 5);
     // All nodes have new addresses, and find each other through node 1.
@@ -209,12 +209,12 @@ fn open_members(folder: &TempDir) {
 
 /// The node was killed with SIGKILL while it wrote.
 #[test]
-fn a_killed_node() {
-    open_killed(&unpack("folders/killed"));
-    open_killed(&unpack("fcc1f02/folders/killed"));
+fn opens_folder_of_a_killed_node() {
+    check_killed_folder(&unpack("folders/killed"));
+    check_killed_folder(&unpack("fcc1f02/folders/killed"));
 }
 
-fn open_killed(folder: &TempDir) {
+fn check_killed_folder(folder: &TempDir) {
     let folder = folder.path();
     check_before_start(folder, 1);
     let messages = messages(folder);
@@ -233,12 +233,12 @@ fn open_killed(folder: &TempDir) {
 /// Two replicas of a state machine. The log starts after a snapshot, which the second node received from the first.
 /// The test repeats the recorded requests in their sessions, and expects the recorded responses.
 #[test]
-fn a_state_machine_with_a_snapshot_and_sessions() {
-    open_snapshot(&unpack("folders/snapshot"));
-    open_snapshot(&unpack("fcc1f02/folders/snapshot"));
+fn opens_folders_with_a_snapshot_and_sessions() {
+    check_snapshot_folders(&unpack("folders/snapshot"));
+    check_snapshot_folders(&unpack("fcc1f02/folders/snapshot"));
 }
 
-fn open_snapshot(folder: &TempDir) {
+fn check_snapshot_folders(folder: &TempDir) {
     let folder = folder.path();
     check_before_start(folder, 2);
     program("demo-chat");

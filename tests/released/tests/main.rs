@@ -7,7 +7,7 @@
 //! - [`commands`] has the flags, the variables and the exit codes of `demo-chat` and `raftctl`
 //! - [`folders`] opens data folders that the released programs wrote; `tests/released/record` made them
 //!
-//! Do not adapt these tests to a change of the library: they stand for the programs of users, which do not change.
+//! Do not adapt these tests when the library changes: they represent user applications, which do not change.
 
 #![allow(
     clippy::unwrap_used,

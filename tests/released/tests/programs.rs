@@ -177,7 +177,7 @@ fn kv() {
 }
 
 #[test]
-fn the_present_kv_has_the_released_command_lines_and_routes() {
+fn current_kv_supports_released_arguments_and_routes() {
     run_kv(&program("kv"), KV_6500476);
     run_kv(&program("kv"), KV_FCC1F02);
 }

@@ -1,5 +1,5 @@
 //! A large state is snapshotted, sent to a new subscriber and to a node that was offline, and restored at startup,
-//! while proposals continue. This must take little more memory than the state itself.
+//! while proposals continue. All of this must need only slightly more memory than the state itself.
 
 use std::time::{Duration, Instant};
 
@@ -8,7 +8,7 @@ use anyhow::{Context as _, Result, ensure};
 use super::replicas;
 use crate::replicas::client::propose;
 use crate::replicas::cluster::Replicas;
-use crate::replicas::load::{Pace, with_load};
+use crate::replicas::load::{Workload, with_load};
 use crate::replicas::machine::Command;
 use crate::replicas::memory;
 use crate::replicas::protocol::{ProposalName, Request};
@@ -18,15 +18,15 @@ use crate::report::Report;
 const TIMEOUT: Duration = Duration::from_secs(10);
 /// The timeout for steps whose duration depends on the disk.
 const DISK_TIMEOUT: Duration = Duration::from_secs(300);
-/// The memory limit of a node, in addition to the state itself.
+/// How much memory a node may use in addition to the state itself.
 const MAX_EXTRA_MIB: u64 = 64;
-/// The limit for the time between two responses: twice the longest election timeout.
+/// The maximum time between two responses: twice the longest election timeout.
 const MAX_RESPONSE_GAP: Duration = Duration::from_secs(2);
-/// More entries than the log retains behind a snapshot, so that a node this far behind needs the snapshot.
+/// How far the offline node falls behind. The log retains fewer entries than this, so the node needs a snapshot.
 const LAG_ENTRIES: u64 = 400;
 
 pub(crate) fn run(report: &mut Report) -> Result<()> {
-    let chunks = report.form(256, 64);
+    let chunks = report.full_or_quick(256, 64);
     let replicas = replicas(report, "nodes", &["--margin", "100"])?;
     let leader = replicas.start_all()?;
     let (offline, witness) = (leader % 3 + 1, (leader + 1) % 3 + 1);
@@ -50,8 +50,8 @@ pub(crate) fn run(report: &mut Report) -> Result<()> {
         hash,
         baseline,
     };
-    let pace = Pace::new(2, Duration::from_millis(2));
-    let (done, seen) = with_load(&replicas, &[leader, witness], &pace, || {
+    let workload = Workload::new(2, Duration::from_millis(2));
+    let (done, seen) = with_load(&replicas, &[leader, witness], &workload, || {
         measure_steps(report, &replicas, leader, offline, &state)
     });
     let peaks = done?;
@@ -75,7 +75,7 @@ pub(crate) fn run(report: &mut Report) -> Result<()> {
     Ok(())
 }
 
-/// The figure name and the peak memory of each step, in MiB beyond the state.
+/// For each step, the name of its figure and its peak memory use in MiB, not counting the state itself.
 type MemoryPeaks = Vec<(&'static str, u64)>;
 
 fn measure_steps(
@@ -198,7 +198,7 @@ fn wait_caught_up(replicas: &Replicas, id: u64, index: u64) -> Result<()> {
     })
 }
 
-/// The state that all nodes have.
+/// A description of the large state that every node holds.
 struct State {
     chunks: u32,
     hash: u64,
@@ -206,16 +206,16 @@ struct State {
     baseline: u64,
 }
 
-/// The baseline: the smallest resident memory of any node, in KiB.
+/// Returns the smallest resident memory of any node, in KiB.
 fn baseline(replicas: &Replicas) -> Result<u64> {
     let all: Vec<_> = replicas
         .ids()
-        .map(|id| Ok(memory::look(replicas.slot(id).pid()?)?.resident))
+        .map(|id| Ok(memory::read_usage(replicas.slot(id).pid()?)?.resident))
         .collect::<Result<_>>()?;
     all.into_iter().min().context("there is no node")
 }
 
 /// The peak memory of a process since its start or the last reset, in MiB above `baseline`.
 fn extra_memory(pid: u32, baseline: u64) -> Result<u64> {
-    Ok(memory::look(pid)?.peak.saturating_sub(baseline) >> 10)
+    Ok(memory::read_usage(pid)?.peak.saturating_sub(baseline) >> 10)
 }

@@ -1,9 +1,9 @@
-//! A subscriber that is killed, alone or with its process, resumes from its cursor while the log is continuously
-//! compacted: without gaps, in order, and without duplicates within one subscription.
+//! A subscriber is killed, alone or with its process, while the log is continuously compacted. It must resume from its
+//! cursor in order, without gaps, and without duplicates within one subscription.
 //!
-//! Its events are compared with those of an undisturbed reference subscriber on another node. Every command adds one,
-//! so the counter in a snapshot shows which commands it covers. Most commands are in the log twice, so that the
-//! delivery of a duplicate is detected.
+//! The subscriber's events are compared with those of a reference subscriber on another node, which is never killed.
+//! Every command adds one to a counter, so the counter in a snapshot shows which commands the snapshot covers. Most
+//! commands are in the log twice, so that the test detects the delivery of a duplicate.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -16,7 +16,7 @@ use super::replicas;
 use crate::random::Random;
 use crate::replicas::client::Session;
 use crate::replicas::cluster::{RECOVERY_TIMEOUT, Replicas};
-use crate::replicas::load::{LoadStats, Pace, with_load};
+use crate::replicas::load::{LoadStats, Workload, with_load};
 use crate::replicas::protocol::Request;
 use crate::replicas::sink::{self, Event};
 use crate::report::Report;
@@ -28,7 +28,7 @@ const REFERENCE_NODE: u64 = 1;
 const TIMEOUT: Duration = Duration::from_secs(20);
 
 pub(crate) fn run(report: &mut Report, mut random: Random) -> Result<()> {
-    let kills = report.form(50, 8);
+    let kills = report.full_or_quick(50, 8);
     let args = ["--every-entries", "300", "--margin", "50"];
     let replicas = replicas(report, "nodes", &args)?;
     replicas.start_all()?;
@@ -38,15 +38,15 @@ pub(crate) fn run(report: &mut Report, mut random: Random) -> Result<()> {
     );
     subscribe(&replicas, REFERENCE_NODE, reference.clone())?;
     subscribe(&replicas, KILLED_NODE, killed.clone())?;
-    let mut pace = Pace::new(6, Duration::from_millis(1));
-    pace.twice = Some(Arc::new(Session::open(
+    let mut workload = Workload::new(6, Duration::from_millis(1));
+    workload.duplicate_session = Some(Arc::new(Session::open(
         &replicas.links(),
         RECOVERY_TIMEOUT,
     )?));
-    let (done, seen) = with_load(&replicas, &[1, 2], &pace, || -> Result<()> {
+    let (done, seen) = with_load(&replicas, &[1, 2], &workload, || -> Result<()> {
         for kill in 0..kills {
             thread::sleep(Duration::from_millis(100 + random.below(400)));
-            // Kill the node or only its subscriber, either briefly or until the log is compacted past the cursor.
+            // Kill the node or only its subscriber. It stays down briefly, or until compaction passes the cursor.
             let away = Duration::from_millis(random.below(2) * random.below(1500));
             if kill % 2 == 0 {
                 replicas.slot(KILLED_NODE).kill()?;
@@ -97,7 +97,7 @@ pub(crate) fn run(report: &mut Report, mut random: Random) -> Result<()> {
         kills,
     );
     figures.exactly("cursor_gaps", found.gaps, "count", 0);
-    figures.exactly("cursor_out_of_order_or_twice", found.disorder, "count", 0);
+    figures.exactly("cursor_out_of_order_or_twice", found.misordered, "count", 0);
     figures.exactly("cursor_wrong", found.wrong, "count", 0);
     figures.at_least("cursor_snapshots_handed", found.snapshots, "count", 1);
     Ok(())
@@ -166,14 +166,14 @@ struct Findings {
     commands: u64,
     snapshots: u64,
     gaps: u64,
-    disorder: u64,
+    misordered: u64,
     wrong: u64,
     faults: Vec<String>,
 }
 
 fn compare(expected: &[(u64, u64, String)], delivered: &[Event]) -> Findings {
     let mut found = Findings::default();
-    // The number of commands delivered so far in any subscription, and the position in the current one.
+    // `covered` counts the commands delivered by any subscription. `at` is the position of the current subscription.
     let mut covered = 0;
     let mut at: Option<usize> = None;
     let upto = |index: u64| expected.partition_point(|command| command.0 <= index);
@@ -193,7 +193,7 @@ fn compare(expected: &[(u64, u64, String)], delivered: &[Event]) -> Findings {
                     ));
                 }
                 if at.is_some_and(|at| place < at) {
-                    found.disorder += 1;
+                    found.misordered += 1;
                     found.faults.push(format!(
                         "a snapshot through {index} came after command {at:?}"
                     ));
@@ -223,7 +223,7 @@ fn compare(expected: &[(u64, u64, String)], delivered: &[Event]) -> Findings {
                     ));
                 }
                 if place < next {
-                    found.disorder += 1;
+                    found.misordered += 1;
                     found.faults.push(format!(
                         "{index} was repeated or late in subscription {}",
                         found.subscriptions
@@ -273,7 +273,7 @@ mod test {
             .map(|index| (index, 1, "0".repeat(16)))
             .into();
         let found = compare(&expected, &delivered);
-        (found.gaps, found.disorder, found.wrong)
+        (found.gaps, found.misordered, found.wrong)
     }
 
     #[test]

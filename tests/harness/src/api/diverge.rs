@@ -1,5 +1,5 @@
-//! A replica whose state machine gets one bit of one response wrong reports its own divergence within a second and
-//! stops serving. The others continue. Both the leader and a follower are tested.
+//! One replica's state machine corrupts one bit of one response. That replica must report its divergence within a
+//! second and stop serving, while the others continue. The test runs on both the leader and a follower.
 
 use std::thread;
 use std::time::{Duration, Instant};
@@ -9,7 +9,7 @@ use anyhow::{Context as _, Result};
 use super::replicas;
 use crate::replicas::client::{RequestError, propose};
 use crate::replicas::cluster::{RECOVERY_TIMEOUT, Replicas};
-use crate::replicas::load::{Pace, with_load};
+use crate::replicas::load::{Workload, with_load};
 use crate::replicas::machine::Command;
 use crate::replicas::protocol::{ProposalName, Request};
 use crate::report::Report;
@@ -19,7 +19,7 @@ const TIMEOUT: Duration = Duration::from_secs(10);
 const MAX_DETECTION_TIME: Duration = Duration::from_secs(1);
 
 pub(crate) fn run(report: &mut Report) -> Result<()> {
-    let rounds = report.form(10, 2);
+    let rounds = report.full_or_quick(10, 2);
     let (mut slowest, mut detected, mut served, mut continued) = (Duration::ZERO, 0, 0, 0);
     for round in 0..rounds {
         let replicas = replicas(report, &format!("{round}"), &[])?;
@@ -29,8 +29,8 @@ pub(crate) fn run(report: &mut Report) -> Result<()> {
             _ => ("the leader", leader),
         };
         let others: Vec<_> = replicas.ids().filter(|id| *id != victim).collect();
-        let pace = Pace::new(2, Duration::from_millis(2));
-        let (after, _) = with_load(&replicas, &others, &pace, || -> Result<_> {
+        let workload = Workload::new(2, Duration::from_millis(2));
+        let (after, _) = with_load(&replicas, &others, &workload, || -> Result<_> {
             thread::sleep(Duration::from_millis(500));
             replicas
                 .link(victim)
@@ -63,7 +63,7 @@ pub(crate) fn run(report: &mut Report) -> Result<()> {
         ));
         detected += 1;
         slowest = slowest.max(after);
-        if serves(&replicas, victim) {
+        if is_serving(&replicas, victim) {
             served += 1;
             report.fault(&format!("{of}, node {victim}, diverged but serves"));
         }
@@ -104,7 +104,7 @@ pub(crate) fn run(report: &mut Report) -> Result<()> {
 }
 
 /// Whether a node answers a read, even a stale one, or accepts a proposal.
-fn serves(replicas: &Replicas, id: u64) -> bool {
+fn is_serving(replicas: &Replicas, id: u64) -> bool {
     let link = replicas.link(id);
     let counter = |stale| link.ask(Request::Counter { stale }, TIMEOUT);
     let proposed = propose(

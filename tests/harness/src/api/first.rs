@@ -1,7 +1,7 @@
-//! Types the README's commands for the first program in a new folder outside the checkout, without a C++ compiler and
-//! libclang. Three nodes commit, are killed, and restart with everything.
+//! Runs the README's commands for building the first example, in a new folder outside the checkout and without a C++
+//! compiler or libclang. Three nodes then commit commands, are killed, and must restart with all their data.
 //!
-//! The ports are changed, because they may be in use here, and the dependencies have the versions of `Cargo.lock`.
+//! The test changes the ports, which may be in use on this machine, and pins the dependencies to `Cargo.lock`.
 
 use std::os::unix::fs::symlink;
 use std::path::Path;
@@ -12,7 +12,7 @@ use std::{env, fs};
 use anyhow::{Context as _, Result, ensure};
 use processes::{Capture, Process, command, free_ports, wait_for};
 
-use crate::report::{Report, empty};
+use crate::report::{Report, create_empty_folder};
 
 const MAX_BUILD_CPU_SECONDS: u64 = 150;
 const NODES: usize = 3;
@@ -28,8 +28,10 @@ pub(crate) fn run(report: &mut Report) -> Result<()> {
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("../..");
     let root = root.canonicalize().context("the workspace")?;
     let readme = fs::read_to_string(root.join("README.md")).context("read README.md")?;
-    let program = block(&readme, "```rust", "fn main").context("the README has no program")?;
-    let create = block(&readme, "```sh", "cargo new").context("the README creates no project")?;
+    let program =
+        find_code_block(&readme, "```rust", "fn main").context("the README has no program")?;
+    let create =
+        find_code_block(&readme, "```sh", "cargo new").context("the README creates no project")?;
     let [fixed, argument] = PORTS;
     ensure!(
         program.contains(fixed) && readme.contains("`cargo run -- 1`"),
@@ -38,10 +40,10 @@ pub(crate) fn run(report: &mut Report) -> Result<()> {
 
     let folder = env::temp_dir().join(format!("raft-actor-first-{}", std::process::id()));
     let (tools, project) = (folder.join("bin"), folder.join("hello"));
-    empty(&folder)?;
+    create_empty_folder(&folder)?;
     link_tools_without_cpp(&tools)?;
     let typed = |script: &str, folder: &Path| {
-        let mut shell = terminal("bash", &tools);
+        let mut shell = isolated_command("bash", &tools);
         shell.args(["-ec", script]).current_dir(folder);
         let ended = processes::run(script, shell, BUILD_TIMEOUT)?;
         ensure!(ended.status.success(), "{script}:\n{}", ended.errors);
@@ -61,11 +63,11 @@ pub(crate) fn run(report: &mut Report) -> Result<()> {
     fs::copy(root.join("Cargo.lock"), project.join("Cargo.lock"))?;
 
     let printed = typed("TIMEFORMAT='%0U %0S'; time cargo build", &project)?;
-    // A build script would find libclang without PATH.
+    // Build scripts can find libclang even if it is not in PATH, so check that none of them needs it.
     ensure!(!printed.contains("clang-sys"), "the build needs libclang");
     let times = printed.lines().last().unwrap_or_default().split(' ');
     let seconds = times.map(str::parse::<u64>).sum::<Result<u64, _>>()?;
-    // The time depends on the machine and its load, and the short form must pass on any machine.
+    // The build time depends on the machine and its load, and a `--quick` run must pass on any machine.
     if report.quick {
         report
             .figures
@@ -77,7 +79,7 @@ pub(crate) fn run(report: &mut Report) -> Result<()> {
     }
 
     kill_and_restart(&project, || {
-        let mut cargo = terminal("cargo", &tools);
+        let mut cargo = isolated_command("cargo", &tools);
         cargo.args(["run", "--"]);
         cargo
     })?;
@@ -103,8 +105,8 @@ fn link_tools_without_cpp(tools: &Path) -> Result<()> {
     Ok(())
 }
 
-/// A command with only `tools` in PATH, and without the variables that would reuse the results of other builds.
-fn terminal(program: &str, tools: &Path) -> Command {
+/// Builds a command with only `tools` in PATH, and without the variables that let it reuse other builds' output.
+fn isolated_command(program: &str, tools: &Path) -> Command {
     let mut command = command(program);
     let removed = [
         "CARGO_TARGET",
@@ -126,8 +128,8 @@ fn terminal(program: &str, tools: &Path) -> Command {
     command
 }
 
-/// The first block of `text` that begins with `fence` and contains `word`.
-fn block(text: &str, fence: &str, word: &str) -> Option<String> {
+/// Returns the first code block in `text` that begins with `fence` and contains `word`.
+fn find_code_block(text: &str, fence: &str, word: &str) -> Option<String> {
     let mut rest = text;
     while let Some(at) = rest.find(fence) {
         let begin = at + rest[at..].find('\n')? + 1;
@@ -140,9 +142,9 @@ fn block(text: &str, fence: &str, word: &str) -> Option<String> {
     None
 }
 
-/// Tests a program that was built from the README's, with new data folders in `folder`.
-pub(crate) fn deliver(program: &Path, folder: &Path) -> Result<()> {
-    empty(folder)?;
+/// Tests a build of the README's first example, with new data folders in `folder`.
+pub(crate) fn test_example(program: &Path, folder: &Path) -> Result<()> {
+    create_empty_folder(folder)?;
     kill_and_restart(folder, || command(program))
 }
 
@@ -190,9 +192,9 @@ mod test {
         let text =
             "a\n```sh\nfn main\n```\n```rust,no_run\nuse x;\n```\n```rust\nfn main() {}\n```\n";
         assert_eq!(
-            block(text, "```rust", "fn main").as_deref(),
+            find_code_block(text, "```rust", "fn main").as_deref(),
             Some("fn main() {}\n")
         );
-        assert_eq!(block(text, "```toml", "x"), None);
+        assert_eq!(find_code_block(text, "```toml", "x"), None);
     }
 }

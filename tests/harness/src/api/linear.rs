@@ -1,5 +1,5 @@
-//! Checks register histories from nine clients on three replicas under kills, pauses and partitions, with ReadIndex and
-//! with leases. When stale reads are deliberately enabled, the checker must find the violation.
+//! Nine clients use registers on three replicas under kills, pauses and partitions. The history must be linearizable,
+//! both with ReadIndex and with leases. When stale reads are deliberately enabled, the checker must find the violation.
 
 use std::fs;
 use std::io::Write as _;
@@ -28,7 +28,7 @@ const REGISTERS: u64 = 4;
 const RETRY_TIMEOUT: Duration = Duration::from_secs(8);
 
 pub(crate) fn run(report: &mut Report, mut random: Random) -> Result<()> {
-    let faults = report.form(24, 3);
+    let faults = report.full_or_quick(24, 3);
     let (mut operations, mut violations, mut undecided) = (0, 0, 0);
     for (name, args) in [
         ("readindex", &[][..]),
@@ -56,7 +56,7 @@ pub(crate) fn run(report: &mut Report, mut random: Random) -> Result<()> {
             }
         }
     }
-    let floor = report.form(10_000, 500);
+    let floor = report.full_or_quick(10_000, 500);
     report
         .figures
         .at_least("linear_operations", operations, "count", floor);
@@ -204,7 +204,7 @@ impl SharedState<'_> {
 
 impl Client<'_> {
     fn run(mut self) {
-        // The last register and value that this client saw. It is the expected value of a compare-and-swap.
+        // The last register and value that this client saw. A compare-and-swap uses them as its expected value.
         let (mut seen_key, mut seen) = (0, INITIAL);
         while !self.shared.stop.load(Ordering::Relaxed) {
             let epoch = self.shared.epoch.load(Ordering::Relaxed);
@@ -277,7 +277,7 @@ impl Client<'_> {
                 Ok(Response::Done) => return Outcome::Answer(Answer::Written),
                 Ok(Response::Swapped(swapped)) => return Outcome::Answer(Answer::Swapped(swapped)),
                 Ok(Response::Sum(_)) => {}
-                // The command certainly has no effect only if that is true of every attempt.
+                // The command is known to have no effect only if every attempt was definitely refused.
                 Err(RequestError::Refused(refused)) if refused.for_certain => {}
                 Err(_) => is_certain = false,
             }

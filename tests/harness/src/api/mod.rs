@@ -1,4 +1,4 @@
-//! Drives a small replicated program as its users would, and checks the guarantees of the API.
+//! Uses a small replicated application as its clients would, and checks the guarantees of the API.
 
 mod big;
 mod cursor;
@@ -14,7 +14,7 @@ use clap::ValueEnum;
 use crate::replicas::cluster::{Network, Replicas};
 use crate::report::{self, Report, RunOptions};
 
-/// A part of the test.
+/// The parts of `harness api`, which can be run separately.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub(crate) enum Part {
     /// Increments that are retried on every error count exactly once.
@@ -29,12 +29,12 @@ pub(crate) enum Part {
     Big,
     /// A replica that diverges reports it and stops serving.
     Diverge,
-    /// The README's first program builds without a C++ compiler, and its nodes survive being killed.
+    /// The README's first example builds without a C++ compiler, and its nodes keep their data across a kill.
     First,
 }
 
-pub(crate) fn run(part: Option<Part>, form: RunOptions) -> Result<bool> {
-    report::run("api", form, |report| {
+pub(crate) fn run(part: Option<Part>, options: RunOptions) -> Result<bool> {
+    report::run("api", options, |report| {
         let mut parts = Part::value_variants().to_vec();
         parts.retain(|other| part.is_none_or(|part| *other == part));
         report.parts(&parts, |part, report, random| match part {
@@ -51,5 +51,5 @@ pub(crate) fn run(part: Option<Part>, form: RunOptions) -> Result<bool> {
 
 /// Creates three replicas that can be partitioned, in the subfolder `name` of the current part.
 fn replicas(report: &Report, name: &str, args: &[&str]) -> Result<Replicas> {
-    Replicas::three(&report.dir().join(name), args, Network::Proxies)
+    Replicas::with_three_nodes(&report.dir().join(name), args, Network::Proxies)
 }

@@ -1,8 +1,9 @@
-//! Exactly once: three clients retry increments on every error while leaders are killed, paused and cut off.
+//! Tests exactly-once semantics: three clients retry increments on every error while leaders are killed, paused and
+//! partitioned.
 //!
-//! Each client has one session and several increments in flight. Its timeout is short, so many attempts are retried on
-//! another node while the first is still in flight. Without sessions the same clients overcount, which shows that the
-//! test can fail.
+//! Each client has one session and several increments in flight. The timeout is short, so a client often retries on
+//! another node while its first attempt is still in flight. Without sessions, some increments are applied twice, which
+//! shows that the test can fail.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::thread;
@@ -23,41 +24,41 @@ use crate::report::Report;
 const MAX_RUNS: u64 = 6;
 const CLIENTS: u64 = 3;
 const IN_FLIGHT_PER_CLIENT: u64 = 8;
-/// The number of increments in a run without sessions, enough for some to count twice.
+/// The number of increments in a run without sessions. It is high enough that some are applied twice.
 const SESSIONLESS_INCREMENTS: u64 = 2_000;
 /// The timeout for one increment, including all retries.
 const RETRY_TIMEOUT: Duration = Duration::from_secs(90);
 
 pub(crate) fn run(report: &mut Report, mut random: Random) -> Result<()> {
-    let (increments, faults) = report.form((10_000, 50), (1_000, 6));
+    let (increments, faults) = report.full_or_quick((10_000, 50), (1_000, 6));
     let totals = run_clients(report, increments, faults, true, &mut random)?;
-    if totals.counted != increments {
+    if totals.final_count != increments {
         report.fault(&format!(
             "{increments} increments counted as {}",
-            totals.counted
+            totals.final_count
         ));
     }
     let figures = &mut report.figures;
     figures.exactly("once_increments", increments, "count", increments);
     figures.exactly("once_strikes", faults, "count", faults);
-    let wrong = totals.counted.abs_diff(increments);
+    let wrong = totals.final_count.abs_diff(increments);
     figures.exactly("once_lost_or_twice", wrong, "count", 0);
-    figures.at_least("once_attempts_repeated", totals.repeated, "count", faults);
+    figures.at_least("once_attempts_repeated", totals.retries, "count", faults);
 
     // Duplicates occur by chance, so there must be enough increments that some are in flight at each fault.
     let (increments, faults) = (SESSIONLESS_INCREMENTS, faults.div_ceil(3));
     let mut loose = run_clients(report, increments, faults, false, &mut random)?;
     for _ in 1..MAX_RUNS {
-        if loose.counted > increments {
+        if loose.final_count > increments {
             break;
         }
         loose = run_clients(report, increments, faults, false, &mut random)?;
     }
     report.print(&format!(
         "without sessions, {increments} increments counted as {}",
-        loose.counted
+        loose.final_count
     ));
-    let differs = u64::from(loose.counted > increments);
+    let differs = u64::from(loose.final_count > increments);
     report
         .figures
         .exactly("without_sessions_differs", differs, "bool", 1);
@@ -65,9 +66,9 @@ pub(crate) fn run(report: &mut Report, mut random: Random) -> Result<()> {
 }
 
 struct Totals {
-    counted: u64,
-    /// Attempts beyond the first of each increment.
-    repeated: u64,
+    final_count: u64,
+    /// The total number of retries across all increments.
+    retries: u64,
 }
 
 fn run_clients(
@@ -95,7 +96,7 @@ fn run_clients(
                         if number >= increments {
                             return Ok(());
                         }
-                        // Release the increments in portions, so that some are in flight at each fault.
+                        // Release the increments in batches, so that some are in flight at each fault.
                         while number >= allowed.load(Ordering::Relaxed) {
                             thread::sleep(Duration::from_millis(1));
                         }
@@ -135,9 +136,12 @@ fn run_clients(
         }
         Ok(())
     })?;
-    let counted = count(replicas)?;
-    let repeated = attempts.load(Ordering::Relaxed) - increments;
-    Ok(Totals { counted, repeated })
+    let final_count = read_counter(replicas)?;
+    let retries = attempts.load(Ordering::Relaxed) - increments;
+    Ok(Totals {
+        final_count,
+        retries,
+    })
 }
 
 /// Retries one increment on random nodes until one confirms that it is applied.
@@ -173,20 +177,20 @@ fn increment(
 }
 
 /// Reads the counter on all nodes, and checks that they agree.
-fn count(replicas: &Replicas) -> Result<u64> {
+fn read_counter(replicas: &Replicas) -> Result<u64> {
     replicas.wait_leader()?;
     replicas.converge(RECOVERY_TIMEOUT)?;
-    let mut counted = Vec::new();
+    let mut final_count = Vec::new();
     for id in replicas.ids() {
         for stale in [false, true] {
             let ask = Request::Counter { stale };
-            counted.push(replicas.link(id).value(ask, Duration::from_secs(10))?);
+            final_count.push(replicas.link(id).value(ask, Duration::from_secs(10))?);
         }
     }
-    let first = counted[0];
+    let first = final_count[0];
     ensure!(
-        counted.iter().all(|other| *other == first),
-        "the counters differ: {counted:?} (linearizable and stale reads alternate)"
+        final_count.iter().all(|other| *other == first),
+        "the counters differ: {final_count:?} (linearizable and stale reads alternate)"
     );
     Ok(first)
 }

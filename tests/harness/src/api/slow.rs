@@ -1,8 +1,8 @@
-//! A subscriber stalls for a minute. Its node's memory must stay bounded, proposals must not slow down, and the
-//! subscriber must have lost nothing when it resumes.
+//! A subscriber stalls for a minute. The memory use of its node must stay bounded, proposals must not slow down, and
+//! the subscriber must have lost nothing when it resumes.
 //!
-//! The load alternates every half second between two clusters, one with such a subscriber and one without, so other
-//! activity on the machine affects both equally. Each cluster has the stalled subscriber once.
+//! The workload alternates every half second between two clusters, one with a stalled subscriber and one without, so
+//! that other activity on the machine affects both equally. The clusters then swap roles.
 
 use std::thread;
 use std::time::{Duration, Instant};
@@ -11,7 +11,7 @@ use anyhow::{Context as _, Result};
 
 use super::replicas;
 use crate::replicas::cluster::Replicas;
-use crate::replicas::load::{LoadStats, Pace, with_load};
+use crate::replicas::load::{LoadStats, Workload, with_load};
 use crate::replicas::memory;
 use crate::replicas::protocol::Request;
 use crate::replicas::sink::{self, Event};
@@ -20,19 +20,19 @@ use crate::report::Report;
 const TIMEOUT: Duration = Duration::from_secs(60);
 /// The size of a command in bytes, large enough that buffering for the subscriber would be visible in the memory use.
 const COMMAND_BYTES: usize = 16 << 10;
-/// The limit for the additional memory of a node with a stalled subscriber.
+/// How much additional memory a node with a stalled subscriber may use.
 const MAX_EXTRA_MIB: u64 = 64;
 
 /// The limit for the median latency with a stalled subscriber, in percent of the latency without one.
 const MAX_LATENCY_PERCENT: u64 = 120;
-/// The maximum number of comparisons.
+/// The maximum number of times that the latency comparison is run.
 const MAX_COMPARISONS: usize = 3;
 
-/// How long one cluster is under load before the other has its turn.
+/// How long the workload runs on one cluster before it switches to the other.
 const TIME_SLICE: Duration = Duration::from_millis(500);
 
 pub(crate) fn run(report: &mut Report) -> Result<()> {
-    let phase = Duration::from_secs(report.form(60, 10));
+    let phase = Duration::from_secs(report.full_or_quick(60, 10));
     let clusters = [
         replicas(report, "one", &[])?,
         replicas(report, "other", &[])?,
@@ -43,7 +43,7 @@ pub(crate) fn run(report: &mut Report) -> Result<()> {
     alternate(phase / 4, |which| drop(drive(which)));
     let (mut with, mut without) = (LoadStats::default(), LoadStats::default());
     let (mut most_kib, mut lost, mut withheld) = (0, 0, 0);
-    // Other load on the machine can affect one side only. If the limit is missed, add more samples.
+    // Other activity on the machine may slow down just one cluster. If the limit is exceeded, take more samples.
     for slow in [0, 1].into_iter().cycle().take(2 * MAX_COMPARISONS) {
         if slow == 0
             && latency_percent(&with, &without)
@@ -61,7 +61,7 @@ pub(crate) fn run(report: &mut Report) -> Result<()> {
             file: file.clone(),
             stalled: true,
         };
-        let before = memory::look(pid)?.anonymous;
+        let before = memory::read_usage(pid)?.anonymous;
         link.ask(ask, TIMEOUT).context("subscribe")?;
         let mut held_back = Vec::new();
         alternate(phase, |which| {
@@ -73,7 +73,7 @@ pub(crate) fn run(report: &mut Report) -> Result<()> {
                 without.extend(seen);
             }
         });
-        let after = memory::look(pid)?.anonymous;
+        let after = memory::read_usage(pid)?.anonymous;
         most_kib = most_kib.max(after.saturating_sub(before));
         withheld = withheld.max((held_back.len() * COMMAND_BYTES) as u64 >> 20);
         report.print(&format!(
@@ -129,8 +129,8 @@ fn latency_percent(with: &LoadStats, without: &LoadStats) -> Option<u64> {
 
 /// Proposes to a cluster for one time slice.
 fn drive(replicas: &Replicas, leader: u64) -> LoadStats {
-    let pace = Pace::new(4, Duration::from_millis(4)).bytes(COMMAND_BYTES);
-    with_load(replicas, &[leader], &pace, || thread::sleep(TIME_SLICE)).1
+    let workload = Workload::new(4, Duration::from_millis(4)).bytes(COMMAND_BYTES);
+    with_load(replicas, &[leader], &workload, || thread::sleep(TIME_SLICE)).1
 }
 
 /// Alternates between the two clusters in the order 0, 1, 1, 0 until `length` has passed.
@@ -141,7 +141,7 @@ fn alternate(length: Duration, mut drive: impl FnMut(usize)) {
     }
 }
 
-/// The minimum backlog in MiB. In the long form it must clearly exceed the memory limit, or the test proves nothing.
+/// The minimum backlog in MiB. In a full run it must clearly exceed the memory limit, or the test proves nothing.
 fn min_backlog(phase: Duration) -> u64 {
     if phase >= Duration::from_secs(60) {
         MAX_EXTRA_MIB * 3 / 2

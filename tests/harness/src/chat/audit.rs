@@ -1,9 +1,9 @@
 //! Compares the messages sent and their outcomes with what was delivered.
 //!
-//! - One order: every run of every node delivered a prefix of the same history, compared as whole lines (index, sender,
-//!   text). So a replay after a restart equals what was delivered live before it.
-//! - An `ack` appears in the history at its index. An `err` does not appear. An `unknown` may appear, and so may a
-//!   message whose process was killed before it answered.
+//! - All processes of all nodes must deliver a prefix of the same history, compared as whole lines (index, sender,
+//!   text). So a replay after a restart equals what was delivered live before the restart.
+//! - A message with the outcome `ack` appears in the history at its index, and one with `err` does not appear. A
+//!   message may or may not appear if its outcome is `unknown`, or if its process was killed before answering.
 //! - No message appears twice, and none appears that was never sent.
 
 use std::collections::{BTreeMap, HashMap};
@@ -13,7 +13,7 @@ use crate::chat::node::Transcript;
 use crate::chat::output::{Delivery, Outcome};
 use crate::report::Report;
 
-/// The kinds of violation. Each has a figure, even if it does not occur.
+/// The kinds of violation. A count is reported for each kind, even if it is zero.
 const KINDS: [&str; 7] = [
     "lost_acks",
     "duplicates",
@@ -29,7 +29,7 @@ const KINDS: [&str; 7] = [
 pub(crate) struct Audit {
     /// The longest sequence of deliveries of any process so far.
     history: Vec<Delivery>,
-    /// The processes that have exited, each with whether it may have left messages unanswered.
+    /// The transcripts of the exited processes. The flag is true if the process may have left messages unanswered.
     transcripts: Vec<(Transcript, bool)>,
     findings: Findings,
 }
@@ -50,17 +50,17 @@ pub(crate) struct Findings {
 
 impl Audit {
     /// Adds a process that has exited. If it was `killed`, it may have left messages unanswered.
-    pub(crate) fn add(&mut self, mut life: Transcript, killed: bool) {
-        let deliveries = std::mem::take(&mut life.deliveries);
+    pub(crate) fn add(&mut self, mut transcript: Transcript, killed: bool) {
+        let deliveries = std::mem::take(&mut transcript.deliveries);
         let mut pairs = deliveries.iter().zip(&self.history);
         if let Some((here, there)) = pairs.find(|(here, there)| here != there) {
-            let name = &life.name;
+            let name = &transcript.name;
             let what = format!("{name} delivered {here:?} where others delivered {there:?}");
             self.findings.add("differences", what);
         } else if deliveries.len() > self.history.len() {
             self.history = deliveries;
         }
-        self.transcripts.push((life, killed));
+        self.transcripts.push((transcript, killed));
     }
 
     /// The length of the longest history so far.
@@ -68,7 +68,7 @@ impl Audit {
         self.history.len()
     }
 
-    /// Records a violation unless node `name`, which `delivered` this many messages, has the complete history.
+    /// Records a violation if node `name`, which has `delivered` messages, lacks part of the history.
     pub(crate) fn expect_complete(&mut self, name: &str, delivered: usize) {
         let all = self.history.len();
         if delivered != all {
@@ -91,13 +91,15 @@ impl Audit {
         for Delivery { index, from, text } in &self.history {
             indexes.entry((from, text)).or_default().push(*index);
         }
-        for (life, killed) in &self.transcripts {
-            for fault in &life.faults {
+        for (transcript, killed) in &self.transcripts {
+            for fault in &transcript.faults {
                 found.add("faults", fault.clone());
             }
-            for (text, outcome) in &life.sent {
-                let at = indexes.remove(&(&life.name, text)).unwrap_or_default();
-                let message = format!("{text:?} from {}", life.name);
+            for (text, outcome) in &transcript.sent {
+                let at = indexes
+                    .remove(&(&transcript.name, text))
+                    .unwrap_or_default();
+                let message = format!("{text:?} from {}", transcript.name);
                 found.check(&message, outcome.as_ref(), &at, *killed);
             }
         }
@@ -114,7 +116,7 @@ impl Findings {
         self.violations.entry(kind).or_default().push(description);
     }
 
-    /// Counts one message, and checks its outcome against the indexes `at` which it was delivered.
+    /// Counts one message, and checks that its outcome matches `at`, the indexes at which it was delivered.
     fn check(&mut self, message: &str, outcome: Option<&Outcome>, at: &[u64], killed: bool) {
         self.sent += 1;
         if at.len() > 1 {
@@ -182,7 +184,7 @@ mod tests {
         }
     }
 
-    fn life(sent: &[(&str, Option<Outcome>)], deliveries: &[Delivery]) -> Transcript {
+    fn transcript(sent: &[(&str, Option<Outcome>)], deliveries: &[Delivery]) -> Transcript {
         Transcript {
             name: "n1".into(),
             sent: sent
@@ -196,8 +198,8 @@ mod tests {
 
     fn audit(transcripts: Vec<Transcript>) -> Findings {
         let mut audit = Audit::default();
-        for life in transcripts {
-            audit.add(life, false);
+        for transcript in transcripts {
+            audit.add(transcript, false);
         }
         audit.finish()
     }
@@ -212,7 +214,10 @@ mod tests {
             ("c", unknown()),
             ("d", unknown()),
         ];
-        let found = audit(vec![life(&sent, &history), life(&[], &history[..1])]);
+        let found = audit(vec![
+            transcript(&sent, &history),
+            transcript(&[], &history[..1]),
+        ]);
         assert!(found.violations.is_empty(), "{found}");
         let outcomes = (found.acks, found.errs, found.unknowns);
         assert_eq!((found.sent, outcomes, found.delivered), (4, (1, 1, 2), 2));
@@ -224,19 +229,19 @@ mod tests {
             |kind, transcripts| assert_eq!(audit(transcripts).violations[kind].len(), 1, "{kind}");
         let ack = |index| Some(Outcome::Ack(index));
         let once = [delivery(2, "a")];
-        detects("lost_acks", vec![life(&[("a", ack(2))], &[])]);
-        detects("lost_acks", vec![life(&[("a", ack(3))], &once)]);
+        detects("lost_acks", vec![transcript(&[("a", ack(2))], &[])]);
+        detects("lost_acks", vec![transcript(&[("a", ack(3))], &once)]);
         let twice = [delivery(2, "a"), delivery(3, "a")];
-        detects("duplicates", vec![life(&[("a", ack(2))], &twice)]);
+        detects("duplicates", vec![transcript(&[("a", ack(2))], &twice)]);
         let refused = Some(Outcome::Err("busy".into()));
-        detects("errs_in_log", vec![life(&[("a", refused)], &once)]);
-        detects("never_sent", vec![life(&[], &once)]);
-        detects("unanswered", vec![life(&[("a", None)], &[])]);
+        detects("errs_in_log", vec![transcript(&[("a", refused)], &once)]);
+        detects("never_sent", vec![transcript(&[], &once)]);
+        detects("unanswered", vec![transcript(&[("a", None)], &[])]);
         let sent = [("a", ack(2)), ("b", ack(3))];
-        let first = || life(&sent, &[delivery(2, "a"), delivery(3, "b")]);
-        let other_order = life(&[], &[delivery(2, "b"), delivery(3, "a")]);
+        let first = || transcript(&sent, &[delivery(2, "a"), delivery(3, "b")]);
+        let other_order = transcript(&[], &[delivery(2, "b"), delivery(3, "a")]);
         detects("differences", vec![first(), other_order]);
-        let other_index = life(&[], &[delivery(2, "a"), delivery(4, "b")]);
+        let other_index = transcript(&[], &[delivery(2, "a"), delivery(4, "b")]);
         detects("differences", vec![first(), other_index]);
     }
 }

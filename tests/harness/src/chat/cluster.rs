@@ -16,12 +16,12 @@ use processes::{Signal, free_ports, wait_for};
 use crate::chat::node::{Node, Spec, Transcript};
 use crate::chat::output::Status;
 use crate::programs;
-use crate::report::empty;
+use crate::report::create_empty_folder;
 
 /// The timeout of operations that normally complete immediately.
 pub const SHORT_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// The timeout of a cluster's recovery, including elections, reconnections and replay.
+/// How long a cluster may take to recover, including elections, reconnections and replay.
 pub const RECOVERY_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// A set of demo-chat nodes, which can be started and stopped individually.
@@ -35,7 +35,7 @@ pub struct Cluster {
 }
 
 impl Cluster {
-    /// Creates a cluster with one node for each of `ports`, without starting any. Its folder is never removed.
+    /// Creates a cluster with one node for each of `ports`, without starting them. `folder` is never removed.
     pub fn new(demo_chat: &Path, folder: &Path, ports: &[u16]) -> Result<Self> {
         fs::create_dir_all(folder)
             .with_context(|| format!("cannot create {}", folder.display()))?;
@@ -68,13 +68,13 @@ impl Cluster {
         let number = NUMBER.fetch_add(1, Ordering::Relaxed);
         let runs = programs::target()?.join("harness");
         let folder = runs.join(format!("{name}-{}-{number}", std::process::id()));
-        empty(&folder)?;
+        create_empty_folder(&folder)?;
         let mut cluster = Self::new(demo_chat, &folder, &free_ports(count)?)?;
         cluster.keep = false;
         Ok(cluster)
     }
 
-    /// The arguments of node `id`. Changes take effect at its next start.
+    /// The arguments of node `id`. Changes take effect the next time the node starts.
     pub fn spec(&mut self, id: u64) -> Result<&mut Spec> {
         self.specs
             .get_mut(&id)
@@ -131,7 +131,7 @@ impl Cluster {
         Ok(nodes)
     }
 
-    /// Ends node `id` with SIGTERM, expects exit code 0, and returns the node, whose [`Transcript`] can then be read.
+    /// Stops node `id` with SIGTERM, expects exit code 0, and returns the node, whose [`Transcript`] can then be read.
     pub fn stop(&mut self, id: u64) -> Result<Arc<Node>> {
         let node = self.node(id)?;
         node.signal(Signal::TERM);
@@ -140,7 +140,7 @@ impl Cluster {
         Ok(node)
     }
 
-    /// Ends all nodes with SIGTERM and expects exit code 0 of each.
+    /// Stops all nodes with SIGTERM, and expects each to exit with code 0.
     pub fn terminate(&mut self) -> Result<Vec<Transcript>> {
         for node in self.nodes.values() {
             node.signal(Signal::TERM);
@@ -174,8 +174,8 @@ impl Cluster {
         })
     }
 
-    /// Waits until all running nodes have delivered the same number of messages, and none has delivered more for 300
-    /// ms.
+    /// Waits until all running nodes have delivered the same number of messages, and that number has not changed for
+    /// 300 ms.
     pub fn converge(&self, timeout: Duration) -> Result<()> {
         let counts = || -> Vec<usize> {
             let delivered = |node: &Arc<Node>| node.output.lock().deliveries.len();
@@ -234,13 +234,13 @@ fn expect_clean_exit(node: &Node) -> Result<()> {
     Ok(())
 }
 
-/// The leader, if all agree on it.
+/// Returns the id of the leader if all nodes agree on it.
 fn agreed_leader(statuses: &[Status]) -> Option<u64> {
     let first = statuses.first()?;
     let leader = first.leader?;
     let same =
         |s: &Status| s.leader == Some(leader) && s.term == first.term && s.phase == "running";
-    // Followers keep naming a dead leader for a while, so the leader must confirm its role.
+    // Followers keep reporting a dead leader for a while, so the leader itself must confirm its role.
     let is_confirmed = statuses
         .iter()
         .any(|s| s.id == leader && s.role == "leader");

@@ -10,7 +10,7 @@ use anyhow::{Result, ensure};
 use crate::chat::cluster::{Cluster, RECOVERY_TIMEOUT, SHORT_TIMEOUT};
 use crate::chat::output::Delivery;
 use crate::programs;
-use crate::report::empty;
+use crate::report::create_empty_folder;
 
 const NAMES: [&str; 3] = ["ann", "bob", "cleo"];
 
@@ -50,7 +50,7 @@ pub(crate) fn run(port: u16, data: Option<PathBuf>) -> Result<bool> {
         }
         None => {
             let folder = programs::target()?.join("demo").join("script");
-            empty(&folder)?;
+            create_empty_folder(&folder)?;
             folder
         }
     };

@@ -2,8 +2,8 @@
 //!
 //! The nodes use different stores, unless one is chosen.
 //!
-//! Each process is driven at its own rate. In one round out of six, the leader is first paused (SIGSTOP) and resumes
-//! when it may have been replaced, so that a node survives to report refusals and unknown outcomes.
+//! Each process receives messages at its own rate. In one round out of six, the leader is first paused (SIGSTOP) long
+//! enough that it may be replaced. It then resumes, so that a live node reports refusals and unknown outcomes.
 //!
 //! A round ends when every node has acknowledged a message sent after the restart. One round out of six does not wait
 //! for that, so that the next kill happens during recovery.
@@ -26,15 +26,19 @@ use crate::programs;
 use crate::random::Random;
 use crate::report::{self, Report, RunOptions};
 
-pub(crate) fn run(stores: &[StoreKind], rounds: Option<u64>, form: RunOptions) -> Result<bool> {
-    report::run("kill", form, |report| {
-        kill(report, stores, rounds.unwrap_or(report.form(50, 5)))
+pub(crate) fn run(stores: &[StoreKind], rounds: Option<u64>, options: RunOptions) -> Result<bool> {
+    report::run("kill", options, |report| {
+        test_kills(
+            report,
+            stores,
+            rounds.unwrap_or(report.full_or_quick(50, 5)),
+        )
     })
 }
 
-fn kill(report: &mut Report, stores: &[StoreKind], rounds: u64) -> Result<()> {
+fn test_kills(report: &mut Report, stores: &[StoreKind], rounds: u64) -> Result<()> {
     let mut cluster = Cluster::new(&programs::demo_chat()?, &report.dir(), &free_ports(3)?)?;
-    // The seed decides which store the majority has.
+    // The seed decides which store the majority of the nodes use.
     let stores = stores.iter().cycle().skip(report.seed as usize % 2);
     for (id, store) in cluster.ids().into_iter().zip(stores) {
         cluster.spec(id)?.args = vec![format!("--store={store}")];
@@ -124,8 +128,8 @@ impl<'a> Run<'a> {
         Ok(format!("{description} {victims:?}"))
     }
 
-    /// Pauses the followers and then kills all nodes, so that the followers never read the leader's last messages. They
-    /// restart first and elect a new leader. Anything that the old leader acknowledged without a majority is then lost.
+    /// Pauses the followers and then kills all nodes, so that the followers never read the leader's last messages. The
+    /// followers restart first and elect a new leader, so anything acknowledged without a majority is lost.
     fn isolate_and_kill_leader(&mut self) -> Result<String> {
         let leader = self.load.cluster.wait_leader(RECOVERY_TIMEOUT)?;
         let ids = self.load.cluster.ids();

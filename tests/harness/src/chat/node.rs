@@ -1,4 +1,4 @@
-//! One process: a single run of a node (a `Transcript`), from start to exit.
+//! A single demo-chat process, from start to exit. Its input and output are recorded in a `Transcript`.
 
 use std::fs::{self, File};
 use std::io::Write as _;
@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context as _, Result, anyhow, bail};
 use processes::{Process, Signal, command, lock, tail};
 
-use crate::chat::output::{Delivery, Members, Outcome, Output, Printed, Status};
+use crate::chat::output::{Delivery, Members, Outcome, Output, ParsedOutput, Status};
 
 /// The command line of a demo-chat node.
 #[derive(Clone, Debug)]
@@ -24,8 +24,8 @@ pub struct Spec {
     pub name: String,
     /// All nodes as comma-separated `id=address` pairs (`--peers`).
     pub peers: String,
-    /// Replaces `--id` and `--peers`: the node's own address (`--at`), and the members to join. With `None` as the
-    /// members, the node creates a cluster; with an empty string, it waits for an invitation.
+    /// Replaces `--id` and `--peers`: the node's own address (`--at`), and the members to join. If the members are
+    /// `None`, the node creates a cluster. If they are an empty string, it waits until a member adds it.
     pub at: Option<(String, Option<String>)>,
     /// The data folder (`--data`).
     pub data: PathBuf,
@@ -58,7 +58,7 @@ struct Input {
 impl Input {
     fn write(&self, line: &str) {
         if let Some(lines) = &self.lines {
-            // This fails only after the process has exited. The caller then gets no answer.
+            // Sending fails only if the process has exited, in which case the caller gets no answer.
             let _ = lines.send(format!("{line}\n"));
         }
     }
@@ -164,12 +164,12 @@ impl Node {
         lock(&self.input).sent.len()
     }
 
-    /// Waits until `poll` returns a value for the node's output. `what` describes the condition, for the error.
+    /// Waits until `poll` returns a value for the node's output. `what` names the condition in the timeout error.
     pub fn wait<T>(
         &self,
         timeout: Duration,
         what: &str,
-        poll: impl FnMut(&Printed) -> Option<T>,
+        poll: impl FnMut(&ParsedOutput) -> Option<T>,
     ) -> Result<T> {
         let started = Instant::now();
         self.output.wait(timeout, poll).with_context(|| {
@@ -266,7 +266,7 @@ impl Node {
 
     /// Whether the process is still running.
     #[must_use]
-    pub fn runs(&self) -> bool {
+    pub fn is_running(&self) -> bool {
         self.process.ended().is_none()
     }
 

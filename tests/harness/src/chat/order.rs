@@ -1,4 +1,5 @@
-//! Three nodes send messages at once: without failures, with the leader killed midway, and with all killed at once.
+//! Three nodes send messages concurrently, in three parts: without failures, with the leader killed midway, and with
+//! all nodes killed at once.
 //!
 //! Each part uses a fresh cluster. At the end all nodes are shut down cleanly and restarted, so that every node's
 //! replay from its own log is compared with what it delivered live.
@@ -11,14 +12,14 @@ use processes::{free_ports, wait_for};
 
 use crate::chat::audit::Findings;
 use crate::chat::cluster::Cluster;
-use crate::chat::under_load::{Pace, UnderLoad, replay};
+use crate::chat::under_load::{SendLimits, UnderLoad, replay};
 use crate::programs;
 use crate::random::Random;
 use crate::report::{self, Report, RunOptions};
 
 /// Keeps only a small share of the messages in flight, so that most are acknowledged despite a kill.
-fn pace(messages: u64) -> Pace {
-    Pace {
+fn send_limits(messages: u64) -> SendLimits {
+    SendLimits {
         window: (messages / 30).clamp(10, 300) as usize,
         per_second: 0,
     }
@@ -32,13 +33,16 @@ enum Victims {
     All,
 }
 
-pub(crate) fn run(messages: u64, form: RunOptions) -> Result<bool> {
-    report::run("order", form, |report| {
-        order(report, report.form(messages, messages.div_ceil(10)))
+pub(crate) fn run(messages: u64, options: RunOptions) -> Result<bool> {
+    report::run("order", options, |report| {
+        test_order(
+            report,
+            report.full_or_quick(messages, messages.div_ceil(10)),
+        )
     })
 }
 
-fn order(report: &mut Report, messages: u64) -> Result<()> {
+fn test_order(report: &mut Report, messages: u64) -> Result<()> {
     let demo_chat = programs::demo_chat()?;
     let (mut sent, mut acks) = (0, 0);
     for (name, victims, title) in [
@@ -79,8 +83,8 @@ fn run_part(cluster: &mut Cluster, messages: u64, victims: Victims) -> Result<Fi
         Victims::Leader => vec![leader],
         Victims::All => cluster.ids(),
     };
-    let (each, pace) = (messages.div_ceil(3), Some(pace(messages)));
-    let mut load = UnderLoad::with(cluster, Random::new(0), each, pace)?;
+    let (each, send_limits) = (messages.div_ceil(3), Some(send_limits(messages)));
+    let mut load = UnderLoad::with(cluster, Random::new(0), each, send_limits)?;
     if !killed.is_empty() {
         let is_time = || (load.sent() >= messages * 2 / 5).then_some(());
         let sent = wait_for(send_timeout(messages), is_time);

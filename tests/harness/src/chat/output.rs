@@ -3,7 +3,7 @@
 //! Standard output carries deliveries, `index<TAB>from<TAB>text`, and nothing else. Standard error carries
 //! outcomes (`ack n index`, `err n REASON`, `unknown n REASON`), a JSON line for each `/status`, and logs.
 //!
-//! A line without a newline was cut short by a kill. It is ignored, because it may contain a truncated number.
+//! A line without a newline was truncated by a kill. It is ignored, because it may contain an incomplete number.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::fs::File;
@@ -22,7 +22,7 @@ pub struct Delivery {
     pub index: u64,
     /// The name of the sender.
     pub from: String,
-    /// The message, control characters escaped.
+    /// The text of the message, with control characters escaped.
     pub text: String,
 }
 
@@ -41,11 +41,11 @@ impl Delivery {
 /// The outcome that a node printed for a message.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Outcome {
-    /// Committed, at this index.
+    /// The message was committed at this index.
     Ack(u64),
-    /// Refused for this reason: the message is not in the log and never will be.
+    /// The message was refused for this reason. It is not in the log and never will be.
     Err(String),
-    /// The message may be in the log, or may still get there.
+    /// The outcome is unknown: the message may be in the log, or may still be appended.
     Unknown(String),
 }
 
@@ -126,7 +126,7 @@ pub struct Tolerance {
 
 /// Everything that a process has printed so far.
 #[derive(Debug, Default)]
-pub struct Printed {
+pub struct ParsedOutput {
     /// The delivered messages, in order.
     pub deliveries: Vec<Delivery>,
     /// Lines on standard output that could not be parsed as deliveries.
@@ -135,7 +135,7 @@ pub struct Printed {
     pub outcomes: BTreeMap<u64, Outcome>,
     /// The numbers of the messages for which more than one outcome was printed.
     pub answered_twice: Vec<u64>,
-    /// The last 16 answers to `/status`, each parsed and as the original line.
+    /// The last 16 answers to `/status`, each as a parsed value and as the original line.
     pub statuses: VecDeque<(Status, String)>,
     /// The total number of answers to `/status`.
     pub statuses_count: usize,
@@ -143,20 +143,20 @@ pub struct Printed {
     pub members: Option<Members>,
     /// The last lines of standard error that are neither outcomes nor answers.
     pub log: VecDeque<String>,
-    /// How many of standard output and standard error have reached their end.
+    /// How many of the two streams (standard output and standard error) have been closed.
     closed_streams: u8,
 }
 
-/// How many lines of the log are kept in memory; the file has them all.
+/// The maximum number of log lines kept in memory. The log file contains all lines.
 const MAX_LOG_LINES: usize = 5_000;
 
-impl Printed {
+impl ParsedOutput {
     /// Whether both streams have reached their end, so that nothing more will be printed.
     pub(crate) fn is_closed(&self) -> bool {
         self.closed_streams == 2
     }
 
-    /// The log lines that are kept, as one text.
+    /// Returns the log lines that are in memory as a single string.
     #[must_use]
     pub fn log_text(&self) -> String {
         self.log
@@ -197,10 +197,10 @@ impl Printed {
     }
 }
 
-/// A shared [`Printed`]. Two reader threads fill it, and other threads can wait for changes.
+/// A shared [`ParsedOutput`]. Two reader threads fill it, and other threads can wait for changes.
 #[derive(Debug, Default)]
 pub struct Output {
-    printed: Mutex<Printed>,
+    printed: Mutex<ParsedOutput>,
     changed: Condvar,
 }
 
@@ -214,7 +214,7 @@ impl Output {
         let output = Arc::new(Self::default());
         let (first, second) = (Arc::clone(&output), Arc::clone(&output));
         let readers = vec![
-            thread::spawn(move || first.lines(stdout, Printed::parse_stdout)),
+            thread::spawn(move || first.lines(stdout, ParsedOutput::parse_stdout)),
             thread::spawn(move || {
                 second.lines(stderr, |printed, line| {
                     // The log file is only for debugging, so a write error is ignored.
@@ -226,7 +226,7 @@ impl Output {
         (output, readers)
     }
 
-    fn lines(&self, stream: impl Read, mut take: impl FnMut(&mut Printed, &str)) {
+    fn lines(&self, stream: impl Read, mut take: impl FnMut(&mut ParsedOutput, &str)) {
         let mut reader = BufReader::with_capacity(64 * 1024, stream);
         let mut line = Vec::new();
         loop {
@@ -249,7 +249,7 @@ impl Output {
     }
 
     /// Locks the output printed so far. The reader threads wait while the guard is held.
-    pub fn lock(&self) -> MutexGuard<'_, Printed> {
+    pub fn lock(&self) -> MutexGuard<'_, ParsedOutput> {
         lock(&self.printed)
     }
 
@@ -257,7 +257,7 @@ impl Output {
     pub fn wait<T>(
         &self,
         timeout: Duration,
-        mut poll: impl FnMut(&Printed) -> Option<T>,
+        mut poll: impl FnMut(&ParsedOutput) -> Option<T>,
     ) -> Option<T> {
         let deadline = Instant::now() + timeout;
         let mut printed = self.lock();
@@ -282,7 +282,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_line_cut_by_a_kill_is_not_read() {
+    fn a_truncated_last_line_is_ignored() {
         let log = std::env::temp_dir().join(format!("raft-actor-output-{}", std::process::id()));
         let (output, readers) = Output::read(
             &b"7\tann\thello\tyou\n8\tann\tcu"[..],

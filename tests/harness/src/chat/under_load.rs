@@ -1,6 +1,6 @@
 //! A cluster whose nodes all send messages while it is disrupted.
 //!
-//! One audit covers every run of every node. A message may go unanswered only if its node was terminated under load.
+//! One audit covers all processes of all nodes. A message may go unanswered only if its node was terminated under load.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -21,9 +21,9 @@ use crate::workers::Workers;
 /// Pads each message to the length of a typical chat line.
 const FILLER: &str = "the quick brown fox jumps over the lazy dog";
 
-/// The limits on how fast one process is sent messages.
+/// The limits on the rate at which messages are sent to one process.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Pace {
+pub(crate) struct SendLimits {
     /// The maximum number of messages without an outcome.
     pub(crate) window: usize,
     /// The maximum number of messages per second; 0 means no limit.
@@ -36,7 +36,7 @@ pub(crate) struct UnderLoad<'a> {
     pub(crate) random: Random,
     audit: Audit,
     /// The pace for all processes. With `None`, each process gets a random pace.
-    pace: Option<Pace>,
+    send_limits: Option<SendLimits>,
     /// The number of messages to send to each node.
     count: u64,
     /// The number of the last message of each node. It survives restarts, so that no text is sent twice.
@@ -55,14 +55,14 @@ impl<'a> UnderLoad<'a> {
         cluster: &'a mut Cluster,
         random: Random,
         count: u64,
-        pace: Option<Pace>,
+        send_limits: Option<SendLimits>,
     ) -> Result<Self> {
         let ids = cluster.ids();
         let mut load = Self {
             cluster,
             random,
             audit: Audit::default(),
-            pace,
+            send_limits,
             count,
             numbers: BTreeMap::new(),
             senders: BTreeMap::new(),
@@ -83,18 +83,18 @@ impl<'a> UnderLoad<'a> {
     fn start_sending(&mut self, id: u64) -> Result<()> {
         let (node, count) = (self.cluster.node(id)?, self.count);
         let last_number = Arc::clone(self.numbers.entry(id).or_default());
-        let pace = self.pace.unwrap_or_else(|| Pace {
+        let send_limits = self.send_limits.unwrap_or_else(|| SendLimits {
             window: 1 + self.random.below(300) as usize,
             per_second: [50, 200, 1000][self.random.below(3) as usize],
         });
         let (started, mut sent) = (Instant::now(), 0_usize);
         self.senders.entry(id).or_default().repeat(move || {
-            let due = match pace.per_second {
+            let due = match send_limits.per_second {
                 0 => usize::MAX,
                 rate => (started.elapsed().as_secs_f64() * f64::from(rate)) as usize,
             };
             let window_end = node.output.wait(Duration::from_millis(50), |printed| {
-                Some(printed.outcomes.len() + pace.window).filter(|end| *end > sent)
+                Some(printed.outcomes.len() + send_limits.window).filter(|end| *end > sent)
             });
             if node.output.lock().is_closed() {
                 return false;
@@ -171,7 +171,7 @@ impl<'a> UnderLoad<'a> {
         })
     }
 
-    /// Stops the load, waits until the nodes have caught up, and shuts them down. Each must have the complete history.
+    /// Stops sending, waits until the nodes have caught up, and shuts them down. Each must have the complete history.
     pub(crate) fn end(mut self) -> Result<Audit> {
         self.senders.clear();
         for node in self.cluster.running() {
@@ -204,13 +204,13 @@ pub(crate) fn replay(cluster: &mut Cluster, audit: &mut Audit) -> Result<()> {
     shut_down_all(cluster, audit).map(drop)
 }
 
-/// Shuts down all nodes, adds their output to the audit, and returns their number. Each must have answered every
-/// message and delivered the complete history.
+/// Shuts down all nodes, adds their output to the audit, and returns the number of nodes. Each node must have answered
+/// every message and delivered the complete history.
 fn shut_down_all(cluster: &mut Cluster, audit: &mut Audit) -> Result<usize> {
     let mut delivered = Vec::new();
-    for life in cluster.terminate()? {
-        delivered.push((life.name.clone(), life.deliveries.len()));
-        audit.add(life, false);
+    for transcript in cluster.terminate()? {
+        delivered.push((transcript.name.clone(), transcript.deliveries.len()));
+        audit.add(transcript, false);
     }
     for (name, count) in &delivered {
         audit.expect_complete(name, *count);

@@ -16,7 +16,7 @@ use crate::crash::store::Store;
 
 /// The time after which a check counts as hung.
 const CHECK_TIMEOUT: Duration = Duration::from_secs(60);
-/// The size of one read, as when the leader reads entries for a lagging follower.
+/// The number of bytes per read, which mimics a leader that reads entries for a lagging follower.
 const READ_BYTES: usize = 1 << 20;
 
 /// The result of opening a folder and reading all of it.
@@ -29,7 +29,7 @@ pub enum OpenResult {
         /// The contents that were read.
         state: Contents,
     },
-    /// The store returned data that was never written, or that differs from its own description of the log.
+    /// The store returned data that was never written, or that contradicts the store's own log metadata.
     Wrong(String),
     /// Opening, reading or closing the store returned this error.
     Refused(String),

@@ -1,7 +1,7 @@
 //! Damages any file in a stopped node's folder: flips a bit, zeroes or swaps ranges, truncates or removes the file.
 //!
 //! Only two results are allowed: all acknowledged data is present and fully readable, or the folder is refused with an
-//! error that names the folder or file, the reason and what to do. A start that refuses a folder must not change it.
+//! error that names the folder or file, the reason and what to do. A refused folder must be left unchanged.
 //!
 //! In a small log of segments, each byte is damaged in turn, and each segment is deleted.
 
@@ -17,9 +17,9 @@ use super::store::Store;
 use super::verdict::{Fault, Verdict, evaluate};
 use super::watch::{Expected, Writer};
 use crate::random::Random;
-use crate::report::{Report, empty};
+use crate::report::{Report, create_empty_folder};
 
-/// The folders to damage: a name, and the arguments of each writer that runs on the folder in turn.
+/// The folders to damage. Each has a name and a list of command lines; one writer per command line fills the folder.
 const FOLDERS: [(&str, &[&[&str]]); 5] = [
     (
         "a log in the log file only",
@@ -62,13 +62,13 @@ pub(crate) fn run(report: &mut Report, mut random: Random, store: Store) -> Resu
     let rounds = report.rounds(500, 60);
     let mut stopped = Vec::new();
     for (name, runs) in FOLDERS {
-        // The largest folder takes too long to prepare for the short form.
+        // The largest folder takes too long to prepare for a `--quick` run.
         if report.quick && name == FOLDERS[4].0 {
             continue;
         }
         let store = match stopped.len() % 2 {
             0 => store,
-            _ => store.small(128 << 10),
+            _ => store.with_segment_bytes(128 << 10),
         };
         stopped.push(prepare(report, &mut random, store, name, runs)?);
     }
@@ -97,7 +97,7 @@ pub(crate) fn run(report: &mut Report, mut random: Random, store: Store) -> Resu
         .figures
         .exactly("damages_judged_right", whole + refused, "count", rounds);
     if store.has_segments() {
-        damage_each_byte(report, &mut random, store.small(2048))?;
+        damage_each_byte(report, &mut random, store.with_segment_bytes(2048))?;
     }
     Ok(())
 }
@@ -106,19 +106,19 @@ pub(crate) fn run(report: &mut Report, mut random: Random, store: Store) -> Resu
 fn damage_each_byte(report: &mut Report, random: &mut Random, store: Store) -> Result<()> {
     let run = ["--steps=12", "--batch=1", "--snapshot-every=0", "--killed"];
     let stopped = prepare(report, random, store, "a small log", &[&run])?;
-    let segments = store.logs(&stopped.dir)?;
+    let segments = store.log_files(&stopped.dir)?;
     let dir = report.dir().join("damaged");
     let (mut tried, mut right) = (0, 0);
     for original in &segments {
         let file = dir.join(original.strip_prefix(&stopped.dir)?);
         let bytes = fs::read(original)?;
-        let flips = random.spread(bytes.len() as u64, report.form(4096, 50));
+        let flips = random.sample_evenly(bytes.len() as u64, report.full_or_quick(4096, 50));
         for at in flips
             .into_iter()
             .map(|at| Some(at as usize - 1))
             .chain([None])
         {
-            empty(&dir)?;
+            create_empty_folder(&dir)?;
             copy(&stopped.dir, &dir)?;
             let (how, reason) = if let Some(at) = at {
                 let mut bytes = bytes.clone();
@@ -129,12 +129,12 @@ fn damage_each_byte(report: &mut Report, random: &mut Random, store: Store) -> R
                 fs::remove_file(&file)?;
                 ("removed".to_owned(), " is missing")
             };
-            // A process for each byte would take too long.
+            // Check in this process, because starting a process for each byte would take too long.
             let verdict = match open_damaged(&stopped, &file, &dir, || Ok(check(store, &dir, 1)))? {
                 Verdict::Refused(why)
                     if !why.contains(reason) || !why.contains(&*file.to_string_lossy()) =>
                 {
-                    Verdict::Faulty(Fault::NamelessRefusal, why)
+                    Verdict::Faulty(Fault::UnhelpfulRefusal, why)
                 }
                 verdict => verdict,
             };
@@ -161,7 +161,7 @@ fn open_damaged(
     open: impl Fn() -> Result<OpenResult>,
 ) -> Result<Verdict> {
     let before = fingerprint(dir)?;
-    // Damage inside a snapshot is found only after the start.
+    // Damage inside a snapshot is detected only after the folder has been opened.
     let has_started = file.starts_with(dir.join("snapshots"));
     Ok(match evaluate(open()?, &stopped.expected, dir) {
         Verdict::Refused(why) if !has_started && fingerprint(dir)? != before => {

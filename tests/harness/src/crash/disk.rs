@@ -8,12 +8,12 @@
 //!   a sync may or may not have its new size, with zeros where pages were lost.
 //!
 //! Two more faults can be switched on:
-//! - [Unordered names](Disk::with_unordered_names), which is all that POSIX promises. Only a sync of its folder makes
-//!   a change of a name durable. A power loss keeps any subset of the other changes.
+//! - [Unordered names](Disk::with_unordered_names), which is all that POSIX promises. A change to a directory entry is
+//!   durable only after its folder is synced. A power loss keeps any subset of the unsynced changes.
 //! - A [failed sync](Disk::fail_sync). As on Linux, the pages stay readable and count as clean, so no later sync
 //!   writes them.
 //!
-//! Invariant: the surviving bytes are the only trace of a power loss, and they become the synced state.
+//! Invariant: after a power loss, the surviving bytes become the synced state, and no other state is carried over.
 
 mod file;
 
@@ -38,7 +38,7 @@ pub enum Loss {
     All,
     /// No data is lost, as if everything had just been written back.
     Nothing,
-    /// Each file loses its dirty pages from a random page on.
+    /// Each file loses all dirty pages after a randomly chosen page.
     Suffix,
     /// A random subset of the dirty pages is lost.
     Pages,
@@ -78,7 +78,7 @@ enum Content {
 struct Inode {
     mode: u16,
     content: Content,
-    /// The length of the journal after the last change of this inode. A sync commits the journal up to there.
+    /// The journal length after this inode's last change. A sync commits the journal up to that length.
     last_change: usize,
     /// The length of the journal when this inode was last synced.
     synced: usize,
@@ -106,8 +106,8 @@ pub struct Disk {
     /// The number of journal records that are durable.
     committed: usize,
     calls: u64,
-    cut_at: Option<u64>,
-    off: bool,
+    power_off_at: Option<u64>,
+    is_off: bool,
     ignores_syncs: bool,
     has_unordered_names: bool,
     syncs: u64,
@@ -130,8 +130,8 @@ impl Default for Disk {
             journal: Vec::new(),
             committed: 0,
             calls: 0,
-            cut_at: None,
-            off: false,
+            power_off_at: None,
+            is_off: false,
             ignores_syncs: false,
             has_unordered_names: false,
             syncs: 0,
@@ -145,7 +145,7 @@ impl Default for Disk {
 type CallResult<T> = Result<T, Errno>;
 
 impl Disk {
-    /// An empty disk on which only a sync of its folder makes a name durable.
+    /// Creates an empty disk on which a directory entry is durable only after its folder is synced.
     #[must_use]
     pub fn with_unordered_names() -> Self {
         Self {
@@ -164,20 +164,20 @@ impl Disk {
     pub fn syncs(&self) -> u64 {
         self.syncs
     }
-    /// Cuts the power just before the `calls`-th call from now that changes or syncs something.
-    pub fn cut_after(&mut self, calls: u64) {
-        self.cut_at = Some(self.calls + calls.max(1));
+    /// Schedules a power loss just before the `calls`-th call from now, counting only calls that change or sync data.
+    pub fn power_off_after(&mut self, calls: u64) {
+        self.power_off_at = Some(self.calls + calls.max(1));
     }
 
-    /// Cuts the power now. All calls fail until [`Self::lose`] is called.
-    pub fn cut(&mut self) {
-        self.off = true;
+    /// Turns the power off now. All calls fail until [`Self::apply_power_loss`] is called.
+    pub fn power_off(&mut self) {
+        self.is_off = true;
     }
 
     /// Whether the power has failed.
     #[must_use]
     pub fn is_off(&self) -> bool {
-        self.off
+        self.is_off
     }
 
     /// The number of calls so far that changed or synced something.
@@ -199,12 +199,12 @@ impl Disk {
 
     fn count_call(&mut self) -> CallResult<()> {
         self.calls += 1;
-        self.off |= self.cut_at == Some(self.calls);
+        self.is_off |= self.power_off_at == Some(self.calls);
         self.check_power()
     }
 
     fn check_power(&self) -> CallResult<()> {
-        if self.off { Err(Errno::IO) } else { Ok(()) }
+        if self.is_off { Err(Errno::IO) } else { Ok(()) }
     }
 
     fn inode(&self, number: u64) -> CallResult<&Inode> {
@@ -382,7 +382,7 @@ impl Disk {
     }
 
     /// Discards unsynced data as `loss` specifies, and restores the power. Returns a description of what survived.
-    pub fn lose(&mut self, loss: Loss, random: &mut Random) -> String {
+    pub fn apply_power_loss(&mut self, loss: Loss, random: &mut Random) -> String {
         let open = self.journal.len() - self.committed;
         let kept = match loss {
             Loss::All => 0,
@@ -439,7 +439,7 @@ impl Disk {
                 }
                 Content::File(file) => {
                     dirty += file.dirty();
-                    lost += file.lose(loss, durable, random);
+                    lost += file.apply_power_loss(loss, durable, random);
                 }
             }
             inodes.insert(number, inode);
@@ -447,7 +447,12 @@ impl Disk {
         folders.retain(|number, _| inodes.contains_key(number));
         self.inodes = inodes;
         self.durable = folders;
-        (self.committed, self.cut_at, self.off, self.ignores_syncs) = (0, None, false, false);
+        (
+            self.committed,
+            self.power_off_at,
+            self.is_off,
+            self.ignores_syncs,
+        ) = (0, None, false, false);
         format!(
             "{loss:?}: {kept} of {open} name and size changes kept, {lost} of {dirty} dirty pages lost or torn"
         )

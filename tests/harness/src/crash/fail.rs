@@ -1,8 +1,8 @@
-//! The k-th system call of a complete node fails, or stalls for ten seconds.
+//! Makes the k-th system call of a running node fail, or stall for ten seconds.
 //!
 //! After a failed write or sync, the node must exit within a second, report the cause and acknowledge nothing more. Its
-//! folder must contain everything it acknowledged. While a sync stalls, the node acknowledges nothing; afterwards it
-//! resumes. A node that cannot prepare spare segments continues without them.
+//! folder must contain everything it acknowledged. While a sync stalls, the node must acknowledge nothing, and it must
+//! resume afterwards. A node that cannot preallocate spare segments continues without them.
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;
@@ -15,7 +15,7 @@ use super::TIMEOUT;
 use super::check::run_json;
 use super::node::{Command, FAILED, NOT_STARTED};
 use super::store::Store;
-use super::strace::{Ended, Files, Injection, TracedNode, missing};
+use super::strace::{Ended, Files, Injection, TracedNode, unavailable_reason};
 use crate::random::Random;
 use crate::report::Report;
 
@@ -25,7 +25,7 @@ const ROCKSDB_FAULTS: &[Injection] = &[
     injection("write", "error=ENOSPC", Files::Log),
     injection("pwrite64", "error=EIO", Files::Needed),
 ];
-/// The faults that are injected with segments. Each change of segments syncs their folder with `fsync`.
+/// The faults that are injected with the segment store, which calls `fsync` on its folder when it switches segments.
 const SEGMENT_FAULTS: &[Injection] = &[
     injection("fdatasync", "error=EIO", Files::Needed),
     injection("pwrite64", "error=ENOSPC", Files::Log),
@@ -34,11 +34,11 @@ const SEGMENT_FAULTS: &[Injection] = &[
 ];
 /// A fault in a call that a node makes mostly at startup.
 const STARTUP_FAULT: Injection = injection("fsync", "error=EIO", Files::Needed);
-/// The minimum number of `fsync` calls with which a new node starts.
+/// The minimum number of `fsync` calls that a new node makes at startup.
 const STARTUP_SYNCS: u64 = 8;
 /// A stall of ten seconds, well after startup.
 const STALL: Injection = Injection {
-    when: 60,
+    call_number: 60,
     ..injection("fdatasync", "delay_enter=10s", Files::Needed)
 };
 
@@ -52,17 +52,17 @@ const fn injection(call: &'static str, how: &'static str, files: Files) -> Injec
     Injection {
         call,
         how,
-        when: 1,
+        call_number: 1,
         files,
     }
 }
 
 pub(crate) fn run(report: &mut Report, mut random: Random, store: Store) -> Result<()> {
-    if let Some(missing) = missing() {
+    if let Some(missing) = unavailable_reason() {
         report.skip(&format!("needs {missing}"));
         return Ok(());
     }
-    // The short form samples a few call numbers, beginning with the calls at startup.
+    // A `--quick` run samples a few call numbers, beginning with the calls at startup.
     let each = report.rounds(MAX_CALL_NUMBER, 5);
     let (mut failed, mut stalled) = (0, 0);
     let kinds = if store.has_segments() {
@@ -71,26 +71,32 @@ pub(crate) fn run(report: &mut Report, mut random: Random, store: Store) -> Resu
         ROCKSDB_FAULTS
     };
     for &kind in kinds {
-        // With the smallest segments, almost every command begins a new one.
-        let small = store.small(if kind.call == "fsync" { 1024 } else { 8192 });
+        // With the smallest segment size, almost every command starts a new segment.
+        let small_store = store.with_segment_bytes(if kind.call == "fsync" { 1024 } else { 8192 });
         let name = format!("{}-{:?}", kind.call, kind.files);
-        let mut node = Node::new(report, small, &name)?;
+        let mut node = Node::new(report, small_store, &name)?;
         let mut starts = 0;
         for nth in 1..=each {
-            let when = if each == MAX_CALL_NUMBER {
+            let call_number = if each == MAX_CALL_NUMBER {
                 nth
             } else {
                 nth * nth * 2 - 1
             };
             if nth % RUNS_PER_FOLDER == 0 {
-                node = Node::new(report, small, &format!("{name}-{nth}"))?;
+                node = Node::new(report, small_store, &format!("{name}-{nth}"))?;
             }
-            match node.fail(report, Injection { when, ..kind })? {
+            match node.fail(
+                report,
+                Injection {
+                    call_number,
+                    ..kind
+                },
+            )? {
                 Some(end) => {
                     failed += 1;
                     starts += u64::from(end == NOT_STARTED);
                 }
-                None => node = Node::new(report, small, &format!("{name}-{nth}-next"))?,
+                None => node = Node::new(report, small_store, &format!("{name}-{nth}-next"))?,
             }
         }
         report.print(&format!(
@@ -99,13 +105,17 @@ pub(crate) fn run(report: &mut Report, mut random: Random, store: Store) -> Resu
         ));
     }
     let mut extra = 0;
-    for when in 1..=if report.quick { 2 } else { STARTUP_SYNCS } {
-        let mut node = Node::new(report, store.small(1024), &format!("start-{when}"))?;
+    for call_number in 1..=if report.quick { 2 } else { STARTUP_SYNCS } {
+        let mut node = Node::new(
+            report,
+            store.with_segment_bytes(1024),
+            &format!("start-{call_number}"),
+        )?;
         extra += u64::from(
             node.fail(
                 report,
                 Injection {
-                    when,
+                    call_number,
                     ..STARTUP_FAULT
                 },
             )?
@@ -113,15 +123,21 @@ pub(crate) fn run(report: &mut Report, mut random: Random, store: Store) -> Resu
         );
     }
     report.print(&format!("fsync: {extra} calls failed"));
-    // A stall takes long, and the code that waits for it is the same for both stores.
-    let stalls = report.form(5, u64::from(!store.has_segments()));
+    // A stall takes a long time, and both stores share the code that waits for it.
+    let stalls = report.full_or_quick(5, u64::from(!store.has_segments()));
     for nth in 0..stalls {
         let mut node = Node::new(report, store, &format!("stall-{nth}"))?;
-        let when = STALL.when + random.below(100);
-        stalled += u64::from(node.stall(report, Injection { when, ..STALL })?);
+        let call_number = STALL.call_number + random.below(100);
+        stalled += u64::from(node.stall(
+            report,
+            Injection {
+                call_number,
+                ..STALL
+            },
+        )?);
     }
     if store.has_segments() {
-        Node::new(report, store.small(64 << 10), "spares")?.fail_spares(report)?;
+        Node::new(report, store.with_segment_bytes(64 << 10), "spares")?.fail_spares(report)?;
     }
     let kinds = kinds.len() as u64;
     report
@@ -161,7 +177,7 @@ impl Node {
     /// Records a fault of `kind` unless `is_ok`, and keeps the folder for debugging. Returns `is_ok`.
     fn require(&self, report: &mut Report, is_ok: bool, kind: &'static str, what: &str) -> bool {
         if !is_ok {
-            report.fault_of(kind, what, Some(&self.dir));
+            report.fault_of_kind(kind, what, Some(&self.dir));
         }
         is_ok
     }
@@ -177,7 +193,7 @@ impl Node {
         self.check_acks(report, &ended, what)?;
         if !has_continued || ended.injected.is_none() {
             let message = format!("{what}: {:?}: {}", ended.injected, ended.stderr);
-            report.fault_of("other_faults", &message, Some(&self.dir));
+            report.fault_of_kind("other_faults", &message, Some(&self.dir));
         }
         Ok(())
     }
@@ -187,12 +203,15 @@ impl Node {
         let mut traced = self.start(injection)?;
         traced.wait(TIMEOUT, |_| false);
         let ended = traced.end()?;
-        let what = format!("{} {} {}", injection.call, injection.how, injection.when);
+        let what = format!(
+            "{} {} {}",
+            injection.call, injection.how, injection.call_number
+        );
         let code = ended.status.and_then(|status| status.code());
         let mut right = self.check_acks(report, &ended, &what)?;
         let Some(injected) = &ended.injected else {
             let message = format!("{what}: never happened: {}", ended.stderr);
-            report.fault_of("other_faults", &message, Some(&self.dir));
+            report.fault_of_kind("other_faults", &message, Some(&self.dir));
             return Ok(None);
         };
         let what = format!("{what}: {}", injected.line);
@@ -200,9 +219,9 @@ impl Node {
         let is_prompt = ended.status.is_some() && late <= MAX_EXIT_MICROS;
         let message = format!("{what}: after {late} µs");
         right &= self.require(report, is_prompt, "ended_late", &message);
-        // Only one command is in flight. It may be acknowledged after the failed call if it was durable before, which
-        // is impossible if the call belongs to its own write. The first command of a run is an exception, because the
-        // node writes its cluster metadata at the same time.
+        // Only one command is in flight. It may be acknowledged after the failed call only if it was already durable,
+        // which is impossible if the failed call was part of writing that command. The first command is an exception,
+        // because the node writes its cluster metadata at the same time.
         let is_first = !ended.acks.iter().any(|(_, at)| *at < injected.at_micros);
         let in_flight = usize::from(!injected.is_in_a_write() || is_first);
         let after = ended.acks.iter().filter(|(_, at)| *at > injected.at_micros);
@@ -220,7 +239,7 @@ impl Node {
         // RocksDB's background threads may still run when the program exits, and abort because its globals are gone.
         let aborted = ended.stderr.contains("pthread lock: Invalid argument");
         if aborted {
-            // This is rare, so the short form prints it without failing.
+            // This abort is rare, so a `--quick` run reports it without failing.
             report.print(&format!("ABORTED on exit, {what}: {:?}", ended.stderr));
             report.count("aborted_exits", u64::from(!report.quick));
         }
@@ -242,7 +261,7 @@ impl Node {
         traced.wait(Duration::from_secs(40), has_resumed);
         let resumed = has_resumed(&mut traced);
         let ended = traced.end()?;
-        let what = format!("a stall at fdatasync {}", injection.when);
+        let what = format!("a stall at fdatasync {}", injection.call_number);
         let mut right = self.check_acks(report, &ended, &what)?;
         let injected = ended.injected.as_ref();
         let from = injected.map_or(0, |injected| injected.at_micros);
@@ -282,7 +301,7 @@ impl Node {
                 ("lost_acks", format!("{lost:?}"))
             }
         };
-        report.fault_of(kind, &format!("{what}: {why}"), Some(&self.dir));
+        report.fault_of_kind(kind, &format!("{what}: {why}"), Some(&self.dir));
         Ok(false)
     }
 }

@@ -1,7 +1,8 @@
 //! Locates the last frame of a segment, without using the store's own reader.
 //!
-//! A frame starts at a multiple of 512 bytes, and is padded with zeros. Its header is big-endian, and has the frame's
-//! number at byte 12, its length at 20, and at 32 a checksum of the segment's number, the offset and the header.
+//! A frame starts at a multiple of 512 bytes, and is padded with zeros. Its big-endian header has the frame number at
+//! byte 12, the length at byte 20, and a checksum at byte 32. The checksum covers the segment number, the offset
+//! and the header.
 
 use std::ops::Range;
 

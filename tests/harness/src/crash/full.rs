@@ -1,4 +1,4 @@
-//! A full disk: the writer exits and reports the cause, loses nothing, and resumes once space is freed.
+//! When the disk is full, the writer must exit and report the cause, lose nothing, and resume once space is freed.
 //!
 //! `raftctl log verify` works on the full disk. A folder of segments opens as soon as 1 MiB is free.
 
@@ -7,8 +7,8 @@ use std::fs;
 use anyhow::Result;
 
 use super::check::{OpenResult, inspect};
-use super::harm::ballast;
-use super::mounts::{missing, tmpfs};
+use super::harm::create_filler_file;
+use super::mounts::{tmpfs, unavailable_reason};
 use super::store::Store;
 use super::watch::{Expected, Writer};
 use super::writer::{FAILED, REFUSED};
@@ -20,7 +20,7 @@ const MIB: u64 = 1 << 20;
 
 pub(crate) fn run(report: &mut Report, mut random: Random, store: Store) -> Result<()> {
     let rounds = report.rounds(20, 3);
-    if let Some(missing) = missing(false) {
+    if let Some(missing) = unavailable_reason(false) {
         report.skip(&format!("needs {missing}"));
         return Ok(());
     }
@@ -44,29 +44,29 @@ fn fill_disk(
     store: Store,
     round: u64,
 ) -> Result<(bool, bool)> {
-    let point = report.dir().join("mnt");
-    fs::create_dir_all(&point)?;
+    let mount_point = report.dir().join("mnt");
+    fs::create_dir_all(&mount_point)?;
     // A small disk fills up while the first log file grows, a large one during a flush.
     let size = if round.is_multiple_of(4) {
         80 * MIB
     } else {
         4 * MIB + random.below(12 * MIB)
     };
-    // When RocksDB opens, it copies its log files into table files, which need as much space again.
+    // When RocksDB opens, it copies its log files into table files, which doubles the space it needs.
     let spare = 8 * MIB + size;
-    let disk = tmpfs(&point, size + spare)?;
-    let filler = point.join("ballast");
+    let disk = tmpfs(&mount_point, size + spare)?;
+    let filler = mount_point.join("ballast");
     // Even rounds free space by deleting a file, odd rounds by growing the disk.
     let by_file = round.is_multiple_of(2);
     if by_file {
-        ballast(&filler, spare as usize)?;
+        create_filler_file(&filler, spare as usize)?;
     } else {
         disk.resize(size)?;
     }
-    let dir = point.join("node");
+    let dir = mount_point.join("node");
     let what = format!("round {round}, {} MiB", size / MIB);
     let store = store.with_random_segments(random);
-    // Without snapshots, so that no segment is freed. Zeros are written ahead only while the frames are small.
+    // Take no snapshots, so that no segment is freed. The store preallocates with zeros only while frames are small.
     let arguments = match store.has_segments() {
         true if size < 16 * MIB => &["--snapshot-every=0"][..],
         true => &["--snapshot-every=0", "--full"],
@@ -81,17 +81,17 @@ fn fill_disk(
         && !ended.stderr.contains("panicked");
     if !matches!(ended.status.code(), Some(FAILED | REFUSED)) || !by_name {
         let message = format!("{what}: exited with {}: {:?}", ended.status, ended.stderr);
-        report.fault_of("nameless_refusals", &message, None);
+        report.fault_of_kind("nameless_refusals", &message, None);
         right = false;
     }
     disk.leave_free(0)?;
     let verify = store.raftctl(&["log", "verify"], &[&dir])?;
     if !verify.status.success() {
         let message = format!("{what}, while full: {verify:?}");
-        report.fault_of("wrong_refusals", &message, None);
+        report.fault_of_kind("wrong_refusals", &message, None);
         right = false;
     }
-    // On a full disk, the folder may either open or be refused with an error that names it and the lack of space.
+    // On a full disk, the folder may open, or be refused with an error that names the folder and the lack of space.
     let found = inspect(store, &dir, 1)?;
     let opened = matches!(found, OpenResult::Opened { .. });
     let lacks_space = matches!(&found, OpenResult::Refused(why)
@@ -120,7 +120,7 @@ fn fill_disk(
     if !expected.closed || expected.acks < before + 30 {
         right = false;
         let message = format!("{what}: no writes: {}", ended.stderr);
-        report.fault_of("other_faults", &message, None);
+        report.fault_of_kind("other_faults", &message, None);
     }
     right &= reopens(report, inspect(store, &dir, 1)?, &mut expected, &dir, &what);
     Ok((right, opened))

@@ -1,9 +1,9 @@
 //! Exposes the simulated disk as a FUSE file system that this process serves.
 //!
-//! The kernel keeps no dirty pages for it (no write-back cache). Every write, sync and name change reaches the [`Disk`]
-//! immediately and in order, so a single lock there orders them.
+//! The kernel keeps no dirty pages for this file system (no write-back cache). Every write, sync and rename reaches the
+//! [`Disk`] immediately and in order, so a single lock on the disk serializes them.
 //!
-//! Invariant: it is unmounted on drop. If this process dies first, the [sweeper](crate::crash::mounts) unmounts it.
+//! Invariant: the disk is unmounted on drop. If this process dies, the [sweeper](crate::crash::mounts) unmounts it.
 
 use std::ffi::OsStr;
 use std::io::ErrorKind;
@@ -29,21 +29,21 @@ const TTL: Duration = Duration::from_secs(600);
 /// A mounted disk. It is unmounted on drop.
 pub struct Mounted {
     disk: Arc<Mutex<Disk>>,
-    point: PathBuf,
+    mount_point: PathBuf,
     session: Option<BackgroundSession>,
 }
 
 impl Mounted {
-    /// Mounts `disk` in the folder `point`.
-    pub fn mount(disk: Arc<Mutex<Disk>>, point: &Path) -> Result<Self> {
+    /// Mounts `disk` in the folder `mount_point`.
+    pub fn mount(disk: Arc<Mutex<Disk>>, mount_point: &Path) -> Result<Self> {
         let mut config = Config::default();
         config.mount_options = vec![MountOption::FSName("forgetful".to_owned())];
         let served = FuseDisk(Arc::clone(&disk));
-        let session = fuser::spawn_mount(served, point, &config)
-            .with_context(|| format!("mount a FUSE file system on {}", point.display()))?;
+        let session = fuser::spawn_mount(served, mount_point, &config)
+            .with_context(|| format!("mount a FUSE file system on {}", mount_point.display()))?;
         Ok(Self {
             disk,
-            point: point.to_owned(),
+            mount_point: mount_point.to_owned(),
             session: Some(session),
         })
     }
@@ -57,9 +57,9 @@ impl Mounted {
     pub fn unmount(mut self) -> Result<()> {
         let session = self.session.take().context("mounted")?;
         match session.umount_and_join() {
-            // The kernel returns this if the unmount overtakes a request, such as the release of a closed file.
+            // The kernel returns this error if the unmount races with a request, such as the release of a closed file.
             Err(error) if error.kind() == ErrorKind::ConnectionAborted => Ok(()),
-            ended => ended.with_context(|| format!("unmount {}", self.point.display())),
+            ended => ended.with_context(|| format!("unmount {}", self.mount_point.display())),
         }
     }
 }
@@ -68,7 +68,7 @@ impl Drop for Mounted {
     fn drop(&mut self) {
         if let Some(session) = self.session.take() {
             // Processes that still have a file open get errors from now on.
-            mounts::detach(&self.point);
+            mounts::detach(&self.mount_point);
             drop(session);
         }
     }

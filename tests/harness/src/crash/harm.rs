@@ -1,4 +1,4 @@
-//! Ways to damage a file. Each is chosen by a seed and returns a description.
+//! Functions that damage a file. Each chooses the damage at random, and returns a description of it.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
@@ -12,7 +12,7 @@ use crate::random::Random;
 const PAGE: usize = 4096;
 
 /// The ways in which the last record of a log can be torn.
-pub const TEARS: [&str; 6] = [
+pub const TEAR_KINDS: [&str; 6] = [
     "cut",
     "zeros to its end",
     "zeros to the file's end",
@@ -21,7 +21,7 @@ pub const TEARS: [&str; 6] = [
     "leftovers of an older record to its end",
 ];
 
-/// Tears the last record, which lies in `range`, as `TEARS[kind]`. Returns a description, or `None` if no byte changed.
+/// Tears the record in `range` as `TEAR_KINDS[kind]` says. Returns a description, or `None` if no byte changed.
 pub fn tear(
     file: &Path,
     range: &Range<usize>,
@@ -58,7 +58,7 @@ pub fn tear(
     rewrite(file, &bytes)?;
     Ok(Some(format!(
         "{} at byte {at} of {} (record starts at {})",
-        TEARS[kind],
+        TEAR_KINDS[kind],
         before.len(),
         range.start
     )))
@@ -73,7 +73,7 @@ pub fn damage(file: &Path, random: &mut Random) -> Result<Option<String>> {
     }
     let mut bytes = before.clone();
     let length = bytes.len();
-    // Most of a segment can be zeros that were written ahead.
+    // Most of a segment can consist of preallocated zeros.
     let used = bytes.iter().rposition(|byte| *byte != 0);
     let used = used.map_or(length, |last| length.min(last + 100));
     let at = random_offset(used, random);
@@ -158,8 +158,8 @@ pub fn files(dir: &Path) -> Result<Vec<PathBuf>> {
     Ok(found)
 }
 
-/// The length and the checksum of each file below a folder, to see whether something changes it. Empty files, which
-/// serve as locks, are left out.
+/// Returns the length and checksum of each file below a folder, for detecting changes. Empty files, which serve as
+/// locks, are left out.
 pub fn fingerprint(dir: &Path) -> Result<BTreeMap<PathBuf, (usize, u32)>> {
     let mut found = BTreeMap::new();
     for file in files(dir)? {
@@ -172,7 +172,7 @@ pub fn fingerprint(dir: &Path) -> Result<BTreeMap<PathBuf, (usize, u32)>> {
 }
 
 /// Creates a file that occupies `bytes` of disk space.
-pub fn ballast(file: &Path, bytes: usize) -> Result<()> {
+pub fn create_filler_file(file: &Path, bytes: usize) -> Result<()> {
     fs::write(file, vec![1; bytes]).with_context(|| format!("write {}", file.display()))?;
     File::open(file)?.sync_all().context("sync the ballast")
 }

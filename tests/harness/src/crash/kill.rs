@@ -29,8 +29,8 @@ pub(crate) fn run(report: &mut Report, mut random: Random, mut store: Store) -> 
         store = store.with_random_segments(&mut random);
         let before = expected.acks;
         let mut writer = Writer::start(store, &dir, expected.clone(), random.number(), &[])?;
-        // Some kills aim at the opening, which takes tens of milliseconds. The others first wait for an
-        // acknowledgement, because the opening takes much longer on a busy machine.
+        // Some kills are timed to hit while the folder is being opened, which takes tens of milliseconds. The others
+        // first wait for an acknowledgement, because opening takes much longer on a busy machine.
         let mut within_ms = 80;
         if random.below(4) != 0 {
             wait_for(TIMEOUT, || {
@@ -45,7 +45,7 @@ pub(crate) fn run(report: &mut Report, mut random: Random, mut store: Store) -> 
         let what = format!("round {round}");
         if ended.status.code().is_some() {
             let message = format!("{what}: exited early, {}: {}", ended.status, ended.stderr);
-            report.fault_of("other_faults", &message, Some(&dir));
+            report.fault_of_kind("other_faults", &message, Some(&dir));
         }
         within_writes += u64::from(expected.pending.is_some());
         acks += expected.acks - before;

@@ -1,6 +1,6 @@
 //! Runs `raftctl log verify` and `raftctl backup` while a writer appends, truncates and compacts at full speed.
 //!
-//! Neither may report damage. A backup must contain a state that the folder had while the command ran.
+//! Neither command may report damage. A backup must contain a state that the folder had while the command ran.
 
 use anyhow::{Context as _, Result};
 use processes::wait_for;
@@ -10,7 +10,7 @@ use super::check::{OpenResult, inspect};
 use super::store::Store;
 use super::watch::{Expected, Writer};
 use crate::random::Random;
-use crate::report::{Report, empty};
+use crate::report::{Report, create_empty_folder};
 
 /// The number of backups that are taken while one writer runs.
 const ROUNDS_PER_WRITER: u64 = 25;
@@ -20,29 +20,29 @@ pub(crate) fn run(report: &mut Report, mut random: Random, store: Store) -> Resu
     let (dir, copy) = (report.dir().join("node"), report.dir().join("backup"));
     let mut right = 0;
     for first in (0..rounds).step_by(ROUNDS_PER_WRITER as usize) {
-        empty(&dir)?;
-        let store = store.small(16 << 10 << (2 * random.below(3)));
+        create_empty_folder(&dir)?;
+        let store = store.with_segment_bytes(16 << 10 << (2 * random.below(3)));
         let every = ["--snapshot-every=100"];
         let mut writer = Writer::start(store, &dir, Expected::default(), random.number(), &every)?;
         let started = wait_for(TIMEOUT, || (writer.expected().acks > 0).then_some(()));
         started.context("the writer acknowledges nothing")?;
         for round in first + 1..=rounds.min(first + ROUNDS_PER_WRITER) {
             let verify = store.raftctl(&["log", "verify"], &[&dir])?;
-            empty(&copy)?;
+            create_empty_folder(&copy)?;
             let before = writer.expected().clone();
             let backup = store.raftctl(&["backup"], &[&dir, &copy])?;
             let mut states = writer.announced();
             states.extend(before.pending.into_iter().chain([before.acked]));
             if let Some(failed) = [verify, backup].iter().find(|run| !run.status.success()) {
                 let message = format!("round {round}: {failed:?}");
-                report.fault_of("wrong_refusals", &message, None);
+                report.fault_of_kind("wrong_refusals", &message, None);
                 continue;
             }
             match inspect(store, &copy, 1)? {
                 OpenResult::Opened { state, .. } if states.contains(&state) => right += 1,
                 found => {
                     let message = format!("round {round}: {found:?}, from {:?}", states.last());
-                    report.fault_of("lost_acks", &message, Some(&copy));
+                    report.fault_of_kind("lost_acks", &message, Some(&copy));
                 }
             }
         }
@@ -50,7 +50,7 @@ pub(crate) fn run(report: &mut Report, mut random: Random, store: Store) -> Resu
         let ended = writer.end(TIMEOUT)?;
         if ended.status.code().is_some() {
             let message = format!("the writer exited early: {}", ended.stderr);
-            report.fault_of("other_faults", &message, Some(&dir));
+            report.fault_of_kind("other_faults", &message, Some(&dir));
         }
         report.print(&format!(
             "{right} of {rounds} backups are complete; {} steps beside the last ones",

@@ -1,4 +1,4 @@
-//! Data folders after crashes: killed writers, lost, torn or corrupt data, and disks that fail, stall or fill up.
+//! Tests data folders after crashes: killed writers, lost, torn or corrupt data, and disks that fail, stall or fill up.
 //!
 //! Each part tests one kind of crash, with each store: [`opening`], [`kill`], [`unsynced`], [`calls`], [`tear`],
 //! [`damage`], [`fail`], [`reads`], [`full`], [`live`]. The supporting modules, in reading order:
@@ -78,7 +78,7 @@ pub(crate) enum Part {
     Kill,
     /// Power losses that discard some or all unsynced data.
     Unsynced,
-    /// A power loss at each call of a short run, and a failure of each of its syncs.
+    /// A power loss at each file system call of a short write sequence, and a failure of each of its syncs.
     Calls,
     /// A truncated or torn last record in the log.
     Tear,
@@ -86,7 +86,7 @@ pub(crate) enum Part {
     Damage,
     /// Failing or stalling system calls in a node.
     Fail,
-    /// Failing reads during a start.
+    /// Reads that fail while a folder is being opened.
     Reads,
     /// Full disks.
     Full,
@@ -159,12 +159,12 @@ pub(crate) fn run(
     stores: &[StoreKind],
     lie: bool,
     rounds: Option<u64>,
-    form: RunOptions,
+    options: RunOptions,
 ) -> Result<bool> {
     let parts = part.map_or(Part::value_variants().to_vec(), |part| vec![part]);
     let mut passed = true;
     for store in stores.iter().copied().map(Store::new) {
-        passed &= report::run(&format!("crash_{}", store.kind), form, |report| {
+        passed &= report::run(&format!("crash_{}", store.kind), options, |report| {
             report.rounds = rounds;
             for kind in FAULT_KINDS {
                 report.count(kind, 0);
@@ -215,11 +215,11 @@ fn record_verdict(report: &mut Report, verdict: &Verdict, what: &str, evidence: 
         Fault::LostAck => "lost_acks",
         Fault::LostVote => "lost_votes",
         Fault::SilentLoss => "silent_losses",
-        Fault::NamelessRefusal => "nameless_refusals",
+        Fault::UnhelpfulRefusal => "nameless_refusals",
         Fault::WronglyRefused => "wrong_refusals",
         Fault::Died => "died",
     };
-    report.fault_of(kind, &format!("{what}: {why}"), Some(evidence));
+    report.fault_of_kind(kind, &format!("{what}: {why}"), Some(evidence));
     false
 }
 
@@ -228,6 +228,6 @@ fn check_consistent(report: &mut Report, expected: &mut Expected, what: &str) ->
     let Some(contradiction) = expected.contradiction.take() else {
         return true;
     };
-    report.fault_of("silent_losses", &format!("{what}: {contradiction}"), None);
+    report.fault_of_kind("silent_losses", &format!("{what}: {contradiction}"), None);
     false
 }

@@ -1,7 +1,7 @@
 //! The expected contents of a store: the model shared by the writer and the checker.
 //!
-//! A writer announces each step before taking it and again once it is durable. Writes are atomic, so the store is
-//! always in one of two states: the acknowledged state, or that state plus the one step in progress.
+//! A writer prints each step before it starts the step, and again once the step is durable. Writes are atomic, so the
+//! store is always in one of two states: the acknowledged state, or that state plus the one step in progress.
 //!
 //! Invariant: an entry's bytes are a function of its term and index, so the model does not need to store them.
 
@@ -51,7 +51,7 @@ pub struct Contents {
     pub cursors: BTreeMap<String, u64>,
 }
 
-/// One call of a writer to its store.
+/// One operation that a writer performs on its store.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Step {
     /// Writes a vote, a truncation and entries in one batch.
@@ -116,7 +116,7 @@ impl Contents {
                     (state.term, state.vote) = (term, vote);
                 }
                 if let Some(from) = cut {
-                    state.cut(from);
+                    state.truncate_from(from);
                 }
                 for index in state.last() + 1..=state.last() + append {
                     state.push(state.term, index);
@@ -155,7 +155,7 @@ impl Contents {
         state
     }
 
-    fn cut(&mut self, from: u64) {
+    fn truncate_from(&mut self, from: u64) {
         self.runs.retain(|run| run.first < from);
         if let Some(run) = self.runs.last_mut() {
             run.last = run.last.min(from - 1);
@@ -174,7 +174,7 @@ impl Contents {
         }
     }
 
-    /// The contents that a store reports when it is opened. No entries are read.
+    /// Builds the contents from the metadata that a store reports when it is opened. No entries are read.
     #[must_use]
     pub fn reported(opened: &OpenedStore) -> Self {
         let OpenedStore {
@@ -237,7 +237,8 @@ fn version_of(found: &Configuration) -> u64 {
         .unwrap_or(u64::MAX)
 }
 
-/// Generates the entry for a term and index. Most are small commands; a few are large, configurations or no-ops.
+/// Generates the entry for a term and index. Most entries are small commands; a few are large commands,
+/// configurations or no-ops.
 ///
 /// The bytes of a command look random and are never zero, so that zeros in a file are always damage.
 #[must_use]
@@ -274,7 +275,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_step_cuts_and_appends_in_the_new_term() {
+    fn a_step_truncates_and_appends_in_the_new_term() {
         let write = |hard_state, cut, append| Step::Write {
             hard_state,
             cut,

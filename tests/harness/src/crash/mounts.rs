@@ -1,6 +1,6 @@
-//! Mounts that do not outlive the program, however it exits.
+//! Mounts that are removed when the harness exits for any reason.
 //!
-//! A [`sweeper`] is a small process that waits for this one to exit, then unmounts everything under the working folder.
+//! A [`sweeper`] is a small process that waits for the harness to exit, then unmounts everything in its working folder.
 
 use std::fs;
 use std::io::Read as _;
@@ -15,7 +15,7 @@ use crate::programs;
 
 /// Describes the permission that this process lacks for mounting, or returns `None` if it can mount.
 #[must_use]
-pub fn missing(with_fuse: bool) -> Option<String> {
+pub fn unavailable_reason(with_fuse: bool) -> Option<String> {
     if !rustix::process::geteuid().is_root() {
         return Some("root, to mount a file system".to_owned());
     }
@@ -25,12 +25,12 @@ pub fn missing(with_fuse: bool) -> Option<String> {
     None
 }
 
-/// Mounts a tmpfs of `bytes` in the folder `point`.
-pub fn tmpfs(point: &Path, bytes: u64) -> Result<Tmpfs> {
+/// Mounts a tmpfs of `bytes` in the folder `mount_point`.
+pub fn tmpfs(mount_point: &Path, bytes: u64) -> Result<Tmpfs> {
     let (flags, options) = (MountFlags::empty(), size(bytes)?);
-    mount("crash", point, "tmpfs", flags, options.as_c_str())
-        .with_context(|| format!("mount a tmpfs on {}", point.display()))?;
-    Ok(Tmpfs(point.to_owned()))
+    mount("crash", mount_point, "tmpfs", flags, options.as_c_str())
+        .with_context(|| format!("mount a tmpfs on {}", mount_point.display()))?;
+    Ok(Tmpfs(mount_point.to_owned()))
 }
 
 fn size(bytes: u64) -> Result<std::ffi::CString> {
@@ -62,9 +62,9 @@ impl Drop for Tmpfs {
 }
 
 /// Unmounts immediately, even if the file system is in use.
-pub fn detach(point: &Path) {
+pub fn detach(mount_point: &Path) {
     // An error means that nothing is mounted here, or that this process may not unmount it.
-    let _ = unmount(point, UnmountFlags::DETACH);
+    let _ = unmount(mount_point, UnmountFlags::DETACH);
 }
 
 /// Unmounts everything below `folder`.
@@ -75,22 +75,22 @@ pub fn sweep(folder: &Path) {
     let points = mounts.lines().filter_map(|line| line.split(' ').nth(4));
     let mut points: Vec<_> = points
         .map(PathBuf::from)
-        .filter(|point| point.starts_with(folder))
+        .filter(|mount_point| mount_point.starts_with(folder))
         .collect();
     // Unmount nested mounts first.
     points.sort();
-    for point in points.iter().rev() {
-        detach(point);
+    for mount_point in points.iter().rev() {
+        detach(mount_point);
     }
 }
 
-/// The body of the sweeper process: waits until its parent exits and closes the pipe, then calls [`sweep`].
+/// The main function of the sweeper process. Waits until its parent exits and closes the pipe, then calls [`sweep`].
 pub fn wait_and_sweep(folder: &Path) {
     let _ = std::io::stdin().read_to_end(&mut Vec::new());
     sweep(folder);
 }
 
-/// Unmounts the leftovers of earlier runs below `folder`, and starts a process that does so again when this one exits.
+/// Unmounts what earlier runs left below `folder`, and starts a process that does so again when this process exits.
 pub fn sweeper(folder: &Path) -> Result<Watcher> {
     let folder = fs::canonicalize(folder).with_context(|| format!("find {}", folder.display()))?;
     sweep(&folder);

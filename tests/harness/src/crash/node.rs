@@ -40,7 +40,7 @@ fn command(n: u64) -> Vec<u8> {
 
 /// Runs the node until it fails, or until its standard input ends. Returns its exit code.
 pub fn run(store: Store, dir: &Path, port: u16, first: u64) -> i32 {
-    // Without this, a node under strace would outlive the harness.
+    // Exit when standard input closes. Otherwise a node under strace would outlive the harness.
     std::thread::spawn(|| {
         let _ = std::io::stdin().read_to_end(&mut Vec::new());
         std::process::exit(0);
@@ -51,7 +51,7 @@ pub fn run(store: Store, dir: &Path, port: u16, first: u64) -> i32 {
             .peers([(NodeId(1), format!("127.0.0.1:{port}"))])
             .heartbeat_interval(Duration::from_millis(20))
             .election_timeout(Duration::from_millis(100), Duration::from_millis(200))
-            // Otherwise the leader would write entries of its own concurrently with the commands.
+            // With automatic upgrades, the leader would write entries of its own concurrently with the commands.
             .automatic_upgrade(false);
         let dir = dir.to_owned();
         let config = match store.segment_bytes {

@@ -1,5 +1,5 @@
-//! Opens folders that belong to another node or to none, have a newer format, or are in use. Each must be identified.
-//! A folder with more segments than the process can open at once must work.
+//! Opens folders that belong to another node or to none, have a newer format, or are in use. The error must name the
+//! problem. A folder must also work if it has more segments than the process can keep open.
 
 use std::fs;
 use std::path::Path;
@@ -14,7 +14,7 @@ use super::{TIMEOUT, reopens};
 use crate::random::Random;
 use crate::report::Report;
 
-/// The mark's format: two slots, each a magic and a sealed value (version, checksum, body).
+/// The mark file has two slots of this many bytes. Each holds a magic string, a version, a checksum and a body.
 const SLOT_LEN: usize = 512;
 const SLOT_OFFSETS: [usize; 2] = [0, 4096];
 const MAGIC: &[u8] = b"raftmark";
@@ -51,7 +51,7 @@ pub(crate) fn run(report: &mut Report, mut random: Random, store: Store) -> Resu
 
     let newer = report.dir().join("newer");
     super::harm::copy(&dir, &newer)?;
-    make_newer(&newer.join("mark"))?;
+    bump_format_version(&newer.join("mark"))?;
     let found = inspect(store, &newer, 1)?;
     let what = "a newer format";
     right += expect_refusal(report, found, &newer, what, &["version", "newer program"]);
@@ -70,17 +70,17 @@ pub(crate) fn run(report: &mut Report, mut random: Random, store: Store) -> Resu
 
     report.figures.exactly("openings", right, "count", 6);
     if store.has_segments() {
-        many_segments(report, &mut random, store)?;
+        test_many_segments(report, &mut random, store)?;
     }
     Ok(())
 }
 
 /// Writes, reopens, reads and verifies a folder with far more segments than a process can have open files.
-fn many_segments(report: &mut Report, random: &mut Random, store: Store) -> Result<()> {
-    let wanted = report.form(2000, 200);
+fn test_many_segments(report: &mut Report, random: &mut Random, store: Store) -> Result<()> {
+    let wanted = report.full_or_quick(2000, 200);
     let store = Store {
         max_files: Some(128),
-        ..store.small(4096)
+        ..store.with_segment_bytes(4096)
     };
     let dir = report.dir().join("many");
     let steps = format!("--steps={}", wanted * 3 / 2);
@@ -91,7 +91,7 @@ fn many_segments(report: &mut Report, random: &mut Random, store: Store) -> Resu
     let verify = store.raftctl(&["log", "verify"], &[&dir])?;
     let what = format!("128 open files: {verify:?}");
     require(report, verify.status.success(), &what);
-    let segments = store.logs(&dir).map_or(0, |segments| segments.len());
+    let segments = store.log_files(&dir).map_or(0, |segments| segments.len());
     report
         .figures
         .at_least("segments_with_128_files", segments, "count", wanted);
@@ -111,20 +111,20 @@ fn expect_refusal(
     if why.contains(&*dir.to_string_lossy()) && texts.iter().all(|text| why.contains(text)));
     if !is_refused {
         let message = format!("{what}: {found:?}");
-        report.fault_of("nameless_refusals", &message, Some(dir));
+        report.fault_of_kind("nameless_refusals", &message, Some(dir));
     }
     u64::from(is_refused)
 }
 
 fn require(report: &mut Report, is_ok: bool, what: &str) -> u64 {
     if !is_ok {
-        report.fault_of("other_faults", &format!("check failed: {what}"), None);
+        report.fault_of_kind("other_faults", &format!("check failed: {what}"), None);
     }
     u64::from(is_ok)
 }
 
-/// Rewrites the mark with a higher format version and a valid checksum.
-fn make_newer(mark: &Path) -> Result<()> {
+/// Rewrites the mark file with a higher format version and a valid checksum.
+fn bump_format_version(mark: &Path) -> Result<()> {
     let mut bytes = fs::read(mark).with_context(|| format!("read {}", mark.display()))?;
     for at in SLOT_OFFSETS {
         let slot = &mut bytes[at..at + SLOT_LEN];

@@ -1,7 +1,7 @@
-//! The k-th read of a start fails with EIO, for each k.
+//! Makes the k-th read fail with EIO while a folder is being opened, for each k.
 //!
-//! The start must fail with that error, or find everything. It must not take the error for damage or for the end of
-//! the log. The next start finds everything.
+//! Opening must either fail with that error or find all data. The store must not mistake the error for corruption or
+//! for the end of the log. The next attempt to open the folder must find all data.
 
 use std::fs;
 
@@ -11,17 +11,17 @@ use super::check::{OpenResult, inspect, run_json};
 use super::harm::{copy, files};
 use super::reopens;
 use super::store::Store;
-use super::strace::{missing, wrapper};
+use super::strace::{unavailable_reason, wrapper};
 use super::watch::{Expected, Writer};
 use crate::random::Random;
-use crate::report::{Report, empty};
+use crate::report::{Report, create_empty_folder};
 
 pub(crate) fn run(report: &mut Report, mut random: Random, store: Store) -> Result<()> {
-    if let Some(missing) = missing() {
+    if let Some(missing) = unavailable_reason() {
         report.skip(&format!("needs {missing}"));
         return Ok(());
     }
-    let store = store.small(64 << 10);
+    let store = store.with_segment_bytes(64 << 10);
     let [stopped, dir, mark, trace] =
         ["stopped", "node", "mark", "trace"].map(|name| report.dir().join(name));
     let steps = ["--steps=30", "--snapshot-every=20"];
@@ -29,18 +29,23 @@ pub(crate) fn run(report: &mut Report, mut random: Random, store: Store) -> Resu
     let aside = format!("--mark-aside={}", mark.display());
     let steps = ["--steps=20", "--snapshot-every=0", "--killed", &aside];
     let expected = Writer::complete(store, &stopped, expected, &mut random, &steps)?;
-    // Restore the older mark, as after a power loss. It then cannot reveal that the last step is missing.
+    // Restore the older mark file, as after a power loss. The mark then cannot reveal that the last step is missing.
     fs::rename(&mark, stopped.join("mark"))?;
 
     let (mut failed, mut right) = (0, 0);
     for call in ["read", "pread64", "getdents64"] {
-        // Opens a fresh copy of the folder while call number `when` fails. Returns the result and the trace.
-        let start = |when: u64| -> Result<(OpenResult, String)> {
-            empty(&dir)?;
+        // Opens a fresh copy of the folder while call number `call_number` fails. Returns the result and the trace.
+        let start = |call_number: u64| -> Result<(OpenResult, String)> {
+            create_empty_folder(&dir)?;
             copy(&stopped, &dir)?;
             let mut paths = files(&dir)?;
             paths.extend([dir.clone(), dir.join("db"), dir.join("snapshots")]);
-            let strace = wrapper(&trace, call, &format!("error=EIO:when={when}"), &paths);
+            let strace = wrapper(
+                &trace,
+                call,
+                &format!("error=EIO:when={call_number}"),
+                &paths,
+            );
             let found = run_json(store.command(&strace, "check", &dir)?)?;
             Ok((
                 found.unwrap_or_else(OpenResult::Died),
@@ -51,13 +56,13 @@ pub(crate) fn run(report: &mut Report, mut random: Random, store: Store) -> Resu
             .1
             .matches(&format!(" {call}("))
             .count();
-        for when in random.spread(calls as u64, report.rounds(100, 2)) {
-            let (found, trace) = start(when)?;
+        for call_number in random.sample_evenly(calls as u64, report.rounds(100, 2)) {
+            let (found, trace) = start(call_number)?;
             // strace counts the calls of each thread separately.
             let Some(line) = trace.lines().find(|line| line.contains("(INJECTED)")) else {
                 continue;
             };
-            let what = format!("{call} {when}: {line}");
+            let what = format!("{call} {call_number}: {line}");
             let mut expected = expected.clone();
             let is_reported = matches!(&found, OpenResult::Refused(why)
                 if why.contains("Input/output error") && !why.contains("damaged"));

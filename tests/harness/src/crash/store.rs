@@ -1,4 +1,4 @@
-//! The store under test, and everything in which the tests of the two stores differ.
+//! The store under test. All differences between the tests of the two stores are in this module.
 
 use std::ffi::OsStr;
 use std::fs;
@@ -22,10 +22,10 @@ const MAX_FILE_NUMBER: u64 = 400;
 /// How the processes of a test open their folder.
 #[derive(Clone, Copy, Debug, clap::Args)]
 pub struct Store {
-    /// The store of a new folder.
+    /// The kind of store to create in a new folder.
     #[arg(long = "store")]
     pub kind: StoreKind,
-    /// The maximum size of a segment [default: that of a real node].
+    /// The maximum size of a segment in bytes [default: the same as on a real node].
     #[arg(long)]
     pub segment_bytes: Option<u64>,
     /// The limit of open files for each process.
@@ -45,7 +45,7 @@ pub struct LastRecord {
 }
 
 impl Store {
-    /// The store as a real node uses it.
+    /// Returns a store with the settings of a real node.
     #[must_use]
     pub fn new(kind: StoreKind) -> Self {
         Self {
@@ -61,21 +61,21 @@ impl Store {
         self.kind == StoreKind::Segments
     }
 
-    /// The same store with segments of at most `bytes`, if it has segments.
+    /// Limits the segment size to `bytes`. Has no effect on a store without segments.
     #[must_use]
-    pub fn small(self, bytes: u64) -> Self {
+    pub fn with_segment_bytes(self, bytes: u64) -> Self {
         Self {
             segment_bytes: self.has_segments().then_some(bytes),
             ..self
         }
     }
 
-    /// The same store, usually with small segments, so that they are often changed, reused and deleted.
+    /// Picks a random segment size, usually a small one, so that segments are often switched, reused and deleted.
     #[must_use]
     pub fn with_random_segments(self, random: &mut Random) -> Self {
         match random.below(4) {
             0 => Self::new(self.kind),
-            size => self.small(512 << (3 * size)),
+            size => self.with_segment_bytes(512 << (3 * size)),
         }
     }
 
@@ -122,25 +122,25 @@ impl Store {
     }
 
     /// The log files in `dir`, oldest first.
-    pub fn logs(self, dir: &Path) -> Result<Vec<PathBuf>> {
-        let mut logs = files(&dir.join("db"))?;
-        logs.retain(|file| file.extension() == Some(OsStr::new(self.log_extension())));
-        Ok(logs)
+    pub fn log_files(self, dir: &Path) -> Result<Vec<PathBuf>> {
+        let mut log_files = files(&dir.join("db"))?;
+        log_files.retain(|file| file.extension() == Some(OsStr::new(self.log_extension())));
+        Ok(log_files)
     }
 
-    /// The paths that the files of the log can have in `dir`, now or later.
+    /// Returns all paths that a log file in `dir` can have, including those of files that do not exist yet.
     #[must_use]
     pub fn log_paths(self, dir: &Path) -> Vec<PathBuf> {
         if self.has_segments() {
-            return numbered(dir, |n| format!("{n:012}.segment"));
+            return numbered_paths(dir, |n| format!("{n:012}.segment"));
         }
-        let manifests = numbered(dir, |n| format!("MANIFEST-{n:06}"));
-        [numbered(dir, |n| format!("{n:06}.log")), manifests].concat()
+        let manifests = numbered_paths(dir, |n| format!("MANIFEST-{n:06}"));
+        [numbered_paths(dir, |n| format!("{n:06}.log")), manifests].concat()
     }
 
     /// Finds the last record of the log in `dir`.
     pub fn last_record(self, dir: &Path) -> Result<LastRecord> {
-        let file = self.logs(dir)?.pop().context("no log file")?;
+        let file = self.log_files(dir)?.pop().context("no log file")?;
         let bytes = fs::read(&file).with_context(|| format!("read {}", file.display()))?;
         let number = file.file_stem().and_then(OsStr::to_str);
         let number: u64 = number.context("a file's number")?.parse()?;
@@ -156,7 +156,7 @@ impl Store {
         })
     }
 
-    /// The text that the error must contain if the mark covers an incomplete record.
+    /// The text that the error must contain if a record is incomplete although the mark file says it is durable.
     #[must_use]
     pub fn torn_message(self) -> &'static str {
         match self.has_segments() {
@@ -169,7 +169,7 @@ impl Store {
 }
 
 /// The paths of all numbered files that the database in `dir` can have; `name` formats a number as a file name.
-pub fn numbered(dir: &Path, name: impl Fn(u64) -> String) -> Vec<PathBuf> {
+pub fn numbered_paths(dir: &Path, name: impl Fn(u64) -> String) -> Vec<PathBuf> {
     let path = |number| dir.join("db").join(name(number));
     (0..MAX_FILE_NUMBER).map(path).collect()
 }

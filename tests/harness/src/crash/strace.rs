@@ -11,7 +11,7 @@ use anyhow::{Context as _, Result};
 use processes::{Capture, Process, wait_for};
 
 use crate::crash::node::{Command, now_micros};
-use crate::crash::store::{Store, numbered};
+use crate::crash::store::{Store, numbered_paths};
 
 /// Which call fails, and how.
 #[derive(Clone, Copy, Debug)]
@@ -21,19 +21,19 @@ pub struct Injection {
     /// The fault in strace's syntax, such as `error=EIO` or `delay_enter=10s`.
     pub how: &'static str,
     /// The number of the call that fails, counted per thread from 1.
-    pub when: u64,
+    pub call_number: u64,
     /// Only calls on these files are counted.
     pub files: Files,
 }
 
-/// A part of a data folder.
+/// A subset of the files in a data folder.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Files {
     /// The log files and manifests, or the segments.
     Log,
     /// All files except the spare segments, which are optional.
     Needed,
-    /// The spare segments. For these, all calls after the first failure fail too.
+    /// The spare segments. After the first failure, all later calls on them fail too.
     Spares,
 }
 
@@ -42,7 +42,7 @@ impl Files {
     fn paths(self, store: Store, dir: &Path) -> Vec<PathBuf> {
         match self {
             Self::Log => store.log_paths(dir),
-            Self::Spares => numbered(dir, |n| format!("{n:012}.spare")),
+            Self::Spares => numbered_paths(dir, |n| format!("{n:012}.spare")),
             Self::Needed if store.has_segments() => {
                 let others = ["mark", "mark.new", "db", "snapshots"].map(|name| dir.join(name));
                 let folders = dir.ancestors().take(2).map(Path::to_owned);
@@ -70,7 +70,7 @@ pub fn wrapper(trace: &Path, call: &str, how: &str, paths: &[PathBuf]) -> Vec<St
 
 /// Describes why strace cannot run here, or returns `None` if it can.
 #[must_use]
-pub fn missing() -> Option<String> {
+pub fn unavailable_reason() -> Option<String> {
     let found = Program::new("strace").arg("-V").output();
     match found {
         Ok(output) if output.status.success() => None,
@@ -109,7 +109,7 @@ pub struct TracedNode {
     trace: PathBuf,
 }
 
-/// How a node ended.
+/// The acknowledgements, exit status and output of a node that has stopped.
 #[derive(Debug)]
 pub struct Ended {
     /// The acknowledged commands, each with its wall-clock time in microseconds.
@@ -137,7 +137,7 @@ impl TracedNode {
         let output = Capture::in_memory()?;
         let files = injection.files;
         let later = if files == Files::Spares { "+" } else { "" };
-        let how = format!("{}:when={}{later}", injection.how, injection.when);
+        let how = format!("{}:when={}{later}", injection.how, injection.call_number);
         let strace = wrapper(&trace, injection.call, &how, &files.paths(store, dir));
         let mut command = store.command(&strace, "node", dir)?;
         command

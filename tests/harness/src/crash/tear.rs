@@ -1,11 +1,12 @@
-//! Truncates the log's last record at any byte or tears it, both when the mark covers the record and when it does not.
+//! Truncates or tears the last record of the log at any byte, with and without a mark file that covers the record.
 //!
-//! A writer is killed after its last step, and its folder is copied twice for each tear. In one copy the mark covers
-//! the last record, so the tear must be detected and the folder refused for that reason. The other copy has the mark
-//! from just before that step, as if the writer had been killed between writing the two files. There the step was never
-//! acknowledged, and the folder must open with everything before it.
+//! A writer is killed after its last step, and its folder is copied twice for each tear. In one copy the mark file
+//! covers the last record, so the store must detect the tear and refuse the folder. The other copy has the mark file
+//! from just before that step, as if the writer had been killed between writing the two files. In that copy the step
+//! was never acknowledged, so the folder must open with all earlier steps.
 //!
-//! One more last record has a vote, a truncation and entries of two terms. Each subset of its sectors is lost in turn.
+//! Another test ends the log with a record that has a vote, a truncation and entries of two terms. It then discards
+//! each subset of that record's sectors in turn.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -13,7 +14,7 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context as _, Result, bail};
 
 use super::check::inspect;
-use super::harm::{TEARS, copy, tear};
+use super::harm::{TEAR_KINDS, copy, tear};
 use super::record_verdict;
 use super::store::{LastRecord, Store};
 use super::verdict::{Verdict, evaluate};
@@ -42,16 +43,16 @@ pub(crate) fn run(report: &mut Report, mut random: Random, store: Store) -> Resu
         let killed = prepare(report, &mut random, store, round)?;
         for _ in 0..TEARS_PER_WRITER.min(rounds - round) {
             round += 1;
-            let claimed = random.below(2) == 0;
-            let harm = |file: &Path| loop {
-                let kind = random.below(TEARS.len() as u64) as usize;
+            let is_marked_durable = random.below(2) == 0;
+            let damage_log = |file: &Path| loop {
+                let kind = random.below(TEAR_KINDS.len() as u64) as usize;
                 if let Some(how) = tear(file, &killed.record.range, kind, &mut random)? {
                     return Ok(how);
                 }
             };
-            if check_tear(report, &killed, claimed, harm)? {
+            if check_tear(report, &killed, is_marked_durable, damage_log)? {
                 right += 1;
-                refused += u64::from(claimed);
+                refused += u64::from(is_marked_durable);
             }
         }
         fs::remove_dir_all(&killed.dir)?;
@@ -72,17 +73,17 @@ pub(crate) fn run(report: &mut Report, mut random: Random, store: Store) -> Resu
     lose_sector_subsets(report, &mut random, store)
 }
 
-/// Loses each subset of the sectors of a last record. A lost sector reverts to zeros or to part of an older record.
+/// Discards each subset of the last record's sectors. A lost sector reverts to zeros or to part of an older record.
 fn lose_sector_subsets(report: &mut Report, random: &mut Random, store: Store) -> Result<()> {
-    let killed = prepare_sectors(report, random, store, report.form(2600, 700))?;
+    let killed = prepare_sectors(report, random, store, report.full_or_quick(2600, 700))?;
     let range = &killed.record.range;
     let sectors = range.start / SECTOR..range.end.div_ceil(SECTOR);
     let (mut tried, mut right) = (0, 0);
     for lost in 1..1_u32 << sectors.len() {
-        for (claimed, is_reused) in [(false, lost % 2 == 1), (true, lost % 2 == 0)] {
-            // In RocksDB's log, a copy of a record of the same file is valid anywhere. No reused file contains one.
+        for (is_marked_durable, is_reused) in [(false, lost % 2 == 1), (true, lost % 2 == 0)] {
+            // RocksDB accepts a copy of a record anywhere in the same file, but a reused file never has such a copy.
             let is_reused = is_reused && store.has_segments();
-            let harm = |file: &Path| {
+            let damage_log = |file: &Path| {
                 let mut bytes = fs::read(file)?;
                 for sector in sectors.clone() {
                     if lost >> (sector - sectors.start) & 1 == 0 {
@@ -103,7 +104,7 @@ fn lose_sector_subsets(report: &mut Report, random: &mut Random, store: Store) -
                 ))
             };
             tried += 1;
-            right += u64::from(check_tear(report, &killed, claimed, harm)?);
+            right += u64::from(check_tear(report, &killed, is_marked_durable, damage_log)?);
         }
     }
     report
@@ -112,7 +113,8 @@ fn lose_sector_subsets(report: &mut Report, random: &mut Random, store: Store) -
     Ok(())
 }
 
-/// Prepares a folder whose last record overwrites entries, has about `bytes`, and has over 16 bytes in each sector.
+/// Prepares a folder whose last record overwrites entries. The record is about `bytes` long, and occupies more than 16
+/// bytes of each sector that it touches.
 fn prepare_sectors(
     report: &Report,
     random: &mut Random,
@@ -123,7 +125,7 @@ fn prepare_sectors(
     for attempt in 0..50 {
         let dir = report.dir().join(format!("sectors-{attempt}"));
         let steps = ["--steps=8", "--batch=12", "--snapshot-every=0", &overwrite];
-        let killed = kill(store, dir, Expected::default(), random, &steps)?;
+        let killed = run_and_kill_writer(store, dir, Expected::default(), random, &steps)?;
         let (start, end) = (killed.record.range.start, killed.record.range.end);
         if start % SECTOR < SECTOR - 16 && end % SECTOR > 16 {
             return Ok(killed);
@@ -146,17 +148,17 @@ fn prepare(report: &Report, random: &mut Random, store: Store, round: u64) -> Re
     let mut arguments = vec![&steps, batch];
     // Some writers run until they reuse an old log file.
     if round % (5 * TEARS_PER_WRITER) == TEARS_PER_WRITER {
-        store = store.small(256 << 10);
+        store = store.with_segment_bytes(256 << 10);
         arguments = match store.has_segments() {
             true => vec!["--steps=203", "--snapshot-every=50"],
             false => vec!["--steps=2200", "--full"],
         };
     }
-    kill(store, dir, expected, random, &arguments)
+    run_and_kill_writer(store, dir, expected, random, &arguments)
 }
 
-/// Runs a writer that saves its mark before its last step, and is killed after it.
-fn kill(
+/// Runs a writer that saves a copy of its mark file before its last step, and is killed after that step.
+fn run_and_kill_writer(
     store: Store,
     dir: PathBuf,
     expected: Expected,
@@ -175,38 +177,44 @@ fn kill(
     })
 }
 
-/// Opens a copy of the folder after `harm` has torn its log file, and returns whether the result is correct.
-/// `claimed` selects the mark that covers the last record.
+/// Opens a copy of the folder after `damage_log` has torn its log file, and returns whether the result is correct.
+/// If `is_marked_durable` is true, the copy gets the mark file that covers the last record.
 fn check_tear(
     report: &mut Report,
     killed: &KilledWriter,
-    claimed: bool,
-    harm: impl FnOnce(&Path) -> Result<String>,
+    is_marked_durable: bool,
+    damage_log: impl FnOnce(&Path) -> Result<String>,
 ) -> Result<bool> {
     let dir = report.dir().join("torn");
     copy(&killed.dir, &dir)?;
     let name = killed.record.file.file_name().context("a name")?;
-    let how = harm(&dir.join("db").join(name))?;
+    let how = damage_log(&dir.join("db").join(name))?;
     let mut expected = killed.expected.clone();
-    if !claimed {
+    if !is_marked_durable {
         fs::copy(&killed.mark_before, dir.join("mark"))?;
         expected.pending = Some(expected.acked.clone());
         expected.acked = killed.expected.before_last.clone();
     }
     let what = format!(
         "{how}, the mark {} it",
-        if claimed { "claims" } else { "does not claim" }
+        if is_marked_durable {
+            "claims"
+        } else {
+            "does not claim"
+        }
     );
     let verdict = evaluate(inspect(killed.store, &dir, 1)?, &expected, &dir);
     let right = match &verdict {
-        Verdict::Refused(why) if claimed && why.contains(killed.store.torn_message()) => true,
-        Verdict::Intact { .. } if !claimed => true,
+        Verdict::Refused(why) if is_marked_durable && why.contains(killed.store.torn_message()) => {
+            true
+        }
+        Verdict::Intact { .. } if !is_marked_durable => true,
         Verdict::Refused(why) => {
-            report.fault_of("wrong_refusals", &format!("{what}: {why}"), Some(&dir));
+            report.fault_of_kind("wrong_refusals", &format!("{what}: {why}"), Some(&dir));
             false
         }
         Verdict::Intact { .. } => {
-            report.fault_of("silent_losses", &format!("{what}: {verdict}"), Some(&dir));
+            report.fault_of_kind("silent_losses", &format!("{what}: {verdict}"), Some(&dir));
             false
         }
         Verdict::Faulty(..) => record_verdict(report, &verdict, &what, &dir),

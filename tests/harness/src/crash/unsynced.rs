@@ -1,8 +1,8 @@
-//! Power losses: some or all unsynced data is lost, on one node or on three at once.
+//! Tests power losses that discard some or all unsynced data, on one node or on three at once.
 //!
-//! The writers use a disk that this process serves. It loses power at a chosen call: during a write, between a write
-//! and its sync, while the folder is being created, or during recovery from the previous power loss. On every
-//! second disk, only a sync of the folder makes a name durable.
+//! The writers use a simulated disk, which loses power at a chosen call: during a write, between a write and its sync,
+//! while the folder is being created, or during recovery from the previous power loss. On every other disk, a
+//! directory entry is durable only after its folder is synced.
 
 use std::fs;
 use std::path::Path;
@@ -28,10 +28,10 @@ const RUNS_PER_FOLDER: u64 = 5;
 /// The power is cut after this time if the chosen call has not been reached.
 const MAX_UPTIME: Duration = Duration::from_secs(4);
 
-/// With `lie`, the disk ignores syncs. This shows that the test detects a store that omits them.
+/// If `lie` is true, the disk ignores syncs. This shows that the test detects a store that does not sync.
 pub(crate) fn run(report: &mut Report, random: Random, store: Store, lie: bool) -> Result<()> {
     let rounds = report.rounds(if lie { 10 } else { 50 }, 10);
-    if let Some(missing) = mounts::missing(true) {
+    if let Some(missing) = mounts::unavailable_reason(true) {
         report.skip(&format!("needs {missing}"));
         return Ok(());
     }
@@ -60,8 +60,9 @@ impl<'r> PowerLossTest<'r> {
         store: Store,
         ignores_syncs: bool,
     ) -> Result<Self> {
-        let point = report.dir().join("mnt");
-        fs::create_dir_all(&point).with_context(|| format!("create {}", point.display()))?;
+        let mount_point = report.dir().join("mnt");
+        fs::create_dir_all(&mount_point)
+            .with_context(|| format!("create {}", mount_point.display()))?;
         Ok(Self {
             report,
             random,
@@ -74,7 +75,7 @@ impl<'r> PowerLossTest<'r> {
     }
 
     fn rounds(&mut self, rounds: u64) -> Result<u64> {
-        let point = self.report.dir().join("mnt");
+        let mount_point = self.report.dir().join("mnt");
         let (mut opened, mut reused) = (0, 0);
         let mut is_intact = false;
         for round in 1..=rounds {
@@ -93,13 +94,13 @@ impl<'r> PowerLossTest<'r> {
                 };
                 self.nodes = vec![Expected::default(); count];
             }
-            let mounted = Mounted::mount(Arc::clone(&self.disk), &point)?;
-            let calls = self.write(&point, &mounted)?;
+            let mounted = Mounted::mount(Arc::clone(&self.disk), &mount_point)?;
+            let calls = self.write(&mount_point, &mounted)?;
             mounted.unmount()?;
             let loss = Loss::KINDS[self.random.below(5) as usize];
-            let lost = lock(&self.disk).lose(loss, &mut self.random);
-            let mounted = Mounted::mount(Arc::clone(&self.disk), &point)?;
-            is_intact = self.evaluate(&point, round, &lost)?;
+            let lost = lock(&self.disk).apply_power_loss(loss, &mut self.random);
+            let mounted = Mounted::mount(Arc::clone(&self.disk), &mount_point)?;
+            is_intact = self.evaluate(&mount_point, round, &lost)?;
             mounted.unmount()?;
             opened += u64::from(is_intact);
             let ends: Vec<_> = self
@@ -120,19 +121,19 @@ impl<'r> PowerLossTest<'r> {
     }
 
     /// Runs all writers until the power fails. Returns the number of the call that was chosen for the failure.
-    fn write(&mut self, point: &Path, mounted: &Mounted) -> Result<u64> {
+    fn write(&mut self, mount_point: &Path, mounted: &Mounted) -> Result<u64> {
         // Some power losses come early, while a folder is created or recovered.
         let within = match self.random.below(3) {
             0 => 60,
             1 => 500,
-            // Late enough for log files to be reused.
+            // Fail late enough that log files have been reused.
             _ if self.is_heavy => 20_000,
             _ => 5000,
         };
         let calls = 1 + self.random.below(within * self.nodes.len() as u64);
         {
             let mut disk = mounted.disk();
-            disk.cut_after(calls);
+            disk.power_off_after(calls);
             if self.ignores_syncs {
                 disk.ignore_syncs();
             }
@@ -143,14 +144,14 @@ impl<'r> PowerLossTest<'r> {
             let own = format!("--node={node}");
             let mut arguments = vec![own.as_str()];
             arguments.extend(self.is_heavy.then_some("--full"));
-            let dir = point.join(node.to_string());
+            let dir = mount_point.join(node.to_string());
             let writer = Writer::start(self.store, &dir, expected.clone(), seed, &arguments)?;
             writers.push(writer);
         }
         let started = Instant::now();
         while !mounted.disk().is_off() {
             if started.elapsed() > MAX_UPTIME {
-                mounted.disk().cut();
+                mounted.disk().power_off();
             }
             thread::sleep(Duration::from_millis(1));
         }
@@ -163,10 +164,10 @@ impl<'r> PowerLossTest<'r> {
         Ok(calls)
     }
 
-    fn evaluate(&mut self, point: &Path, round: u64, lost: &str) -> Result<bool> {
+    fn evaluate(&mut self, mount_point: &Path, round: u64, lost: &str) -> Result<bool> {
         let mut all = true;
         for (node, expected) in (1..).zip(&mut self.nodes) {
-            let dir = point.join(node.to_string());
+            let dir = mount_point.join(node.to_string());
             let what = format!("round {round}, node {node}, {lost}");
             all &= check_consistent(self.report, expected, &what);
             let found = inspect(self.store, &dir, node)?;

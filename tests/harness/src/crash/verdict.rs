@@ -1,7 +1,7 @@
 //! Compares a folder's actual contents with the expected ones.
 //!
-//! Invariant: every folder is either intact, refused with a message that names it and says why and what to do, or
-//! counted as a fault. There is no other outcome.
+//! Invariant: every folder is either intact, refused with a helpful message, or counted as a fault. A helpful message
+//! names the folder, the reason and what to do.
 
 use std::fmt;
 use std::path::Path;
@@ -19,8 +19,8 @@ pub enum Fault {
     LostVote,
     /// Other data is missing, or data is present that was never written.
     SilentLoss,
-    /// A refusal that does not say which folder, why, or what to do.
-    NamelessRefusal,
+    /// A folder was refused with a message that omits the folder, the reason, or what to do.
+    UnhelpfulRefusal,
     /// A folder was refused although nothing was lost.
     WronglyRefused,
     /// The process panicked, was killed or hung.
@@ -83,7 +83,7 @@ fn check_refusal(why: String, dir: &Path) -> Verdict {
         (_, false) => "does not say what to do",
         _ => "is not a one-line message",
     };
-    Verdict::Faulty(Fault::NamelessRefusal, format!("{lacking}: {why}"))
+    Verdict::Faulty(Fault::UnhelpfulRefusal, format!("{lacking}: {why}"))
 }
 
 /// Returns the fault if `state` is neither the acknowledged state nor the state after the step in progress.
@@ -192,7 +192,7 @@ mod tests {
     }
 
     #[test]
-    fn a_refusal_must_name_and_advise() {
+    fn a_refusal_must_name_the_folder_and_give_advice() {
         let verdict = |why: &str| {
             evaluate(
                 OpenResult::Refused(why.to_owned()),
@@ -210,7 +210,7 @@ mod tests {
         ] {
             assert!(matches!(
                 verdict(bad),
-                Verdict::Faulty(Fault::NamelessRefusal, _)
+                Verdict::Faulty(Fault::UnhelpfulRefusal, _)
             ));
         }
     }

@@ -1,9 +1,9 @@
 //! Locates the last record of a RocksDB write-ahead log.
 //!
-//! The log consists of 32 KiB blocks of fragments, each with a 7-byte little-endian header: checksum (4), length (2),
-//! kind (1). A record is one full fragment, or a first, any number of middle ones, and a last. In a recyclable file the
-//! header also has the file's number (4) and the kinds differ, because fragments of the old file follow the last
-//! record. Unusable space at the end of a block is padded with zeros.
+//! The log consists of 32 KiB blocks of fragments. Each fragment has a 7-byte little-endian header: checksum (4 bytes),
+//! length (2) and kind (1). A record is either one full fragment, or a sequence of first, middle and last fragments. In
+//! a recyclable file, old fragments follow the last record, so the header also has the file number (4 bytes) and uses
+//! different kinds. Unusable space at the end of a block is padded with zeros.
 
 use std::ops::Range;
 
@@ -73,7 +73,7 @@ mod tests {
     }
 
     #[test]
-    fn the_last_record_is_found_over_the_border_of_a_block() {
+    fn the_last_record_can_span_two_blocks() {
         let first = fragment(1, 32_700, None);
         let mut bytes = [first.clone(), fragment(2, 54, None)].concat();
         assert_eq!(bytes.len(), BLOCK);
@@ -89,7 +89,7 @@ mod tests {
         bytes.resize(BLOCK, 0);
         bytes.extend(fragment(1, 5, None));
         assert_eq!(last_range(&bytes, 3), Some(BLOCK..BLOCK + 12));
-        // Ten bytes are left, and the header has eleven.
+        // Ten bytes are left in the block, but the header needs eleven.
         let mut bytes = fragment(5, 32_747, Some(3));
         bytes.resize(BLOCK, 0);
         assert_eq!(last_range(&bytes, 3), Some(0..BLOCK - 10));

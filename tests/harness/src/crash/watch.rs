@@ -19,7 +19,7 @@ pub struct Expected {
     pub acked: Contents,
     /// The contents if the step in progress has reached the disk.
     pub pending: Option<Contents>,
-    /// The start counter at the last opening.
+    /// The folder's start counter when it was last opened.
     pub starts: u64,
     /// How many steps were acknowledged.
     pub acks: u64,
@@ -55,7 +55,7 @@ impl Expected {
         Ok(())
     }
 
-    /// Checks the contents found at an opening, and makes them the expected contents from now on.
+    /// Checks the contents that were found when the folder was opened, and makes them the new expected contents.
     pub fn opened(&mut self, starts: u64, state: Contents) {
         let is_expected = state == self.acked || self.pending.as_ref() == Some(&state);
         if !is_expected || starts <= self.starts {
@@ -79,7 +79,7 @@ pub struct Writer {
     expected: Expected,
 }
 
-/// How a writer ended.
+/// The exit status and output of a writer that has stopped.
 #[derive(Debug)]
 pub struct Ended {
     /// The expected contents of the folder after this run.

@@ -1,8 +1,8 @@
-//! The process that the tests crash. It writes as a node does and reports each step.
+//! The process that the tests crash. It writes to a store like a real node, and reports each step.
 //!
 //! It prints these lines to standard output: `opened STARTS HELD` once its folder is open, `about STEP` before a call
-//! to the store, `ack` when the call returns, and `closed` after a clean shutdown. Lines that are in the pipe when it
-//! is killed can still be read.
+//! to the store, `ack` when the call returns, and `closed` after a clean shutdown. Lines that were printed before a
+//! kill can still be read.
 
 use std::fs;
 use std::io::Write as _;
@@ -47,16 +47,17 @@ pub struct WriterOptions {
     /// Gives every batch the maximum size.
     #[arg(long)]
     pub full: bool,
-    /// Ends with kill -9 instead of closing the store.
+    /// Kills the process with SIGKILL at the end, instead of closing the store.
     #[arg(long)]
     pub killed: bool,
-    /// Saves the mark here before the last step. That step is a single log record, and truncates only with `overwrite`.
+    /// Copies the mark file to this path before the last step. That step is then a single log record, which truncates
+    /// the log only if `overwrite` is set.
     #[arg(long)]
     pub mark_aside: Option<PathBuf>,
-    /// Makes the last step one batch with a vote, a truncation and entries of two terms, of about so many bytes.
+    /// Makes the last step a batch of about this many bytes, with a vote, a truncation and entries of two terms.
     #[arg(long)]
     pub overwrite: Option<u64>,
-    /// Replaces the log with a snapshot after every this many steps; 0 takes none [default: at random].
+    /// The number of steps between snapshots that replace the log; 0 disables them [default: random].
     #[arg(long)]
     pub snapshot_every: Option<u64>,
     /// Never persists information about the cluster.
@@ -88,7 +89,7 @@ struct Writer<'w> {
     store: Box<dyn LogStore>,
     state: Contents,
     random: Random,
-    settled: Instant,
+    last_settle: Instant,
     steps: u64,
 }
 
@@ -105,7 +106,7 @@ impl<'w> Writer<'w> {
             store: opened.store,
             state,
             random: Random::new(options.seed ^ starts << 32),
-            settled: Instant::now(),
+            last_settle: Instant::now(),
             steps: 0,
         })
     }
@@ -128,8 +129,8 @@ impl<'w> Writer<'w> {
             print_line("ack")?;
             self.state = state;
             // The storage actor also calls `settle` between its writes.
-            if self.settled.elapsed() > Duration::from_millis(500) {
-                self.settled = Instant::now();
+            if self.last_settle.elapsed() > Duration::from_millis(500) {
+                self.last_settle = Instant::now();
                 if let Err(error) = self.store.settle() {
                     return Ok(Err(error));
                 }
@@ -173,7 +174,7 @@ impl<'w> Writer<'w> {
             return Step::Compact { last, start: last };
         }
         let kept_aside = is_last && self.options.mark_aside.is_some();
-        // The last step must be a single log record if the mark is saved before it, and a snapshot takes several.
+        // If the mark file is saved before the last step, that step must be one log record. A snapshot needs several.
         let may_snapshot = !kept_aside && every.is_none();
         let other = self.choose_other();
         if let Some(step) = other.filter(|step| may_snapshot || matches!(step, Step::Record { .. }))
@@ -189,7 +190,7 @@ impl<'w> Writer<'w> {
             1 + self.random.below(self.options.batch.min(12))
         };
         match dice {
-            // New terms, with a vote or with the vote in a later step.
+            // Start a new term, and vote either now or in a later step.
             _ if term == 0 => write(Some((1, Some(1))), None, append),
             2..8 => write(Some((term + 1, Some(1 + self.random.below(5)))), None, 0),
             8..10 => write(Some((term + 1, None)), None, 0),

@@ -34,7 +34,7 @@ fn run(folder: &Path, script: &str) -> String {
         .env("CARGO_TARGET_DIR", target())
         .env_remove("ROCKSDB_LIB_DIR")
         .env_remove("ROCKSDB_STATIC")
-        // These are inherited from the `make test` that runs this test.
+        // These variables are inherited from the `make test` that runs this test.
         .env_remove("MAKEFLAGS")
         .env_remove("MAKELEVEL")
         .output()

@@ -14,7 +14,7 @@ use super::stand_in::Repository;
 use super::terminal::{OUTPUT_TIMEOUT, Terminal};
 use crate::report::Report;
 
-/// How many of a terminal's last lines are shown when something failed.
+/// The number of lines from the end of a terminal's output that are shown after a failure.
 const LINES_SHOWN: usize = 12;
 /// The timeout for the commands of one code block.
 const BLOCK_TIMEOUT: Duration = Duration::from_secs(180);
@@ -23,9 +23,9 @@ const MAKE_TIMEOUT: Duration = Duration::from_secs(1800);
 /// If all documents together have fewer commands than this, the parser is probably broken.
 const MIN_COMMANDS: u64 = 12;
 
-/// Make targets for which `QUICK=1` is not enough: the target, the arguments of its short form, and the output to
-/// wait for if it never exits.
-const SHORT_FORMS: [(&str, &str, Option<&str>); 5] = [
+/// Make targets for which `QUICK=1` is not enough. Each entry has the target, the arguments that shorten its run, and
+/// the output to wait for if the target never exits.
+const QUICK_ARGUMENTS: [(&str, &str, Option<&str>); 5] = [
     ("chat", "ID=1", Some("cannot reach the peer")),
     ("checkers", "HISTORIES=1000", None),
     ("explore", "", Some("http://")),
@@ -37,7 +37,7 @@ const SHORT_FORMS: [(&str, &str, Option<&str>); 5] = [
     ("sequences", "SEQUENCES=2000", None),
 ];
 
-/// Benchmark targets. They must run and print figures, but may miss their limits on this machine.
+/// Benchmark targets. They must run and print results, but may miss their performance limits on this machine.
 const BENCHMARKS: [&str; 3] = ["bench", "bench-storage", "peers"];
 
 /// Runs the documents in `only`, or all if it is empty, and records each discrepancy as a fault.
@@ -98,7 +98,7 @@ pub(crate) fn run(report: &mut Report, repository: &Repository, only: &[String])
     }
     if only.is_empty() && !report.quick {
         let mut shells = shells("make")?;
-        for target in targets.difference(&repository.tested()) {
+        for target in targets.difference(&repository.tested_targets()) {
             done += 1;
             let ended = shells.make(target);
             if let Err(error) = ended {
@@ -147,7 +147,8 @@ fn documents(root: &Path, only: &[String]) -> Result<Vec<String>> {
     Ok(names)
 }
 
-/// Records a fault for each missing make target, missing file or uncompiled Rust block. Collects the `targets`.
+/// Records a fault for each missing make target, missing file or uncompiled Rust block. Adds the make targets that
+/// the document mentions to `targets`.
 fn check_mentions<'a>(
     report: &mut Report,
     repository: &'a Repository,
@@ -168,7 +169,7 @@ fn check_mentions<'a>(
                 }
                 None => format!("{target} is not a make target"),
             },
-            Reference::Rust if repository.compiles(name) => continue,
+            Reference::Rust if repository.is_doctested(name) => continue,
             Reference::Rust => "no doctest includes this document".to_owned(),
             Reference::File(file) if folder.join(file).exists() => continue,
             Reference::File(file) => format!("{file} does not exist"),
@@ -245,7 +246,7 @@ impl Shells<'_> {
 
     /// Runs a make target that the prose mentions.
     fn make(&mut self, target: &str) -> Result<()> {
-        let short = SHORT_FORMS.iter().find(|(name, _, _)| *name == target);
+        let short = QUICK_ARGUMENTS.iter().find(|(name, _, _)| *name == target);
         let (arguments, ready_text) = short.map_or(("", None), |(_, arguments, ready_text)| {
             (arguments, *ready_text)
         });

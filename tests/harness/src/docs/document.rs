@@ -1,6 +1,7 @@
 //! Parses a document into the sequence of commands to run.
 //!
-//! An `sh` code block is run; a `text` block after `<!-- typed -->` is typed. Comments before a block control how:
+//! An `sh` code block is run, and a `text` block after `<!-- typed -->` is typed as input. HTML comments before a block
+//! control how it is run:
 //!
 //! | comment | meaning |
 //! |---|---|
@@ -45,7 +46,7 @@ pub(crate) enum Action {
         expect: Vec<String>,
         until: Option<String>,
     },
-    /// A key that stops the running program: ctrl-c, or ctrl-\, which allows no clean shutdown.
+    /// Presses a key that stops the running program: ctrl-c, or ctrl-\, which skips the clean shutdown.
     Press(Key),
 }
 
@@ -55,7 +56,7 @@ pub(crate) enum Key {
     CtrlBackslash,
 }
 
-/// A reference in a document that must be valid in the repository.
+/// A make target, file or Rust block that a document refers to, and that must be valid in the repository.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct Mention {
     pub(crate) line: usize,
@@ -171,7 +172,7 @@ impl Markers {
         Ok(())
     }
 
-    /// Fails if there are markers, because no code block follows them.
+    /// Called when no code block follows. Fails if there are unused markers.
     fn end(&self) -> Result<()> {
         match self.line {
             None => Ok(()),
@@ -356,7 +357,7 @@ mod tests {
     }
 
     #[test]
-    fn prose_names_targets_and_files() {
+    fn make_targets_and_file_links_are_found_in_prose() {
         let text = "`make sim SEED=7` and [`a`](docs/a.md#b), [c](https://c) or `make -s -C ../d archive-env`; make do; `made`\n\
             ```text\n`make nothing`\n```\n```rust,no_run\n```";
         let mentions = Document::parse(text).unwrap().mentions;

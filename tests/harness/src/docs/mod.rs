@@ -17,15 +17,15 @@ use anyhow::Result;
 use crate::report::{self, RunOptions};
 use stand_in::Repository;
 
-pub(crate) fn run(documents: &[String], form: RunOptions) -> Result<bool> {
-    let repository = Repository::here()?;
-    report::run("docs", form, |report| {
+pub(crate) fn run(documents: &[String], options: RunOptions) -> Result<bool> {
+    let repository = Repository::locate()?;
+    report::run("docs", options, |report| {
         check::run(report, &repository, documents)
     })
 }
 
 /// Runs as the stand-in for `make` or `cargo` in a document's shell.
 pub(crate) fn stand_in(name: &str, arguments: &[String]) -> Result<bool> {
-    Repository::here()?.stand_in(name, arguments)?;
+    Repository::locate()?.stand_in(name, arguments)?;
     Ok(true)
 }

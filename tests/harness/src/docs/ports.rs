@@ -59,7 +59,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn ports_of_the_documents_are_moved_and_nothing_else() {
+    fn only_document_ports_are_remapped() {
         let ports = Ports { base: 10_040 };
         assert_eq!(
             ports.mapped("1=127.0.0.1:7001,2=[::1]:7019/8000 7020 x7001 17001 7001, ü 8001"),

@@ -1,10 +1,10 @@
 //! Stand-ins for `make` and `cargo` in the documents' shells. They use the repository and its existing build.
 //!
-//! - `make X` is refused unless X is a target. It runs the short form in the repository, with the profile this program
-//!   was built with. Targets that `make test` already runs are skipped.
-//! - `cargo run -p P --bin B` runs the built program B from that profile, whatever the command asks for, because
-//!   `--release` would rebuild the workspace. `cargo build` does nothing.
-//! - `cargo new` only creates the folder, and `cargo add` does nothing: `make api PART=first` runs them.
+//! - `make X` is refused unless X is a target. It runs the quick variant in the repository, with the build profile of
+//!   the harness. Targets that `make test` already runs are skipped.
+//! - `cargo run -p P --bin B` always runs the existing binary B from that profile, because `--release` would rebuild
+//!   the workspace. `cargo build` does nothing.
+//! - `cargo new` only creates the folder, and `cargo add` does nothing. `make api PART=first` tests the real commands.
 
 use std::collections::BTreeSet;
 use std::env;
@@ -34,7 +34,7 @@ pub(crate) struct Repository {
 }
 
 impl Repository {
-    pub(crate) fn here() -> Result<Self> {
+    pub(crate) fn locate() -> Result<Self> {
         let root = Path::new(env!("CARGO_MANIFEST_DIR"))
             .ancestors()
             .nth(2)
@@ -63,8 +63,8 @@ impl Repository {
         names.collect()
     }
 
-    /// `test` and `verify`, and the targets that `verify` runs.
-    pub(crate) fn tested(&self) -> BTreeSet<&str> {
+    /// Returns `test`, `verify`, and all targets that `verify` runs.
+    pub(crate) fn tested_targets(&self) -> BTreeSet<&str> {
         let mut lines = self.makefile.lines();
         let tools = lines.find_map(|line| line.strip_prefix("VERIFY := "));
         let tools = tools.into_iter().flat_map(str::split_whitespace);
@@ -72,7 +72,7 @@ impl Repository {
     }
 
     /// Whether one of the two crates with doctests includes the document, so that `cargo test` compiles its Rust code.
-    pub(crate) fn compiles(&self, document: &str) -> bool {
+    pub(crate) fn is_doctested(&self, document: &str) -> bool {
         let included = format!("../{document}\")]");
         ["tests/harness", "raft-actor"].iter().any(|package| {
             let library = self.root.join(package).join("src/lib.rs");
@@ -148,11 +148,11 @@ impl Repository {
             self.targets().contains(target),
             "{target} is not a make target"
         );
-        if self.tested().contains(target) {
+        if self.tested_targets().contains(target) {
             println!("docs: make {target} is run by make test");
             return Ok(None);
         }
-        // Drop `-C FOLDER`: the repository is not where the document assumes it.
+        // Drop `-C FOLDER`, because the repository is not at the path that the document assumes.
         let folder = arguments.iter().position(|word| word == "-C");
         let arguments = match folder {
             Some(place) => [

@@ -1,4 +1,4 @@
-//! A shell that the harness types into as a reader of the document would. All output is captured.
+//! A shell into which the harness types a document's commands, as a reader would. All output is captured.
 //!
 //! The commands of a code block are sourced from a file by a single typed line. A program that they start therefore has
 //! the terminal to itself, and receives whatever is typed while it runs.
@@ -23,7 +23,7 @@ use processes::{Signal, Watcher, lock};
 use rustix::process::{Pid, kill_process};
 
 use super::document::Key;
-use crate::report::empty;
+use crate::report::create_empty_folder;
 
 /// The timeout for each run of a repeated block, and for a program to exit after it was asked to.
 const EXIT_TIMEOUT: Duration = Duration::from_secs(60);
@@ -32,7 +32,7 @@ pub(crate) const OUTPUT_TIMEOUT: Duration = Duration::from_secs(60);
 /// The pause between two runs of a repeated block.
 const REPEAT_PAUSE: Duration = Duration::from_millis(500);
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
-/// Only this many bytes from the end of the output are kept.
+/// The maximum amount of output that is kept. Older output is discarded.
 const MAX_OUTPUT_BYTES: usize = 4 << 20;
 
 /// A bash process with its captured output.
@@ -63,7 +63,7 @@ impl Output {
         self.discarded + self.bytes.len()
     }
 
-    /// The output from `offset` on, as far as it is still kept.
+    /// Returns the output from `offset` on, except for any part that has been discarded.
     fn since(&self, offset: usize) -> String {
         let from = offset.saturating_sub(self.discarded).min(self.bytes.len());
         String::from_utf8_lossy(&self.bytes[from..]).into_owned()
@@ -74,7 +74,7 @@ impl Terminal {
     /// Starts the shell `command` in `folder`. Scripts and exit codes are stored in `control`.
     pub(crate) fn open(mut command: Command, folder: &Path, control: &Path) -> Result<Self> {
         // Remove the exit codes of an earlier terminal with the same name.
-        empty(control)?;
+        create_empty_folder(control)?;
         let mut shell = command
             .current_dir(folder)
             .stdin(Stdio::piped())

@@ -1,10 +1,10 @@
-//! A test case: an input that is sent a hundred times, and the reason under which each refusal must be counted.
+//! A test case consists of an input that is sent a hundred times, and the expected reason for refusing it.
 
 use std::net::TcpStream;
 
 use anyhow::{Context as _, Result};
 
-use super::forge::{Introduction, connect, kind, send, wait_end};
+use super::forge::{Handshake, connect, kind, send, wait_end};
 use super::impostor::{Impostor, refusal_metric, sum_metric, wait_for_metric};
 use crate::report::Report;
 
@@ -12,15 +12,15 @@ use crate::report::Report;
 pub(crate) enum Input {
     /// Raw bytes, each time on a new connection without a handshake.
     Raw(fn(u64) -> Vec<u8>),
-    /// The impersonated node's `Hello` after this function has changed it, each time on a new connection.
-    Hello(fn(&mut Introduction)),
+    /// The impersonated node's `Hello`, modified by this function and sent on a new connection each time.
+    Hello(fn(&mut Handshake)),
     /// A frame, each time on a new connection of the impersonated node. The receiver must close the connection.
     Frame(fn(&LeaderState) -> Vec<u8>),
-    /// A message, always on the same connection from the impersonated node to the leader, which stays open.
+    /// A message from the impersonated node to the leader. All repeats use one connection, which must stay open.
     Message(fn(&LeaderState) -> Vec<u8>),
     /// A snapshot offer, each time on a new snapshot connection of the impersonated node.
     Offer(fn(&LeaderState) -> Vec<u8>),
-    /// A function that does its own sending to the given node.
+    /// A function that sends the input to the given node itself.
     Custom(fn(&Impostor<'_>, &LeaderState, u64) -> Result<()>),
 }
 
@@ -29,7 +29,7 @@ pub(crate) struct LeaderState {
     pub(crate) term: u64,
     pub(crate) commit: u64,
     pub(crate) leader: u64,
-    /// The last entry of the leader's snapshot.
+    /// The index of the last entry that the leader's snapshot covers.
     pub(crate) snapshot: u64,
 }
 
@@ -106,7 +106,7 @@ impl Case {
             let (mut stream, bytes) = match self.input {
                 Input::Raw(bytes) => (anonymous()?, bytes(node)),
                 Input::Hello(change) => {
-                    let mut hello = impostor.introduction(node);
+                    let mut hello = impostor.build_handshake(node);
                     change(&mut hello);
                     (anonymous()?, hello.frame(kind::HELLO))
                 }

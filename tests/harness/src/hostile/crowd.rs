@@ -7,17 +7,17 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result};
 
-use super::PACE;
+use super::WORKLOAD;
 use super::forge::{connect, frame, kind};
 use super::impostor::{refusal_metric, sum_metric, wait_for_metric};
 use crate::replicas::cluster::Replicas;
 use crate::replicas::load::with_load;
-use crate::replicas::memory::look;
+use crate::replicas::memory::read_usage;
 use crate::report::Report;
 
-/// The default limit of connections in mid-handshake on one node.
+/// The default limit on the number of concurrent handshakes on one node.
 const MAX_HANDSHAKES: usize = 64;
-/// The maximum number of slow connections per node. It is below the limit, so that none evicts another.
+/// The maximum number of slow connections per node. It is below `MAX_HANDSHAKES`, so that none is evicted.
 const MAX_SLOW_PER_NODE: usize = 33;
 /// The minimum time between two connection attempts.
 const ATTEMPT_INTERVAL: Duration = Duration::from_millis(1);
@@ -38,7 +38,7 @@ pub(crate) fn slow(report: &mut Report, replicas: &Replicas) -> Result<()> {
         open.push((stream, Instant::now()));
     }
     let hello = frame(0, kind::HELLO, 4_000, &[0xc0; 60]);
-    let (mut cut, mut next, mut written) = (Vec::new(), Instant::now(), 0);
+    let (mut close_times, mut next, mut written) = (Vec::new(), Instant::now(), 0);
     while !open.is_empty() && written < hello.len() {
         if Instant::now() >= next {
             next += Duration::from_secs(1);
@@ -58,13 +58,13 @@ pub(crate) fn slow(report: &mut Report, replicas: &Replicas) -> Result<()> {
                 }
             };
             if !is_open {
-                cut.push(since.elapsed());
+                close_times.push(since.elapsed());
             }
             is_open
         });
         thread::sleep(Duration::from_millis(1));
     }
-    let worst = cut.iter().max().copied().unwrap_or(Duration::MAX);
+    let worst = close_times.iter().max().copied().unwrap_or(Duration::MAX);
     let worst = u64::try_from(worst.as_millis()).unwrap_or(u64::MAX);
     report
         .figures
@@ -79,7 +79,7 @@ pub(crate) fn slow(report: &mut Report, replicas: &Replicas) -> Result<()> {
 
 /// The limit for the median commit latency during a flood, in percent of the latency without one.
 const MAX_LATENCY_PERCENT: u64 = 200;
-/// How often the latency is measured before a miss counts.
+/// How many times the latency is measured before exceeding the limit fails the test.
 const MAX_MEASUREMENTS: usize = 3;
 
 /// A flood of connections that never complete their handshake.
@@ -96,7 +96,7 @@ impl Flood<'_> {
     /// Measures a node's memory per connection that sends part of a handshake and then stays silent.
     pub(super) fn memory(&self, report: &mut Report, replicas: &Replicas, node: u64) -> Result<()> {
         let pid = replicas.slot(node).pid()?;
-        let before = look(pid)?.anonymous;
+        let before = read_usage(pid)?.anonymous;
         let mut held = Vec::new();
         for _ in 0..OPEN_CONNECTIONS {
             let mut stream = connect(replicas.slot(node).address)?;
@@ -106,7 +106,7 @@ impl Flood<'_> {
         }
         let mut most = 0;
         for _ in 0..20 {
-            most = most.max(look(pid)?.anonymous.saturating_sub(before));
+            most = most.max(read_usage(pid)?.anonymous.saturating_sub(before));
             thread::sleep(Duration::from_millis(50));
         }
         drop(held);
@@ -120,18 +120,19 @@ impl Flood<'_> {
     /// Measures the commit latency during ten thousand connection attempts, of which the last thousand stay open.
     pub(super) fn flood(&self, report: &mut Report, replicas: &Replicas) -> Result<()> {
         let nodes: Vec<u64> = replicas.ids().collect();
-        let rest = Duration::from_secs(report.form(20, 4));
-        let quiet = || with_load(replicas, &nodes, &PACE, || thread::sleep(rest)).1;
+        let rest = Duration::from_secs(report.full_or_quick(20, 4));
+        let quiet = || with_load(replicas, &nodes, &WORKLOAD, || thread::sleep(rest)).1;
         let attempts = 10_000;
         let (mut failed, mut latency) = (0, u64::MAX);
         // Other load on the machine can spoil one measurement, but a real slowdown appears in all of them.
         for _ in 0..MAX_MEASUREMENTS {
             let before = quiet();
-            let (flooded, during) =
-                with_load(replicas, &nodes, &PACE, || self.attack(replicas, attempts));
+            let (flooded, during) = with_load(replicas, &nodes, &WORKLOAD, || {
+                self.attack(replicas, attempts)
+            });
             flooded?;
             let after = quiet();
-            // The machine's speed may have changed meanwhile, so compare with the slower of the two quiet phases.
+            // The machine's speed may have changed, so compare with the slower of the two phases without a flood.
             let calm = before.median_micros().max(after.median_micros()).max(1);
             report.print(&format!(
                 "median commit latency: {} µs before, {} µs during {attempts} attempts, {} µs after",

@@ -118,9 +118,9 @@ pub fn frame(version: u8, kind: u8, len: u32, body: &[u8]) -> Vec<u8> {
     frame
 }
 
-/// The body of a `Hello` or `Welcome`, in which a node identifies itself.
+/// The body of a `Hello` or `Welcome` handshake frame, in which a node identifies itself.
 #[derive(Clone, Debug)]
-pub struct Introduction {
+pub struct Handshake {
     pub versions: (u64, u64),
     /// The cluster id. Empty if the cluster has not formed yet.
     pub cluster: Vec<u8>,
@@ -156,9 +156,9 @@ type Fields = (
     ByteBuf,
 );
 
-impl Introduction {
-    /// An introduction from node 3 to `to`, with a made-up cluster id and incarnations.
-    pub fn made_up(to: u64) -> Self {
+impl Handshake {
+    /// Builds a handshake from node 3 to `to`, with a made-up cluster id and incarnations.
+    pub fn with_fake_identity(to: u64) -> Self {
         Self {
             versions: (1, 1),
             cluster: vec![1; 16],
@@ -175,7 +175,7 @@ impl Introduction {
         }
     }
 
-    /// Encodes the introduction as a frame of the given kind.
+    /// Encodes the handshake as a frame of the given kind.
     pub fn frame(&self, kind: u8) -> Vec<u8> {
         let body = Body::array(15)
             .uints(&[self.versions.0, self.versions.1])
@@ -199,7 +199,7 @@ impl Introduction {
         Ok(body.frame(kind::CONFIRM))
     }
 
-    /// Parses an introduction. Fails if it has no cluster id.
+    /// Parses the body of a handshake frame. Fails if it has no cluster id.
     pub fn read(body: &[u8]) -> Result<Self> {
         let fields: Fields = rmp_serde::from_slice(body).context("an introduction")?;
         let (min, max, cluster, from, to, incarnation, starts, run, known, ..) = fields;

@@ -8,17 +8,17 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result};
 
-use super::forge::{Body, Introduction, kind, read_frame};
+use super::forge::{Body, Handshake, kind, read_frame};
 use super::impostor::{IMPERSONATED, Impostor};
-use crate::replicas::load::{Pace, with_load};
-use crate::replicas::memory::look;
+use crate::replicas::load::{Workload, with_load};
+use crate::replicas::memory::read_usage;
 use crate::report::Report;
 
-/// Proposals without pauses, large enough to fill the peer's send queue.
-const PACE: Pace = Pace::new(8, Duration::ZERO).bytes(16 << 10);
+/// A workload without pauses, whose commands are large enough to fill the peer's send queue.
+const WORKLOAD: Workload = Workload::new(8, Duration::ZERO).bytes(16 << 10);
 /// The default limit of the send queue for one peer.
 const QUEUE_MIB: u64 = 32;
-/// The additional memory that the leader may use beyond that queue.
+/// How much memory the leader may use in addition to the send queue.
 const MARGIN_MIB: u64 = 32;
 
 pub(crate) fn run(report: &mut Report, impostor: &Impostor<'_>) -> Result<()> {
@@ -26,16 +26,16 @@ pub(crate) fn run(report: &mut Report, impostor: &Impostor<'_>) -> Result<()> {
     let leader = replicas.leader(Some(IMPERSONATED));
     let leader = leader.context("no leader")?.number;
     let pid = replicas.slot(leader).pid()?;
-    let length = Duration::from_secs(report.form(300, 20));
+    let length = Duration::from_secs(report.full_or_quick(300, 20));
     let nodes = [leader];
     // Measure the baseline under the same load without the hung peer, until the memory use is stable.
     let warm_up = length.min(Duration::from_secs(20)) / 2;
-    let (before, quiet) = with_load(replicas, &nodes, &PACE, || peak_memory(pid, warm_up));
+    let (before, quiet) = with_load(replicas, &nodes, &WORKLOAD, || peak_memory(pid, warm_up));
     let before = before?;
     let stop = AtomicBool::new(false);
     let (hung, (during, loud)) = thread::scope(|scope| {
-        let hangs = scope.spawn(|| hang(impostor, leader, &stop));
-        let seen = with_load(replicas, &nodes, &PACE, || peak_memory(pid, length));
+        let hangs = scope.spawn(|| act_as_hung_peer(impostor, leader, &stop));
+        let seen = with_load(replicas, &nodes, &WORKLOAD, || peak_memory(pid, length));
         stop.store(true, Ordering::Relaxed);
         (hangs.join(), seen)
     });
@@ -63,14 +63,14 @@ fn peak_memory(pid: u32, length: Duration) -> Result<u64> {
     let until = Instant::now() + length;
     let mut peak_memory = 0;
     while Instant::now() < until {
-        peak_memory = peak_memory.max(look(pid)?.anonymous);
+        peak_memory = peak_memory.max(read_usage(pid)?.anonymous);
         thread::sleep(Duration::from_millis(20));
     }
     Ok(peak_memory)
 }
 
 /// Acts as the hung peer until `stop` is set. Returns how often the leader connected to it.
-fn hang(impostor: &Impostor<'_>, leader: u64, stop: &AtomicBool) -> Result<u64> {
+fn act_as_hung_peer(impostor: &Impostor<'_>, leader: u64, stop: &AtomicBool) -> Result<u64> {
     let listener =
         TcpListener::bind(impostor.replicas.slot(IMPERSONATED).address).context("its address")?;
     listener.set_nonblocking(true)?;
@@ -79,7 +79,7 @@ fn hang(impostor: &Impostor<'_>, leader: u64, stop: &AtomicBool) -> Result<u64> 
     let (mut outgoing, mut dialled) = (None, 0);
     while !stop.load(Ordering::Relaxed) {
         if let Ok((stream, _)) = listener.accept()
-            && let Some((from, stream)) = welcome(impostor, stream)
+            && let Some((from, stream)) = accept_handshake(impostor, stream)
         {
             dialled += u64::from(from == leader);
             open.push(stream);
@@ -105,12 +105,12 @@ fn hang(impostor: &Impostor<'_>, leader: u64, stop: &AtomicBool) -> Result<u64> 
 }
 
 /// Answers an incoming handshake as the impersonated node. Returns the id of the caller and the connection.
-fn welcome(impostor: &Impostor<'_>, mut stream: TcpStream) -> Option<(u64, TcpStream)> {
+fn accept_handshake(impostor: &Impostor<'_>, mut stream: TcpStream) -> Option<(u64, TcpStream)> {
     stream.set_nonblocking(false).ok()?;
     stream.set_read_timeout(Some(Duration::from_secs(1))).ok()?;
     let (_, body) = read_frame(&mut stream).ok()?;
-    let from = Introduction::read(&body).ok()?.from;
-    let ours = impostor.introduction(from).frame(kind::WELCOME);
+    let from = Handshake::read(&body).ok()?.from;
+    let ours = impostor.build_handshake(from).frame(kind::WELCOME);
     stream.write_all(&ours).ok()?;
     Some((from, stream))
 }

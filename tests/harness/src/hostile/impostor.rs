@@ -1,5 +1,5 @@
-//! The cluster under attack and the impersonated member. Node 3 is stopped, and this program uses its identity, which
-//! it learns from what the other nodes send to it.
+//! Impersonates a member of the cluster under test. Node 3 is stopped, and the harness assumes its identity, which it
+//! learns from the handshakes that the other nodes send to node 3.
 
 use std::collections::BTreeMap;
 use std::net::{TcpListener, TcpStream};
@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context as _, Result, bail};
 use processes::wait_for;
 
-use super::forge::{Introduction, connect, kind, read_frame, send};
+use super::forge::{Handshake, connect, kind, read_frame, send};
 use crate::replicas::cluster::Replicas;
 
 /// The id of the node that is stopped and impersonated.
@@ -18,12 +18,12 @@ const START_COUNTER: u64 = 1_000_000;
 /// How long to wait for a metric to reach the expected value.
 const METRIC_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Poses as the stopped node towards the other two.
+/// Impersonates the stopped node when communicating with the other two.
 pub(crate) struct Impostor<'r> {
     pub(crate) replicas: &'r Replicas,
-    /// The introduction that each other node sent to the impersonated one.
-    received: BTreeMap<u64, Introduction>,
-    /// The number that identifies this run of the process. A real node chooses it at random.
+    /// The handshake that each other node sent to the impersonated one.
+    received: BTreeMap<u64, Handshake>,
+    /// The number that identifies this process. A real node chooses it at random when it starts.
     run: u64,
     /// A plausible term, last term and last index for the impersonated node.
     durable: [u64; 3],
@@ -45,18 +45,18 @@ pub(crate) fn refusal_metric(what: &str, reason: &str) -> String {
     format!("raft_refused_total{{reason={reason:?},what={what:?}}}")
 }
 
-/// Waits until the sum of the metric `name` reaches `at_least` or the timeout expires. Returns the last sum.
-pub(crate) fn wait_for_metric(replicas: &Replicas, name: &str, at_least: u64) -> Result<u64> {
+/// Waits until the sum of the metric `name` reaches `minimum` or the timeout expires. Returns the last sum.
+pub(crate) fn wait_for_metric(replicas: &Replicas, name: &str, minimum: u64) -> Result<u64> {
     let sum = || sum_metric(replicas, name);
     let enough = wait_for(METRIC_TIMEOUT, || match sum() {
-        Ok(now) => (now >= at_least).then_some(Ok(now)),
+        Ok(now) => (now >= minimum).then_some(Ok(now)),
         failed => Some(failed),
     });
     enough.unwrap_or_else(sum)
 }
 
 impl<'r> Impostor<'r> {
-    /// Kills node 3, and listens on its address until both other nodes have introduced themselves.
+    /// Kills node 3, and listens on its address until both other nodes have sent their handshakes.
     pub(crate) fn replace_node(replicas: &'r Replicas) -> Result<Self> {
         let status = replicas.slot(IMPERSONATED).status()?;
         replicas.slot(IMPERSONATED).kill()?;
@@ -71,7 +71,7 @@ impl<'r> Impostor<'r> {
                     stream.set_nonblocking(false)?;
                     stream.set_read_timeout(Some(Duration::from_secs(2)))?;
                     if let Ok((kind::HELLO, body)) = read_frame(&mut stream) {
-                        let hello = Introduction::read(&body)?;
+                        let hello = Handshake::read(&body)?;
                         received.insert(hello.from, hello);
                     }
                 }
@@ -92,10 +92,10 @@ impl<'r> Impostor<'r> {
         self.received.keys().copied().collect()
     }
 
-    /// Builds a valid introduction from the impersonated node to `to`.
-    pub(crate) fn introduction(&self, to: u64) -> Introduction {
+    /// Builds a valid handshake from the impersonated node to `to`.
+    pub(crate) fn build_handshake(&self, to: u64) -> Handshake {
         let theirs = &self.received[&to];
-        Introduction {
+        Handshake {
             versions: theirs.versions,
             cluster: theirs.cluster.clone(),
             from: IMPERSONATED,
@@ -111,24 +111,24 @@ impl<'r> Impostor<'r> {
         }
     }
 
-    /// The introduction that node `of` sent.
-    pub(crate) fn introduction_from(&self, of: u64) -> &Introduction {
+    /// Returns the handshake that node `of` sent.
+    pub(crate) fn handshake_from(&self, of: u64) -> &Handshake {
         &self.received[&of]
     }
 
     /// Connects to `to` and completes the handshake as the impersonated node. `hello` is the kind of the first frame.
     pub(crate) fn handshake(&self, to: u64, hello: u8) -> Result<TcpStream> {
-        self.recorded(to, hello).map(|(stream, _)| stream)
+        self.record_handshake(to, hello).map(|(stream, _)| stream)
     }
 
     /// Like [`Self::handshake`], but also returns the bytes that were sent.
-    pub(crate) fn recorded(&self, to: u64, hello: u8) -> Result<(TcpStream, Vec<u8>)> {
+    pub(crate) fn record_handshake(&self, to: u64, hello: u8) -> Result<(TcpStream, Vec<u8>)> {
         let mut stream = connect(self.replicas.slot(to).address)?;
-        let mut sent = self.introduction(to).frame(hello);
+        let mut sent = self.build_handshake(to).frame(hello);
         send(&mut stream, &sent);
         match read_frame(&mut stream)? {
             (kind::WELCOME, body) => {
-                let confirm = Introduction::read(&body)?.confirm()?;
+                let confirm = Handshake::read(&body)?.confirm()?;
                 send(&mut stream, &confirm);
                 sent.extend(confirm);
                 Ok((stream, sent))

@@ -9,64 +9,64 @@ use super::impostor::Impostor;
 /// The cases, in the order in which they are sent.
 pub(crate) const CASES: &[Case] = &[
     // Terms and indexes near 2^64, and near the protocol's limit of 2^63.
-    frames("a heartbeat of term 2^64 - 1", "number", |_| {
+    frame_case("a heartbeat of term 2^64 - 1", "number", |_| {
         heartbeat(u64::MAX, 1, 1)
     }),
-    frames("entries after index 2^64 - 1", "number", |state| {
+    frame_case("entries after index 2^64 - 1", "number", |state| {
         append(state.term, (1, u64::MAX), 1, &[])
     }),
-    frames("an acknowledgement of index 2^63", "number", |state| {
+    frame_case("an acknowledgement of index 2^63", "number", |state| {
         append_accepted(state.term, 1 << 63)
     }),
-    frames("entries that end beyond index 2^63", "number", |state| {
+    frame_case("entries that end beyond index 2^63", "number", |state| {
         append(state.term + 1, (1, (1 << 63) - 1), 1, &[(1, 1, b"x")])
     }),
-    messages("a term of 2^63 - 1", "term_beyond", |_| {
+    message_case("a term of 2^63 - 1", "term_beyond", |_| {
         heartbeat(i64::MAX as u64, 1, 0)
     }),
-    messages("a vote in term 2^62", "term_beyond", |_| {
+    message_case("a vote in term 2^62", "term_beyond", |_| {
         vote_response(1 << 62)
     }),
-    messages("an answer in term 2^62", "term_beyond", |_| {
+    message_case("an answer in term 2^62", "term_beyond", |_| {
         heartbeat_response(1 << 62, 0)
     }),
-    messages("a candidate of term 2^62", "term_beyond", |state| {
+    message_case("a candidate of term 2^62", "term_beyond", |state| {
         request_vote(1 << 62, (state.term, 1))
     }),
-    messages(
+    message_case(
         "an acknowledgement of index 2^62",
         "acknowledged",
         |state| append_accepted(state.term, 1 << 62),
     ),
-    messages("an answer to round 2^62", "round", |state| {
+    message_case("an answer to round 2^62", "round", |state| {
         heartbeat_response(state.term, 1 << 62)
     }),
     // A commit index beyond the log.
-    messages("a commit index beyond the log", "commit", |state| {
+    message_case("a commit index beyond the log", "commit", |state| {
         heartbeat(state.term + 1, 1 << 40, 1)
     }),
-    messages("a second leader's bad commit", "another_leads", |state| {
+    message_case("a second leader's bad commit", "another_leads", |state| {
         append(state.term, (0, 0), state.commit + (1 << 20), &[])
     }),
-    messages("a second leader's heartbeat", "another_leads", |state| {
+    message_case("a second leader's heartbeat", "another_leads", |state| {
         heartbeat(state.term, 1, 1)
     }),
     // Invalid entries.
-    frames("two million empty entries", "too_long", |state| {
+    frame_case("two million empty entries", "too_long", |state| {
         empty_entries(state, 2_000_000)
     }),
-    frames("as many empty entries as fit a frame", "body", |state| {
+    frame_case("as many empty entries as fit a frame", "body", |state| {
         empty_entries(state, 100_000)
     }),
-    frames("a claim of a million entries", "body", |state| {
+    frame_case("a claim of a million entries", "body", |state| {
         let body = Body::array(5).uints(&[state.term + 1, state.term, state.commit, 1]);
         body.list(1_000_000).frame(kind::APPEND_ENTRIES)
     }),
-    frames("entries of decreasing terms", "entry_term", |state| {
+    frame_case("entries of decreasing terms", "entry_term", |state| {
         let entries = [(state.term + 1, 1, &b"x"[..]), (state.term, 1, b"x")];
         append(state.term + 1, (state.term, state.commit), 1, &entries)
     }),
-    frames("an entry of unknown kind", "entry_kind", |state| {
+    frame_case("an entry of unknown kind", "entry_kind", |state| {
         append(
             state.term + 1,
             (state.term, state.commit),
@@ -74,7 +74,7 @@ pub(crate) const CASES: &[Case] = &[
             &[(state.term, 200, b"x")],
         )
     }),
-    messages(
+    message_case(
         "a configuration of ten thousand nodes",
         "configuration",
         |state| {
@@ -87,18 +87,18 @@ pub(crate) const CASES: &[Case] = &[
             )
         },
     ),
-    messages(
+    message_case(
         "a candidate with entries of its own term",
         "candidate",
         |state| request_vote(state.term + 1, (state.term + 1, 1 << 40)),
     ),
-    messages(
+    message_case(
         "a candidate with an index and no term",
         "position",
         |state| request_vote(state.term + 1, (0, 1 << 40)),
     ),
     // Attempts to pose as another sender. Frames have no sender field, so these are malformed.
-    frames("a sender's name in a message", "body", |state| {
+    frame_case("a sender's name in a message", "body", |state| {
         Body::array(4)
             .uints(&[state.term, 1, 1, state.leader])
             .frame(kind::HEARTBEAT)
@@ -110,26 +110,26 @@ pub(crate) const CASES: &[Case] = &[
         Input::Custom(second_hello),
     ),
     // Invalid encodings.
-    frames("a value nested 1000 deep", "body", |_| {
+    frame_case("a value nested 1000 deep", "body", |_| {
         Body::default().nested(1000).frame(kind::HEARTBEAT)
     }),
-    frames("answers nested 1000 deep", "body", |_| {
+    frame_case("answers nested 1000 deep", "body", |_| {
         Body::array(1).nested(1000).frame(kind::ANSWERS)
     }),
-    frames("a false length", "too_long", |_| {
+    frame_case("a false length", "too_long", |_| {
         frame(1, kind::HEARTBEAT, u32::MAX, &[0; 64])
     }),
-    frames("a wrong checksum", "checksum", |state| {
+    frame_case("a wrong checksum", "checksum", |state| {
         let mut bytes = heartbeat(state.term, 1, 1);
         let last = bytes.len() - 1;
         bytes[last] ^= 1;
         bytes
     }),
-    frames("an old protocol version", "version", |state| {
+    frame_case("an old protocol version", "version", |state| {
         let body = Body::array(3).uints(&[state.term, 1, 1]);
         frame(0, kind::HEARTBEAT, body.0.len() as u32, &body.0)
     }),
-    frames("zero length", "body", |_| frame(1, kind::HEARTBEAT, 0, &[])),
+    frame_case("zero length", "body", |_| frame(1, kind::HEARTBEAT, 0, &[])),
     Case::new(
         "a false claim that the receiver's disk is lost",
         "refusal",
@@ -137,7 +137,7 @@ pub(crate) const CASES: &[Case] = &[
         Input::Custom(claim_lost_entries),
     ),
     // Invalid snapshots.
-    offers("a snapshot of an absurd size", "too_large", |state| {
+    offer_case("a snapshot of an absurd size", "too_large", |state| {
         offer(
             state.term + 1,
             (state.term, state.commit + 1000),
@@ -145,7 +145,7 @@ pub(crate) const CASES: &[Case] = &[
             3,
         )
     }),
-    offers("a snapshot of ten thousand nodes", "malformed", |state| {
+    offer_case("a snapshot of ten thousand nodes", "malformed", |state| {
         offer(
             state.term + 1,
             (state.term, state.commit + 1000),
@@ -153,16 +153,16 @@ pub(crate) const CASES: &[Case] = &[
             10_000,
         )
     }),
-    offers("a snapshot of index 2^64 - 1", "malformed", |state| {
+    offer_case("a snapshot of index 2^64 - 1", "malformed", |state| {
         offer(state.term + 1, (state.term, u64::MAX), 100, 3)
     }),
-    offers("a snapshot of term 2^62", "failed", |state| {
+    offer_case("a snapshot of term 2^62", "failed", |state| {
         offer(1 << 62, (state.term, state.commit + 1000), 100, 3)
     }),
-    offers("a snapshot from a non-leader", "failed", |state| {
+    offer_case("a snapshot from a non-leader", "failed", |state| {
         offer(state.term, (state.term, state.commit + 100_000), 100, 3)
     }),
-    offers("the receiver's own snapshot", "failed", |state| {
+    offer_case("the receiver's own snapshot", "failed", |state| {
         offer(state.term + 1, (state.term, state.snapshot.max(1)), 100, 3)
     }),
     Case::new(
@@ -182,7 +182,7 @@ pub(crate) const CASES: &[Case] = &[
 /// The wire number of the entry kind `Configuration`.
 const CONFIGURATION: u64 = 3;
 
-const fn frames(
+const fn frame_case(
     name: &'static str,
     reason: &'static str,
     bytes: fn(&LeaderState) -> Vec<u8>,
@@ -190,7 +190,7 @@ const fn frames(
     Case::new(name, "frame", reason, Input::Frame(bytes))
 }
 
-const fn messages(
+const fn message_case(
     name: &'static str,
     reason: &'static str,
     bytes: fn(&LeaderState) -> Vec<u8>,
@@ -198,7 +198,7 @@ const fn messages(
     Case::new(name, "message", reason, Input::Message(bytes))
 }
 
-const fn offers(
+const fn offer_case(
     name: &'static str,
     reason: &'static str,
     bytes: fn(&LeaderState) -> Vec<u8>,
@@ -274,16 +274,16 @@ fn configuration(voters: u64) -> Vec<u8> {
 
 fn second_hello(impostor: &Impostor<'_>, state: &LeaderState, node: u64) -> Result<()> {
     let mut stream = impostor.handshake(node, kind::HELLO)?;
-    let mut hello = impostor.introduction(node);
+    let mut hello = impostor.build_handshake(node);
     hello.from = state.leader;
     send(&mut stream, &hello.frame(kind::HELLO));
     wait_end(&mut stream).map(drop)
 }
 
-/// Sends a refusal which claims that `node` has lost acknowledged entries, quoting that node's own introduction.
+/// Sends a refusal that falsely claims that `node` has lost acknowledged entries. It quotes that node's own handshake.
 fn claim_lost_entries(impostor: &Impostor<'_>, state: &LeaderState, node: u64) -> Result<()> {
     let mut stream = impostor.handshake(node, kind::HELLO)?;
-    let [term, last_term, last_index] = impostor.introduction_from(node).durable;
+    let [term, last_term, last_index] = impostor.handshake_from(node).durable;
     let numbers = [node, state.term, state.commit, term, last_term, last_index];
     let details = Body::array(6).uints(&numbers);
     let refusal = Body::array(3)

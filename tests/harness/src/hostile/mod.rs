@@ -30,23 +30,23 @@ use std::time::Duration;
 use anyhow::{Result, bail, ensure};
 
 use crate::replicas::cluster::{Network, Replicas};
-use crate::replicas::load::{Pace, with_load};
+use crate::replicas::load::{Workload, with_load};
 use crate::report::{self, Report, RunOptions};
 use crowd::Flood;
 use forge::{frame, kind};
 use impostor::{IMPERSONATED, Impostor, sum_metric};
 
 /// The background load while invalid input is sent.
-const PACE: Pace = Pace::new(4, Duration::from_millis(2)).bytes(256);
+const WORKLOAD: Workload = Workload::new(4, Duration::from_millis(2)).bytes(256);
 /// How often each input is sent.
 const REPEATS: u64 = 100;
-/// How often the short form sends each of the many inputs without TLS.
+/// How often a `--quick` run sends each input in the tests without TLS.
 const QUICK_REPEATS: u64 = 20;
-/// The maximum number of clusters that are started to get one whose leader is not the node to impersonate.
+/// How many clusters may be started until one elects a leader other than the node to be impersonated.
 const MAX_CLUSTER_STARTS: usize = 20;
 
-pub(crate) fn run(form: RunOptions) -> Result<bool> {
-    report::run("wire hostile", form, attack)
+pub(crate) fn run(options: RunOptions) -> Result<bool> {
+    report::run("wire hostile", options, attack)
 }
 
 fn attack(report: &mut Report) -> Result<()> {
@@ -65,12 +65,14 @@ fn attack(report: &mut Report) -> Result<()> {
 
     let impostor = Impostor::replace_node(&replicas)?;
     for node in impostor.nodes() {
-        // After this handshake, the node accepts this program as the current run of the impersonated member.
+        // After this handshake, the node accepts the harness as the current process of the impersonated member.
         drop(impostor.handshake(node, forge::kind::HELLO)?);
     }
     let leadership = Leadership::of(&replicas)?;
     let nodes = impostor.nodes();
-    let (tried, seen) = with_load(&replicas, &nodes, &PACE, || run_cases(report, &impostor));
+    let (tried, seen) = with_load(&replicas, &nodes, &WORKLOAD, || {
+        run_cases(report, &impostor)
+    });
     let (refused, sent) = tried?;
     report.print(&format!(
         "{} proposals were committed meanwhile",
@@ -93,10 +95,10 @@ fn attack(report: &mut Report) -> Result<()> {
     tls::run(report)
 }
 
-/// The nodes' timeout arguments. The short form runs on busy machines, so it uses a longer election timeout. A
-/// message that deposes the leader does so at any timeout.
+/// The nodes' timeout arguments. `--quick` runs on busy machines, so it uses a longer election timeout. This does not
+/// weaken the test: a message that deposes the leader does so regardless of the timeout.
 fn timeout_args(report: &Report) -> &'static [&'static str] {
-    report.form(&[], &["--election-timeout-ms", "2000"])
+    report.full_or_quick(&[], &["--election-timeout-ms", "2000"])
 }
 
 /// Runs all cases. Returns how many inputs were refused for the expected reason, and how many were sent.
@@ -104,7 +106,7 @@ fn run_cases(report: &mut Report, impostor: &Impostor<'_>) -> Result<(u64, u64)>
     let name = format!("raft_peer_messages_total{{peer=\"{IMPERSONATED}\"}}");
     let (mut refused, mut sent) = (0, 0);
     let before = sum_metric(impostor.replicas, &name)?;
-    let times = report.form(REPEATS, QUICK_REPEATS);
+    let times = report.full_or_quick(REPEATS, QUICK_REPEATS);
     for case in strangers::CASES.iter().chain(members::CASES) {
         refused += case.run(impostor, report, times)?;
         sent += times;
@@ -116,12 +118,12 @@ fn run_cases(report: &mut Report, impostor: &Impostor<'_>) -> Result<(u64, u64)>
     Ok((refused, sent))
 }
 
-/// Starts a cluster whose leader is not the node to impersonate. It is the cluster's first leader, because the cases
-/// assume that the first entry has the current term.
+/// Starts a cluster whose leader is not the node to be impersonated. The leader must be the cluster's first, because
+/// the cases assume that the first entry has the current term.
 fn start_cluster(report: &Report) -> Result<(Replicas, u64)> {
     let dir = report.dir().join("cluster");
     for _ in 0..MAX_CLUSTER_STARTS {
-        let replicas = Replicas::three(&dir, timeout_args(report), Network::Loopback)?;
+        let replicas = Replicas::with_three_nodes(&dir, timeout_args(report), Network::Loopback)?;
         let leader = replicas.start_all()?;
         if leader != IMPERSONATED {
             replicas.wait("all to follow the leader", || {

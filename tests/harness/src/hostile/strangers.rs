@@ -1,7 +1,7 @@
 //! Input from peers that are not members or that claim a false identity.
 
 use super::cases::{Case, Input};
-use super::forge::{Body, Introduction, connect, frame, kind, send, wait_end};
+use super::forge::{Body, Handshake, connect, frame, kind, send, wait_end};
 use super::impostor::Impostor;
 
 /// The cases, in the order in which they are sent.
@@ -64,8 +64,12 @@ pub(crate) const CASES: &[Case] = &[
     malformed("a visit that is too long", |_| {
         Body::array(1).bin(&[7; 4_040]).frame(kind::VISIT)
     }),
-    connection("a recorded session", "replayed", Input::Custom(replayed)),
-    connection("TLS", "no_tls", Input::Custom(speaks_tls)),
+    connection(
+        "a recorded session",
+        "replayed",
+        Input::Custom(replay_handshake),
+    ),
+    connection("TLS", "no_tls", Input::Custom(send_tls_hello)),
 ];
 
 const fn connection(name: &'static str, reason: &'static str, input: Input) -> Case {
@@ -76,7 +80,7 @@ const fn malformed(name: &'static str, bytes: fn(u64) -> Vec<u8>) -> Case {
     connection(name, "malformed", Input::Raw(bytes))
 }
 
-const fn hello(name: &'static str, reason: &'static str, change: fn(&mut Introduction)) -> Case {
+const fn hello(name: &'static str, reason: &'static str, change: fn(&mut Handshake)) -> Case {
     connection(name, reason, Input::Hello(change))
 }
 
@@ -92,12 +96,12 @@ fn garbage(node: u64) -> Vec<u8> {
 }
 
 /// Records a handshake and replays it on a new connection, followed by a message.
-fn replayed(
+fn replay_handshake(
     impostor: &Impostor<'_>,
     state: &super::cases::LeaderState,
     node: u64,
 ) -> anyhow::Result<()> {
-    let (stream, mut bytes) = impostor.recorded(node, kind::HELLO)?;
+    let (stream, mut bytes) = impostor.record_handshake(node, kind::HELLO)?;
     drop(stream);
     bytes.extend(
         Body::array(2)
@@ -109,7 +113,7 @@ fn replayed(
     wait_end(&mut stream).map(drop)
 }
 
-fn speaks_tls(
+fn send_tls_hello(
     impostor: &Impostor<'_>,
     _: &super::cases::LeaderState,
     node: u64,

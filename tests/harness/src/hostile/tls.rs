@@ -1,7 +1,7 @@
 //! Three nodes with mutual TLS must refuse each unauthorized peer for the right reason and at a bounded cost.
 //!
-//! Any peer can make a node spend a signature and a key exchange on a TLS handshake. This flood triggers that full
-//! cost, and memory and latency are measured again: `hostile_tls_connection_memory`, `hostile_tls_crowd_latency`.
+//! Any peer can make a node compute a signature and a key exchange for a TLS handshake. The flood in this test does so,
+//! and measures memory and latency again, as `hostile_tls_connection_memory` and `hostile_tls_crowd_latency`.
 
 use std::fs::{self, OpenOptions};
 use std::io::{self, Read, Write};
@@ -21,9 +21,9 @@ use rustls::server::WebPkiClientVerifier;
 use rustls::{ClientConfig, ClientConnection, RootCertStore, StreamOwned};
 
 use super::crowd::Flood;
-use super::forge::{Introduction, connect, kind, send, wait_end};
+use super::forge::{Handshake, connect, kind, send, wait_end};
 use super::impostor::{refusal_metric, sum_metric, wait_for_metric};
-use super::{Leadership, PACE, REPEATS, timeout_args};
+use super::{Leadership, REPEATS, WORKLOAD, timeout_args};
 use crate::replicas::cluster::{Network, Replicas};
 use crate::replicas::load::with_load;
 use crate::report::Report;
@@ -127,7 +127,7 @@ struct Case {
 enum Input {
     /// Raw bytes without a TLS client.
     Bytes(Vec<u8>),
-    /// A TLS client that introduces itself as node 3.
+    /// A TLS client that claims to be node 3.
     Client(Arc<ClientConfig>),
 }
 
@@ -139,7 +139,7 @@ pub(super) fn run(report: &mut Report) -> Result<()> {
     ca.write_files(&certs)?;
     let certs = certs.display().to_string();
     let args = [&["--tls", &certs], timeout_args(report)].concat();
-    let replicas = Replicas::three(&cluster, &args, Network::Loopback)?;
+    let replicas = Replicas::with_three_nodes(&cluster, &args, Network::Loopback)?;
     let leader = replicas.start_all()?;
 
     let leadership = Leadership::of(&replicas)?;
@@ -154,7 +154,7 @@ pub(super) fn run(report: &mut Report) -> Result<()> {
 
     let cases = cases(&ca)?;
     let nodes: Vec<u64> = replicas.ids().collect();
-    let (tried, seen) = with_load(&replicas, &nodes, &PACE, || {
+    let (tried, seen) = with_load(&replicas, &nodes, &WORKLOAD, || {
         let tried = cases.iter().map(|case| case.run(&replicas, report));
         tried.sum::<Result<u64>>()
     });
@@ -177,7 +177,7 @@ fn cases(ca: &Authority) -> Result<[Case; 8]> {
         reason,
         input,
     };
-    let plaintext = Introduction::made_up(3).frame(kind::HELLO);
+    let plaintext = Handshake::with_fake_identity(3).frame(kind::HELLO);
     Ok([
         case("plaintext", "tls_wanted", Input::Bytes(plaintext)),
         case(
@@ -231,7 +231,7 @@ impl Case {
                 Input::Client(config) => {
                     let mut client = client(config, node, &mut socket)?;
                     // A refusal appears either as a write error here, or as the end of the connection below.
-                    let hello = Introduction::made_up(node).frame(kind::HELLO);
+                    let hello = Handshake::with_fake_identity(node).frame(kind::HELLO);
                     let _ = client.write_all(&hello).and_then(|()| client.flush());
                 }
             }
@@ -277,7 +277,7 @@ fn cryptography() -> Arc<rustls::crypto::CryptoProvider> {
     Arc::new(rustls::crypto::ring::default_provider())
 }
 
-/// Records the bytes that node 3 sends in a valid TLS session, up to and including its introduction.
+/// Records the bytes that node 3 sends in a valid TLS session, up to and including its `Hello`.
 fn record_session(ca: &Authority) -> Result<Vec<u8>> {
     let server = ca.node(1, Validity::Current)?;
     let chain = vec![CertificateDer::from_pem_slice(server.cert.as_bytes())?];
@@ -297,7 +297,7 @@ fn record_session(ca: &Authority) -> Result<Vec<u8>> {
         sent: Vec::new(),
     };
     let mut client = client(&ca.client(Some(&credentials))?, 1, wire)?;
-    client.write_all(&Introduction::made_up(1).frame(kind::HELLO))?;
+    client.write_all(&Handshake::with_fake_identity(1).frame(kind::HELLO))?;
     client.flush().context("a session to record")?;
     Ok(client.sock.sent)
 }

@@ -2,7 +2,8 @@
 //!
 //! Operations are removed only where that cannot make a linearizable history non-linearizable:
 //!
-//! - those called after the response at which the search got stuck; those answered after it lose their response;
+//! - operations called after the response at which the search got stuck (operations that were only answered after it
+//!   are kept, but treated as unanswered);
 //! - an operation that changes nothing;
 //! - a write whose value no remaining operation saw, once no failed comparison remains (any write could have caused
 //!   such a failure).
@@ -28,7 +29,7 @@ pub struct Violation {
     /// The values that the register could have had before that response.
     pub values: Vec<u64>,
     /// The smallest set of operations found that has no valid order, sorted by call time.
-    pub core: Vec<Operation>,
+    pub minimal_history: Vec<Operation>,
     /// How many operations the register's history has.
     pub of: usize,
 }
@@ -39,20 +40,20 @@ pub fn explain(key: u64, operations: &[Operation], dead_end: &DeadEnd, limit: us
     let deadline = Instant::now() + MINIMIZE_TIMEOUT;
     let culprit = operations[dead_end.operation];
     let end = culprit.answer.map_or(u64::MAX, |(at, _)| at);
-    let mut core: Vec<_> = operations.to_vec();
+    let mut minimal_history: Vec<_> = operations.to_vec();
     let is_later = |operation: &Operation| operation.answer.is_none_or(|(at, _)| at > end);
-    core.retain(|o| o.called <= end && !(o.is_read_only() && is_later(o)));
-    for operation in core.iter_mut().filter(|o| is_later(o)) {
+    minimal_history.retain(|o| o.called <= end && !(o.is_read_only() && is_later(o)));
+    for operation in minimal_history.iter_mut().filter(|o| is_later(o)) {
         operation.answer = None;
     }
-    core.sort_by_key(|operation| operation.called);
+    minimal_history.sort_by_key(|operation| operation.called);
     let mut rounds = 0;
     loop {
-        let before = core.len();
-        core = minimize(core, limit, deadline);
+        let before = minimal_history.len();
+        minimal_history = minimize(minimal_history, limit, deadline);
         rounds += 1;
-        // A round may remove the last reader of a value, so that the next round can remove its write.
-        if core.len() == before || rounds == 20 {
+        // One round may remove the last read of a value, which lets the next round remove the write of that value.
+        if minimal_history.len() == before || rounds == 20 {
             break;
         }
     }
@@ -60,41 +61,45 @@ pub fn explain(key: u64, operations: &[Operation], dead_end: &DeadEnd, limit: us
         key,
         operation: culprit,
         values: dead_end.values.clone(),
-        core,
+        minimal_history,
         of: operations.len(),
     }
 }
 
 /// Removes ranges of operations, longest first, as long as the rest has no valid order.
-fn minimize(mut core: Vec<Operation>, limit: usize, deadline: Instant) -> Vec<Operation> {
-    let mut length = core.len().next_power_of_two();
+fn minimize(
+    mut minimal_history: Vec<Operation>,
+    limit: usize,
+    deadline: Instant,
+) -> Vec<Operation> {
+    let mut length = minimal_history.len().next_power_of_two();
     while length > 0 {
         let mut from = 0;
-        while from < core.len() {
+        while from < minimal_history.len() {
             if Instant::now() > deadline {
-                return core;
+                return minimal_history;
             }
-            let run = from..(from + length).min(core.len());
-            let rest = without(&core, &run);
-            let less = rest.len() < core.len();
+            let run = from..(from + length).min(minimal_history.len());
+            let rest = without(&minimal_history, &run);
+            let less = rest.len() < minimal_history.len();
             if less && matches!(search(&rest, limit, deadline), SearchResult::None(_)) {
                 // Skip the operations of this range that could not be removed.
-                from += length - (core.len() - rest.len()).min(length);
-                core = rest;
+                from += length - (minimal_history.len() - rest.len()).min(length);
+                minimal_history = rest;
             } else {
                 from += length;
             }
         }
         length /= 2;
     }
-    core
+    minimal_history
 }
 
-/// Returns `core` without those operations in `run` that can safely be removed.
-fn without(core: &[Operation], run: &std::ops::Range<usize>) -> Vec<Operation> {
+/// Returns `minimal_history` without those operations in `run` that can safely be removed.
+fn without(minimal_history: &[Operation], run: &std::ops::Range<usize>) -> Vec<Operation> {
     let is_failure = |o: &Operation| matches!(o.answer, Some((_, Answer::Swapped(false))));
     let mut rest: Vec<_> = (0..)
-        .zip(core)
+        .zip(minimal_history)
         .filter(|(position, operation)| !(run.contains(position) && operation.is_read_only()))
         .collect();
     if !rest.iter().any(|(_, operation)| is_failure(operation)) {
@@ -117,7 +122,7 @@ impl fmt::Display for Violation {
             key,
             operation,
             values,
-            core,
+            minimal_history,
             of,
         } = self;
         let some: Vec<_> = values.iter().take(8).map(u64::to_string).collect();
@@ -135,11 +140,11 @@ impl fmt::Display for Violation {
         writeln!(
             f,
             "of its {of} operations, these {} have no valid order (microseconds since the first call):",
-            core.len()
+            minimal_history.len()
         )?;
-        let zero = core.iter().map(|o| o.called).min().unwrap_or(0);
-        let skipped = core.len().saturating_sub(MAX_PRINTED);
-        for operation in core.iter().skip(skipped) {
+        let zero = minimal_history.iter().map(|o| o.called).min().unwrap_or(0);
+        let skipped = minimal_history.len().saturating_sub(MAX_PRINTED);
+        for operation in minimal_history.iter().skip(skipped) {
             let micros = |at: u64| (at - zero) as f64 / 1000.0;
             let answered = operation.answer.map_or_else(
                 || "not answered".to_owned(),

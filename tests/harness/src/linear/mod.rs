@@ -1,5 +1,5 @@
-//! Checks whether a register history could have happened one operation at a time: linearizability (Herlihy and Wing,
-//! 1990), by key.
+//! Checks a history of register operations for linearizability (Herlihy and Wing, 1990): whether the operations could
+//! have happened one at a time. Each key is checked separately.
 //!
 //! Read in this order:
 //!

@@ -1,9 +1,10 @@
 //! The search for a valid order of one register's operations.
 //!
-//! It processes calls and responses in time order and keeps every possible **configuration** of the register: its
-//! value, and which in-flight operations have taken effect. Only at a response (Lowe's just-in-time linearization) are
-//! the configurations in which that operation has not taken effect extended, one operation at a time, until it has.
-//! Those that cannot be extended are dropped. If none remains, there is no valid order.
+//! The search processes calls and responses in time order, and keeps every possible **configuration** of the register:
+//! its value, and which in-flight operations have taken effect. Operations are applied only when a response arrives
+//! (Lowe's just-in-time linearization). Each configuration is then extended, one operation at a time, until that
+//! operation has taken effect. Configurations that cannot be extended are dropped. If none remains, there is no valid
+//! order.
 //!
 //! Two rules keep the number of configurations small without losing a valid order:
 //!
@@ -81,7 +82,7 @@ struct Configuration {
 /// A set of configurations in which none dominates another (see the module's second rule).
 #[derive(Default)]
 struct Configurations {
-    /// Maps a value and the applied answered writes to the pairs of applied read-only and unknown operations.
+    /// Maps (value, answered writes applied) to a list of (read-only operations applied, unknown operations applied).
     map: HashMap<(u64, Slots), Vec<(Slots, Slots)>>,
     count: usize,
 }

@@ -31,7 +31,7 @@ fn cas(called: u64, answered: u64, from: u64, to: u64, swapped: bool) -> Operati
     op(3, Call::Cas(from, to), called, answered, answer)
 }
 
-fn lost(mut operation: Operation) -> Operation {
+fn without_answer(mut operation: Operation) -> Operation {
     operation.answer = None;
     operation
 }
@@ -75,15 +75,18 @@ fn a_read_sees_the_last_write_or_a_concurrent_one() {
 
 #[test]
 fn an_operation_without_an_answer_takes_effect_later_or_never() {
-    let unknown = lost(write(1, 2, 5));
+    let unknown = without_answer(write(1, 2, 5));
     assert!(is_linearizable(&[unknown, read(3, 4, 0), read(5, 6, 0)]));
     assert!(is_linearizable(&[unknown, read(3, 4, 0), read(5, 6, 5)]));
     assert!(!is_linearizable(&[unknown, read(3, 4, 5), read(5, 6, 0)]));
-    // The unanswered write takes effect at most once, so not again after the next write.
+    // The unanswered write takes effect at most once, so its value cannot reappear after it was overwritten.
     let once = [unknown, read(3, 4, 5), write(5, 6, 7), read(7, 8, 5)];
     assert!(!is_linearizable(&once));
-    assert!(!is_linearizable(&[read(3, 4, 5), lost(write(5, 6, 5))]));
-    let swap = lost(cas(1, 2, 0, 5, false));
+    assert!(!is_linearizable(&[
+        read(3, 4, 5),
+        without_answer(write(5, 6, 5))
+    ]));
+    let swap = without_answer(cas(1, 2, 0, 5, false));
     assert!(is_linearizable(&[swap, read(3, 4, 5)]));
     assert!(!is_linearizable(&[
         swap,
@@ -119,14 +122,14 @@ fn registers_are_independent() {
 }
 
 #[test]
-fn a_stale_read_is_explained_by_two_writes_and_itself() {
+fn a_stale_read_is_minimized_to_three_operations() {
     let mut history = Vec::new();
     for n in 0..1000 {
         let at = n * 100;
         history.push(write(at, at + 10, n + 1));
         history.push(read(at + 20, at + 30, n + 1));
         history.push(cas(at + 40, at + 50, n + 7000, 1, false));
-        history.push(lost(write(at + 60, at + 70, n + 9000)));
+        history.push(without_answer(write(at + 60, at + 70, n + 9000)));
         if n % 100 != 50 {
             history.pop();
         }
@@ -134,8 +137,8 @@ fn a_stale_read_is_explained_by_two_writes_and_itself() {
     history.push(read(70_035, 70_045, 650));
     let violation = violation(&history);
     assert_eq!(violation.operation, read(70_035, 70_045, 650));
-    assert_eq!(violation.core.len(), 3, "{violation}");
-    assert!(!is_linearizable(&violation.core));
+    assert_eq!(violation.minimal_history.len(), 3, "{violation}");
+    assert!(!is_linearizable(&violation.minimal_history));
     assert!(violation.to_string().contains("read -> 650"), "{violation}");
 }
 
@@ -143,8 +146,8 @@ fn a_stale_read_is_explained_by_two_writes_and_itself() {
 fn a_long_history_with_many_lost_answers_is_checked_quickly() {
     let mut random = Random::new(5);
     let history = generate_history(&mut random, 20_000, 8, 250);
-    let lost = history.iter().filter(|o| o.answer.is_none()).count();
-    assert!(lost > 40, "{lost}");
+    let without_answer = history.iter().filter(|o| o.answer.is_none()).count();
+    assert!(without_answer > 40, "{without_answer}");
     let started = Instant::now();
     assert!(is_linearizable(&history));
     assert!(started.elapsed() < Duration::from_secs(20));
@@ -152,7 +155,7 @@ fn a_long_history_with_many_lost_answers_is_checked_quickly() {
 
 #[test]
 fn a_history_that_exceeds_a_limit_is_undecided() {
-    let mut history: Vec<_> = (1..=300).map(|n| lost(write(n, 0, n))).collect();
+    let mut history: Vec<_> = (1..=300).map(|n| without_answer(write(n, 0, n))).collect();
     history.push(read(400, 401, 1));
     let verdict = check(&history, Limits::default());
     assert!(matches!(verdict, Verdict::Undecided(1, _)), "{verdict:?}");
@@ -315,7 +318,7 @@ fn porcupine(history: &[Operation]) -> bool {
     check_operations(&history)
 }
 
-/// The variable `HISTORIES` sets the number of histories. The long form of `make api` raises it.
+/// The environment variable `HISTORIES` sets the number of histories. A full run of `make api` raises it.
 #[test]
 fn three_checkers_agree() {
     let count = std::env::var("HISTORIES").map_or(4000, |n| n.parse().unwrap());
@@ -340,9 +343,9 @@ fn three_checkers_agree() {
         if let Verdict::Violated(violation) = verdict {
             impossible += 1;
             // The other two checkers must reject the minimized history too.
-            let core = &violation.core;
+            let minimal_history = &violation.minimal_history;
             assert!(
-                !brute_force(core, INITIAL) && !porcupine(core),
+                !brute_force(minimal_history, INITIAL) && !porcupine(minimal_history),
                 "{violation}"
             );
             explained += 1;

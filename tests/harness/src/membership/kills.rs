@@ -1,5 +1,5 @@
 //! Kills a process at each step of a join and of a leave: the joining or leaving node, the leader, or the contacted
-//! node. It restarts unchanged and the call is retried. The result must be the same as without the kill.
+//! node. The process is restarted and the call is retried. The result must be the same as without the kill.
 
 use std::collections::BTreeSet;
 use std::os::unix::process::ExitStatusExt as _;
@@ -22,7 +22,7 @@ use crate::report::Report;
 /// The timeout of a request to a node that may be killed before it answers.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(15);
 
-/// The steps of the short form, which kill a joining node, a leaving node and the leader.
+/// The steps that `--quick` tests. They kill a joining node, a leaving node and the leader.
 const QUICK_STEPS: [Step; 4] = [
     Step::JoinTold,
     Step::HostAppended,
@@ -31,7 +31,7 @@ const QUICK_STEPS: [Step; 4] = [
 ];
 
 pub(crate) fn run(report: &mut Report) -> Result<()> {
-    let steps = report.form(&Step::ALL[..], &QUICK_STEPS);
+    let steps = report.full_or_quick(&Step::ALL[..], &QUICK_STEPS);
     let members = new_cluster(report, "kills")?;
     let first = members.lead()?;
     let (mut killed, mut orphan_members) = (0, 0);
@@ -80,7 +80,7 @@ struct Cluster<'a> {
     present: Vec<Arc<Slot>>,
     /// The highest node id assigned so far.
     highest_id: u64,
-    /// The number of members found that no process belongs to.
+    /// The number of members found that have no corresponding process.
     orphan_members: &'a mut usize,
 }
 
@@ -100,7 +100,7 @@ impl Cluster<'_> {
             Step::Promoting => {
                 let leader = self.members.wait_leader()?;
                 self.schedule_kill(&leader, step)?;
-                // The leader promotes learners only if that raises the failure tolerance, which takes two of them.
+                // The leader promotes learners only if that raises the failure tolerance, which requires two learners.
                 let slots = [self.members.join(&[])?, self.members.join(&[])?];
                 self.wait_killed(&leader)?;
                 self.members.start_and_wait(&leader)?;
@@ -171,7 +171,7 @@ impl Cluster<'_> {
         self.remove_newest()
     }
 
-    /// Adds a fourth member, so that a voter can leave. It stays a learner until then.
+    /// Adds a fourth member, so that a voter can leave. The new member stays a learner until then.
     fn add_fourth_member(&mut self) -> Result<()> {
         let slot = self.members.join(&[])?;
         let id = wait_member(self.members, &slot)?;

@@ -82,7 +82,7 @@ enum Replacement {
     /// The process is killed, and the new node joins with `--replace`.
     IsReplaced,
     /// The process is killed and its folder removed, and the new node joins at the same address.
-    LosesItsFolder,
+    FolderLost,
 }
 
 impl Replacement {
@@ -90,7 +90,7 @@ impl Replacement {
         Self::Leaves,
         Self::IsRemoved,
         Self::IsReplaced,
-        Self::LosesItsFolder,
+        Self::FolderLost,
     ];
 }
 
@@ -172,7 +172,7 @@ impl LifeCycle<'_> {
                 let slot = self.members.join(&["--replace", &old_id])?;
                 self.record_voter(slot)?;
             }
-            Replacement::LosesItsFolder => {
+            Replacement::FolderLost => {
                 old.kill()?;
                 old.wipe()?;
                 self.present.remove(0);

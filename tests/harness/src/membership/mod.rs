@@ -25,11 +25,11 @@ pub(crate) enum Part {
     Refusals,
 }
 
-pub(crate) fn run(part: Option<Part>, runs: Option<u64>, form: RunOptions) -> Result<bool> {
-    report::run("cluster", form, |report| {
+pub(crate) fn run(part: Option<Part>, runs: Option<u64>, options: RunOptions) -> Result<bool> {
+    report::run("cluster", options, |report| {
         let parts = part.map_or(Part::value_variants().to_vec(), |part| vec![part]);
         report.parts(&parts, |part, report, _| match part {
-            Part::Run => life::run(report, runs.unwrap_or(report.form(3, 1))),
+            Part::Run => life::run(report, runs.unwrap_or(report.full_or_quick(3, 1))),
             Part::Kills => kills::run(report),
             Part::Refusals => refusals::run(report),
         })

@@ -183,7 +183,7 @@ impl TestCluster<'_> {
         let [old, new] = ["old", "new"].map(|extension| slot.data.with_extension(extension));
         slot.kill()?;
         copy(&slot.data, &old)?;
-        // Start the node twice, so that the peers have already seen the start number that the copy would use next.
+        // Start the node twice, so that the peers have already seen the start counter that the copy would use next.
         for _ in 0..2 {
             self.members.start(&slot, &[])?;
             self.members.wait("both peers to be connected", || {

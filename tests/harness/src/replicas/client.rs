@@ -1,4 +1,4 @@
-//! Clients of the replicas: connections that last as long as a replica's process, and sessions that outlive both.
+//! Clients of the replicas. A connection lasts as long as the replica's process, while a session survives restarts.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::io::{BufRead as _, BufReader, Write as _};
@@ -19,9 +19,9 @@ use super::protocol::{ProposalName, Refused, Reply, ReplyLine, Request, RequestL
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum RequestError {
     /// The replica is not running, or closed the connection before it answered.
-    Gone,
+    Disconnected,
     /// The replica did not answer within the timeout.
-    Late,
+    TimedOut,
     /// The replica answered with an error.
     Refused(Refused),
 }
@@ -29,8 +29,8 @@ pub enum RequestError {
 impl std::fmt::Display for RequestError {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match self {
-            Self::Gone => f.write_str("the replica is unreachable"),
-            Self::Late => f.write_str("no answer in time"),
+            Self::Disconnected => f.write_str("the replica is unreachable"),
+            Self::TimedOut => f.write_str("no answer in time"),
             Self::Refused(refused) => f.write_str(&refused.why),
         }
     }
@@ -51,8 +51,8 @@ pub struct Link {
 #[derive(Debug)]
 struct Connection {
     stream: TcpStream,
-    waiting: PendingReplies,
-    lost: Arc<AtomicBool>,
+    pending_replies: PendingReplies,
+    is_closed: Arc<AtomicBool>,
 }
 
 impl Link {
@@ -69,29 +69,32 @@ impl Link {
     /// Sends a request, and waits up to `timeout` for the reply.
     pub fn ask(&self, ask: Request, timeout: Duration) -> Result<Reply, RequestError> {
         let number = self.number.fetch_add(1, Ordering::Relaxed);
-        let line =
-            serde_json::to_string(&RequestLine { number, ask }).map_err(|_| RequestError::Gone)?;
+        let line = serde_json::to_string(&RequestLine { number, ask })
+            .map_err(|_| RequestError::Disconnected)?;
         let (answer, answered) = sync_channel(1);
-        let waiting = {
+        let pending_replies = {
             let mut open = lock(&self.open);
-            if open.as_ref().is_none_or(|o| o.lost.load(Ordering::Relaxed)) {
-                *open = Some(connect(self.address).ok_or(RequestError::Gone)?);
+            if open
+                .as_ref()
+                .is_none_or(|o| o.is_closed.load(Ordering::Relaxed))
+            {
+                *open = Some(connect(self.address).ok_or(RequestError::Disconnected)?);
             }
-            let connection = open.as_mut().ok_or(RequestError::Gone)?;
-            lock(&connection.waiting).insert(number, answer);
+            let connection = open.as_mut().ok_or(RequestError::Disconnected)?;
+            lock(&connection.pending_replies).insert(number, answer);
             let written = connection.stream.write_all((line + "\n").as_bytes());
             if written.is_err() {
                 *open = None;
-                return Err(RequestError::Gone);
+                return Err(RequestError::Disconnected);
             }
-            Arc::clone(&connection.waiting)
+            Arc::clone(&connection.pending_replies)
         };
         let answered = answered.recv_timeout(timeout);
-        lock(&waiting).remove(&number);
+        lock(&pending_replies).remove(&number);
         match answered {
             Ok(reply) => reply.map_err(RequestError::Refused),
-            Err(RecvTimeoutError::Timeout) => Err(RequestError::Late),
-            Err(RecvTimeoutError::Disconnected) => Err(RequestError::Gone),
+            Err(RecvTimeoutError::Timeout) => Err(RequestError::TimedOut),
+            Err(RecvTimeoutError::Disconnected) => Err(RequestError::Disconnected),
         }
     }
 
@@ -99,7 +102,7 @@ impl Link {
     pub fn status(&self) -> Result<Status, RequestError> {
         match self.ask(Request::Status, Duration::from_secs(2))? {
             Reply::Status(status) => Ok(status),
-            _ => Err(RequestError::Gone),
+            _ => Err(RequestError::Disconnected),
         }
     }
 
@@ -107,7 +110,7 @@ impl Link {
     pub fn metrics(&self) -> Result<BTreeMap<String, u64>, RequestError> {
         match self.ask(Request::Metrics, Duration::from_secs(2))? {
             Reply::Metrics(metrics) => Ok(metrics),
-            _ => Err(RequestError::Gone),
+            _ => Err(RequestError::Disconnected),
         }
     }
 
@@ -115,7 +118,7 @@ impl Link {
     pub fn value(&self, ask: Request, timeout: Duration) -> Result<u64, RequestError> {
         match self.ask(ask, timeout)? {
             Reply::Value(value) => Ok(value),
-            _ => Err(RequestError::Gone),
+            _ => Err(RequestError::Disconnected),
         }
     }
 }
@@ -132,9 +135,9 @@ fn connect(address: SocketAddr) -> Option<Connection> {
     let _ = stream.set_write_timeout(Some(Duration::from_millis(500)));
     let _ = stream.set_nodelay(true);
     let reader = BufReader::new(stream.try_clone().ok()?);
-    let waiting = PendingReplies::default();
-    let lost = Arc::new(AtomicBool::new(false));
-    let (answers, closed) = (Arc::clone(&waiting), Arc::clone(&lost));
+    let pending_replies = PendingReplies::default();
+    let is_closed = Arc::new(AtomicBool::new(false));
+    let (answers, closed) = (Arc::clone(&pending_replies), Arc::clone(&is_closed));
     thread::spawn(move || {
         for line in reader.lines() {
             let Ok(Ok(reply)) = line.map(|line| serde_json::from_str::<ReplyLine>(&line)) else {
@@ -150,12 +153,12 @@ fn connect(address: SocketAddr) -> Option<Connection> {
     });
     Some(Connection {
         stream,
-        waiting,
-        lost,
+        pending_replies,
+        is_closed,
     })
 }
 
-/// A session of a client, used by several threads at once.
+/// A client session, which several threads can use at once.
 #[derive(Debug)]
 pub struct Session {
     id: u64,
@@ -178,7 +181,7 @@ pub struct ReservedName<'s> {
 impl Session {
     /// Opens a session, trying each replica in turn until `timeout`.
     pub fn open(links: &[Arc<Link>], timeout: Duration) -> Result<Self> {
-        let mut last = RequestError::Gone;
+        let mut last = RequestError::Disconnected;
         let mut open = |link: &Arc<Link>| Self::open_at(link).map_err(|error| last = error).ok();
         let session = wait_for(timeout, || links.iter().find_map(&mut open));
         session.with_context(|| format!("no session could be opened: {last}"))
@@ -194,7 +197,7 @@ impl Session {
                     outstanding: BTreeSet::new(),
                 }),
             }),
-            _ => Err(RequestError::Gone),
+            _ => Err(RequestError::Disconnected),
         }
     }
 
@@ -212,7 +215,7 @@ impl Session {
 }
 
 impl ReservedName<'_> {
-    /// The name to send with an attempt, including the session's current `done_below`.
+    /// Returns the proposal id to send with an attempt, including the session's current `done_below`.
     #[must_use]
     pub fn now(&self) -> ProposalName {
         let sequences = lock(&self.session.sequences);
@@ -249,6 +252,6 @@ pub fn propose(
     // Wait a little longer than the node does, so that its own timeout error can arrive.
     match link.ask(ask, timeout + Duration::from_millis(50))? {
         Reply::Applied { index, response } => Ok((index, response)),
-        _ => Err(RequestError::Gone),
+        _ => Err(RequestError::Disconnected),
     }
 }

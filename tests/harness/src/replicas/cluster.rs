@@ -10,9 +10,9 @@ use processes::{Hosts, Proxy, wait_for};
 use super::client::{Link, RequestError};
 use super::protocol::{Membership, Reply, Request, Status};
 use super::slot::Slot;
-use crate::report::empty;
+use crate::report::create_empty_folder;
 
-/// The default timeout when waiting for something that must happen.
+/// The default timeout when waiting for an expected condition.
 pub const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
 /// How long a cluster may take to elect a leader and to catch up.
 pub const RECOVERY_TIMEOUT: Duration = Duration::from_secs(30);
@@ -24,11 +24,11 @@ const UNUSED_ADDRESS: &str = "127.0.0.1:1";
 /// How three replicas reach each other.
 #[derive(Clone, Copy, Debug)]
 pub enum Network<'a> {
-    /// On loopback.
+    /// The replicas connect directly over loopback.
     Loopback,
-    /// On loopback, through proxies that can be cut.
+    /// The replicas connect over loopback, through proxies that can block the traffic.
     Proxies,
-    /// Each in its own network namespace.
+    /// Each replica runs in its own network namespace.
     Hosts(&'a Hosts),
 }
 
@@ -48,7 +48,7 @@ pub struct Replicas {
 impl Replicas {
     /// Creates a cluster without slots, in an emptied `folder`. Each replica will be started with `args`.
     pub fn new(folder: &Path, args: &[&str]) -> Result<Self> {
-        empty(folder)?;
+        create_empty_folder(folder)?;
         Ok(Self {
             folder: folder.to_path_buf(),
             args: args.iter().map(|&arg| arg.to_owned()).collect(),
@@ -59,7 +59,7 @@ impl Replicas {
     }
 
     /// Creates a cluster of nodes 1, 2 and 3, which know each other's addresses, without starting them.
-    pub fn three(folder: &Path, args: &[&str], network: Network<'_>) -> Result<Self> {
+    pub fn with_three_nodes(folder: &Path, args: &[&str], network: Network<'_>) -> Result<Self> {
         let mut replicas = Self::new(folder, args)?;
         replicas.initial_nodes = 3;
         let hosts = match network {
@@ -74,8 +74,8 @@ impl Replicas {
             for (to, address) in (1..).zip(&addresses) {
                 peers.push(match network {
                     Network::Proxies if to == id => {
-                        // A node advertises its own entry in `--peers`. With its real address there, the others would
-                        // dial it directly and bypass a proxy that is cut.
+                        // A node advertises its own entry in `--peers`. If that were its real address, the others would
+                        // connect to it directly and bypass a blocked proxy.
                         format!("{to}={UNUSED_ADDRESS}")
                     }
                     Network::Proxies => {
@@ -102,7 +102,7 @@ impl Replicas {
         Ok(replicas)
     }
 
-    /// The numbers of all slots. In a cluster created by [`three`](Self::three), they are the node ids.
+    /// The numbers of all slots. In a cluster created by [`Self::with_three_nodes`], they are the node ids.
     #[must_use]
     pub fn ids(&self) -> std::ops::RangeInclusive<u64> {
         1..=self.slots().len() as u64
@@ -167,14 +167,14 @@ impl Replicas {
         self.wait_running(slot)
     }
 
-    /// Cuts node `id` off from the others, if there are proxies between them.
+    /// Partitions node `id` from the others. Has no effect unless the network has proxies.
     pub fn cut_off(&self, id: u64) {
         let involves_node = |(from, to, _): &&(u64, u64, Proxy)| *from == id || *to == id;
         let proxies = self.proxies.iter().filter(involves_node);
-        proxies.for_each(|(.., proxy)| proxy.cut());
+        proxies.for_each(|(.., proxy)| proxy.block());
     }
 
-    /// Restores all proxies that were cut.
+    /// Unblocks all proxies, which ends any partition.
     pub fn reconnect(&self) {
         self.proxies.iter().for_each(|(.., proxy)| proxy.restore());
     }
@@ -215,7 +215,7 @@ impl Replicas {
     #[must_use]
     pub fn running(&self) -> Vec<Arc<Slot>> {
         let slots = self.slots().into_iter();
-        slots.filter(|slot| slot.runs()).collect()
+        slots.filter(|slot| slot.is_running()).collect()
     }
 
     /// The leader, if a majority of the nodes agree on one. The node `except` is not queried.
@@ -259,7 +259,7 @@ impl Replicas {
         Ok(status.id)
     }
 
-    /// Waits until the status of the node in `slot` satisfies `is_ready`. `what` describes that, for the error.
+    /// Waits until the status of the node in `slot` satisfies `is_ready`. `what` names the condition in the error.
     pub fn wait_status(
         &self,
         slot: &Slot,
@@ -281,10 +281,10 @@ impl Replicas {
 
     /// Requests the list of members from the leader.
     pub fn membership(&self) -> Result<Membership, RequestError> {
-        let leader = self.leader(None).ok_or(RequestError::Gone)?;
+        let leader = self.leader(None).ok_or(RequestError::Disconnected)?;
         match leader.link.ask(Request::Members, REQUEST_TIMEOUT)? {
             Reply::Members(members) => Ok(members),
-            _ => Err(RequestError::Gone),
+            _ => Err(RequestError::Disconnected),
         }
     }
 
@@ -304,7 +304,7 @@ impl Replicas {
         slot.expect_exit(0, "")
     }
 
-    /// Removes member `id` with a request to the node in `via`.
+    /// Asks the node in slot `via` to remove member `id` from the cluster.
     pub fn remove(&self, via: &Slot, id: u64) -> Result<()> {
         let (remove, forced) = (vec![id], false);
         self.retry_request(via, &Request::Change { remove, forced })
@@ -332,7 +332,7 @@ impl Replicas {
         })
     }
 
-    /// Polls `poll` until it returns a value. `what` describes the condition, for the error.
+    /// Calls `poll` until it returns a value. `what` names the condition in the timeout error.
     pub fn wait<T>(&self, what: &str, poll: impl FnMut() -> Option<T>) -> Result<T> {
         self.wait_within(WAIT_TIMEOUT, what, poll)
     }

@@ -1,4 +1,4 @@
-//! Injects leader faults while clients use the cluster: the leader is killed, paused or cut off.
+//! Injects leader faults while clients use the cluster: the leader is killed, paused or partitioned.
 
 use std::thread;
 use std::time::{Duration, Instant};
@@ -12,11 +12,11 @@ use crate::random::Random;
 /// A way to make a node fail, and to repair it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Fault {
-    /// SIGKILL, and a restart when another node leads.
+    /// Kills the node with SIGKILL, and restarts it once another node is the leader.
     Kill,
-    /// SIGSTOP, and SIGCONT when another node leads.
+    /// Pauses the node with SIGSTOP, and resumes it once another node is the leader.
     Pause,
-    /// No packets in either direction until another node leads.
+    /// Blocks the node's traffic in both directions until another node is the leader.
     CutOff,
 }
 

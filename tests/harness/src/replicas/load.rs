@@ -22,28 +22,28 @@ const DUPLICATE_TIMEOUT: Duration = Duration::from_millis(2);
 /// The pause after a failed proposal.
 const RETRY_PAUSE: Duration = Duration::from_millis(5);
 
-/// The load to generate. Each client has one proposal in flight.
+/// The workload to generate. Each client has one proposal in flight.
 #[derive(Clone, Debug)]
-pub struct Pace {
+pub struct Workload {
     /// The number of concurrent clients.
     pub clients: usize,
     /// The pause between a response and the client's next proposal.
     pub pause: Duration,
-    /// The payload size of each command. With 0, each command increments the counter instead.
+    /// The payload size of each command in bytes. If it is 0, each command increments the counter instead.
     pub bytes: usize,
     /// If set, each command is proposed in this session at two nodes, so that most commands are in the log twice.
-    pub twice: Option<Arc<Session>>,
+    pub duplicate_session: Option<Arc<Session>>,
 }
 
-impl Pace {
-    /// A load of `clients` clients that increment the counter, with `pause` between proposals.
+impl Workload {
+    /// Creates a workload of `clients` clients that increment the counter, with `pause` between proposals.
     #[must_use]
     pub const fn new(clients: usize, pause: Duration) -> Self {
         Self {
             clients,
             pause,
             bytes: 0,
-            twice: None,
+            duplicate_session: None,
         }
     }
 
@@ -125,16 +125,16 @@ pub struct Load {
 impl Load {
     /// Starts clients that are spread over `nodes`. After a failure, a client moves to the next node.
     #[must_use]
-    pub fn start(replicas: &Replicas, nodes: &[u64], pace: &Pace) -> Self {
+    pub fn start(replicas: &Replicas, nodes: &[u64], workload: &Workload) -> Self {
         let stats = Arc::<Mutex<LoadStats>>::default();
         let mut clients = Workers::default();
         let links: Vec<_> = nodes.iter().map(|id| replicas.link(*id)).collect();
-        for mut target in 0..pace.clients {
-            let (links, pace, stats) = (links.clone(), pace.clone(), Arc::clone(&stats));
+        for mut target in 0..workload.clients {
+            let (links, workload, stats) = (links.clone(), workload.clone(), Arc::clone(&stats));
             clients.repeat(move || {
                 let link = |target: usize| &*links[target % links.len()];
-                if propose_once([link(target), link(target + 1)], &pace, &stats) {
-                    thread::sleep(pace.pause);
+                if propose_once([link(target), link(target + 1)], &workload, &stats) {
+                    thread::sleep(workload.pause);
                 } else {
                     target += 1;
                     thread::sleep(RETRY_PAUSE);
@@ -147,7 +147,7 @@ impl Load {
 
     /// Returns the time of the first response to a proposal that was sent at or after `since`. Sends a few extra
     /// proposals to `nodes`, because all regular clients may still be waiting for older proposals.
-    pub fn first_since(
+    pub fn first_response_since(
         &self,
         since: Instant,
         replicas: &Replicas,
@@ -158,7 +158,7 @@ impl Load {
                 let (link, stats) = (replicas.link(*node), Arc::clone(&self.stats));
                 thread::spawn(move || {
                     thread::sleep(Duration::from_millis(wait));
-                    propose_once([&link, &link], &Pace::new(1, Duration::ZERO), &stats);
+                    propose_once([&link, &link], &Workload::new(1, Duration::ZERO), &stats);
                 });
             }
         }
@@ -174,37 +174,40 @@ impl Load {
         bail!("nothing was committed within {MAX_GAP:?}")
     }
 
-    /// Takes the results since the last call.
+    /// Takes the results that were recorded since the last call.
     #[must_use]
     pub fn take(&self) -> LoadStats {
         std::mem::take(&mut lock(&self.stats))
     }
 }
 
-/// Runs `work` while clients propose at `nodes`, and returns its result and theirs.
+/// Runs `work` while clients propose to `nodes`. Returns the result of `work` and the clients' statistics.
 pub fn with_load<T>(
     replicas: &Replicas,
     nodes: &[u64],
-    pace: &Pace,
+    workload: &Workload,
     work: impl FnOnce() -> T,
 ) -> (T, LoadStats) {
-    let Load { stats, clients } = Load::start(replicas, nodes, pace);
+    let Load { stats, clients } = Load::start(replicas, nodes, workload);
     let done = work();
     drop(clients);
     (done, std::mem::take(&mut lock(&stats)))
 }
 
-/// Proposes one command at `link`, and returns whether it was committed. With [`Pace::twice`], a duplicate goes to
-/// `other` first.
-fn propose_once([link, other]: [&Link; 2], pace: &Pace, stats: &Mutex<LoadStats>) -> bool {
-    let command = match pace.bytes {
+/// Proposes one command at `link`, and returns whether it was committed. With [`Workload::duplicate_session`], a
+/// duplicate goes to `other` first.
+fn propose_once([link, other]: [&Link; 2], workload: &Workload, stats: &Mutex<LoadStats>) -> bool {
+    let command = match workload.bytes {
         0 => Command::Add(1),
         bytes => Command::Note("x".repeat(bytes)),
     };
     let begun = Instant::now();
-    let name = pace.twice.as_ref().map(|session| session.name());
+    let name = workload
+        .duplicate_session
+        .as_ref()
+        .map(|session| session.name());
     let name = || name.as_ref().map_or(ProposalName::Node, |name| name.now());
-    if pace.twice.is_some() {
+    if workload.duplicate_session.is_some() {
         // The duplicate's outcome does not matter.
         let _ = propose(other, &command, name(), DUPLICATE_TIMEOUT);
     }

@@ -1,7 +1,7 @@
 //! The replicated state machine: registers, a counter, and bulk data of any size.
 //!
-//! The bulk data is in chunks behind `Arc`, so a capture copies only pointers and is unaffected by later writes. A
-//! restore drops the old data before it reads the new data, chunk by chunk.
+//! The bulk data is stored in chunks behind `Arc`, so taking a snapshot copies only pointers, and later writes do not
+//! affect the snapshot. A restore drops the old data before it reads the new data, chunk by chunk.
 
 use std::collections::BTreeMap;
 use std::io::{self, Read, Write};
@@ -45,9 +45,9 @@ pub enum Command {
         /// The seed from which the chunks are generated.
         seed: u64,
     },
-    /// Changes nothing. The text only adds to the size of the log.
+    /// Leaves the state unchanged. The text only serves to make the log larger.
     Note(String),
-    /// Marks this number. The machine counts how often each number was marked.
+    /// Records this number as marked. The state machine counts how often each number was marked.
     Mark(u64),
 }
 
@@ -62,7 +62,7 @@ pub enum Response {
     Sum(u64),
 }
 
-/// The state that the replicas replicate.
+/// The replicated state.
 #[derive(Debug, Default)]
 pub struct Machine {
     registers: BTreeMap<u64, u64>,
@@ -70,7 +70,7 @@ pub struct Machine {
     bulk: Vec<Arc<[u8]>>,
     marks: BTreeMap<u64, u64>,
     /// If set, the next response is deliberately wrong, to simulate divergence.
-    flip: Arc<AtomicBool>,
+    corrupt_next: Arc<AtomicBool>,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -93,11 +93,11 @@ pub struct Marks {
 }
 
 impl Machine {
-    /// Creates an empty state. Setting `flip` makes the next response wrong, after which `flip` is cleared.
+    /// Creates an empty state. Setting `corrupt_next` makes the next response wrong, which clears the flag.
     #[must_use]
-    pub fn new(flip: Arc<AtomicBool>) -> Self {
+    pub fn new(corrupt_next: Arc<AtomicBool>) -> Self {
         Self {
-            flip,
+            corrupt_next,
             ..Self::default()
         }
     }
@@ -168,7 +168,7 @@ impl StateMachine for Machine {
                 Response::Done
             }
         };
-        if self.flip.swap(false, Ordering::Relaxed) {
+        if self.corrupt_next.swap(false, Ordering::Relaxed) {
             return Ok(match response {
                 Response::Done => Response::Swapped(false),
                 Response::Swapped(swapped) => Response::Swapped(!swapped),
@@ -333,9 +333,9 @@ mod tests {
     }
 
     #[test]
-    fn flip_falsifies_exactly_one_response() {
-        let flip = Arc::new(AtomicBool::new(true));
-        let mut machine = Machine::new(Arc::clone(&flip));
+    fn exactly_one_response_is_corrupted() {
+        let corrupt_next = Arc::new(AtomicBool::new(true));
+        let mut machine = Machine::new(Arc::clone(&corrupt_next));
         let mut add = || StateMachine::apply(&mut machine, AT, Command::Add(2)).unwrap();
         assert_eq!([add(), add()], [Response::Sum(3), Response::Sum(4)]);
     }

@@ -1,7 +1,7 @@
-//! Clients that mark numbers in the background.
+//! Background clients that propose unique numbers (marks), to detect lost and duplicated commands.
 //!
-//! Each client retries a number on any running node, with the same request id in its own session, until it is answered.
-//! Finally every node must have each number exactly once. The longest wait for a response is recorded per phase.
+//! Each client retries a number on any running node, with the same request id, until it gets a response. At the end,
+//! every node must have each number exactly once. The longest wait for a response is recorded for each phase.
 
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::sync::Mutex;
@@ -46,7 +46,7 @@ impl Timeline {
         lock(&self.outages).push(Instant::now());
     }
 
-    /// For each phase, the longest gap between two responses that began in that phase.
+    /// Returns the longest gap between two responses for each phase. A gap belongs to the phase in which it began.
     fn gaps(&self) -> Vec<(String, Duration)> {
         let (phases, outages) = (lock(&self.phases), lock(&self.outages));
         let mut gaps: Vec<_> = phases
@@ -167,7 +167,7 @@ fn run_client(
         loop {
             let running = replicas.running();
             let error = match running.len() {
-                0 => RequestError::Gone,
+                0 => RequestError::Disconnected,
                 count => {
                     let slot = &running[random.below(count as u64) as usize];
                     match propose(

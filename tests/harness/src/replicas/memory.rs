@@ -16,7 +16,7 @@ pub struct Memory {
 }
 
 /// Reads the memory usage of process `pid`.
-pub fn look(pid: u32) -> Result<Memory> {
+pub fn read_usage(pid: u32) -> Result<Memory> {
     let file = format!("/proc/{pid}/status");
     let text = fs::read_to_string(&file).with_context(|| format!("read {file}"))?;
     let field = |name: &str| -> Result<u64> {

@@ -1,4 +1,4 @@
-//! A small replicated program, and the clusters and clients that test the library through it.
+//! A small replicated application, and the clusters and clients that use it to test the library.
 //!
 //! Read in this order:
 //!
@@ -7,7 +7,7 @@
 //! - [`program`] one node in its own process (`harness replica`); [`sink`] its subscribers, which record their events;
 //! - [`client`] connections to replicas, and sessions, in the harness's process;
 //! - [`slot`] the slot in which one replica runs, and [`cluster`] several of them;
-//! - [`faults`] kills, pauses or cuts off a leader;
+//! - [`faults`] kills, pauses or partitions a leader;
 //! - [`load`] clients that propose in the background, and [`marks`] clients whose proposals are counted at the end;
 //! - [`memory`] the memory usage of a process.
 //!

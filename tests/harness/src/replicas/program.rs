@@ -115,7 +115,7 @@ const EXIT_DELAY: Duration = Duration::from_millis(100);
 
 struct Replica {
     raft: Addr<RaftActor>,
-    flip: Arc<AtomicBool>,
+    corrupt_next: Arc<AtomicBool>,
     subscriptions: RefCell<HashMap<String, Subscription>>,
 }
 
@@ -219,8 +219,8 @@ async fn serve(arguments: &Arguments) -> Result<()> {
     if let Some(step) = &arguments.die_at {
         set_die_at(step)?;
     }
-    let flip = Arc::new(AtomicBool::new(false));
-    let machine = Machine::new(Arc::clone(&flip));
+    let corrupt_next = Arc::new(AtomicBool::new(false));
+    let machine = Machine::new(Arc::clone(&corrupt_next));
     let config = config(arguments)?;
     let raft = match &arguments.join {
         Some(members) => RaftActor::join_with(config, members.clone(), machine).await?,
@@ -229,7 +229,7 @@ async fn serve(arguments: &Arguments) -> Result<()> {
     };
     let replica = Rc::new(Replica {
         raft: raft.clone(),
-        flip,
+        corrupt_next,
         subscriptions: RefCell::default(),
     });
     let listener = TcpListener::bind(arguments.control).await;
@@ -363,7 +363,7 @@ impl Replica {
                 &self.raft.send(GetMetrics).await?,
             ))),
             Request::Flip => {
-                self.flip.store(true, Ordering::Relaxed);
+                self.corrupt_next.store(true, Ordering::Relaxed);
                 Ok(Reply::Done)
             }
             Request::Marks { below } => {

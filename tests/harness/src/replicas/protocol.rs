@@ -125,16 +125,16 @@ pub enum Request {
 /// How a proposal is identified, so that a retry is not applied twice.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ProposalName {
-    /// By a sequence number in the client's own session.
+    /// The proposal has a sequence number in the client's own session.
     Client {
         /// The id of the client's session.
         session: u64,
         /// The proposal's sequence number in that session.
         sequence: u64,
-        /// The client knows the outcomes of all lower sequence numbers than this.
+        /// The client knows the outcomes of all sequence numbers below this one.
         done_below: u64,
     },
-    /// By an id that the node assigns in its own session.
+    /// The node assigns an id in its own session.
     Node,
     /// The proposal has no session, so duplicates are not detected.
     Nothing,
@@ -162,7 +162,7 @@ pub enum Reply {
     Marks(Marks),
     /// The members of the cluster.
     Members(Membership),
-    /// A subscription began, and nothing before this index is delivered.
+    /// The subscription has started. No entry before this index is delivered.
     Subscribed(u64),
     /// The request succeeded and has no result.
     Done,

@@ -7,7 +7,7 @@
 //! - `snapshot INDEX CHUNKS HASH COUNTER`: a snapshot that replaces compacted commands;
 //! - `broken WHY`: a snapshot that could not be read.
 //!
-//! A line without a newline was cut short by a kill: that event was not handled.
+//! A line without a newline was truncated by a kill, so its event counts as not handled.
 
 use std::fs::{self, File};
 use std::io::Write as _;
@@ -33,7 +33,7 @@ impl Sink {
         Ok(Self { file, resume })
     }
 
-    /// Uses a single write, so that a kill can truncate only the last line.
+    /// Appends `lines` with a single write, so that a kill can truncate only the last line.
     fn write(&mut self, lines: &str) {
         if let Err(error) = self.file.write_all(lines.as_bytes()) {
             eprintln!("replica: a sink cannot write: {error}");

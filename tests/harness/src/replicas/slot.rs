@@ -14,7 +14,7 @@ use super::cluster::WAIT_TIMEOUT;
 use super::protocol::Status;
 use crate::programs;
 
-/// The Raft port and the control port of a replica in its own network namespace, where ports cannot collide.
+/// The Raft port and the control port of a replica that has its own network namespace, where ports cannot collide.
 const PORTS: [u16; 2] = [7001, 7002];
 
 /// The addresses and the folder of one replica, which stay the same when its process restarts.
@@ -34,7 +34,7 @@ pub struct Slot {
     host: Option<u8>,
     /// The arguments that select the replica's cluster: `--peers`, `--lead` or `--join`.
     pub(super) cluster_args: Vec<String>,
-    /// The program of a released version, or `None` for the current version.
+    /// The binary of a released version, or `None` for the current version.
     program: Mutex<Option<PathBuf>>,
     process: Mutex<Option<Process>>,
 }
@@ -96,14 +96,14 @@ impl Slot {
         Ok(command)
     }
 
-    /// Selects the program for the next start, as an upgrade or a rollback does. `None` selects the current version.
+    /// Selects the binary for the next start, to upgrade or roll back the node. `None` selects the current version.
     pub fn install(&self, program: Option<PathBuf>) {
         *lock(&self.program) = program;
     }
 
     /// Whether a process was started and its exit has not been observed yet.
     #[must_use]
-    pub fn runs(&self) -> bool {
+    pub fn is_running(&self) -> bool {
         self.process().is_some()
     }
 
@@ -133,7 +133,7 @@ impl Slot {
 
     /// Waits until the process exits by itself.
     pub fn wait_exit(&self) -> Result<ExitStatus> {
-        ensure!(self.runs(), "{self} is not running");
+        ensure!(self.is_running(), "{self} is not running");
         wait_for(WAIT_TIMEOUT, || self.ended()).with_context(|| {
             format!(
                 "{self} did not exit within {WAIT_TIMEOUT:?}:\n{}",
@@ -168,7 +168,7 @@ impl Slot {
 
     /// Removes the data folder. The replica must not be running.
     pub fn wipe(&self) -> Result<()> {
-        ensure!(!self.runs(), "{self} is running");
+        ensure!(!self.is_running(), "{self} is running");
         fs::remove_dir_all(&self.data).with_context(|| format!("remove {}", self.data.display()))
     }
 

@@ -20,7 +20,7 @@ use crate::random::Random;
 use crate::replicas::cluster::WAIT_TIMEOUT;
 use crate::report::Report;
 
-/// How long a node leads a mixed cluster before it is killed.
+/// How long a node leads a mixed-version cluster before it is killed.
 const LEAD_TIME: Duration = Duration::from_secs(3);
 const QUICK_LEAD_TIME: Duration = Duration::from_millis(500);
 
@@ -50,7 +50,7 @@ fn rolling_upgrade(run: &Run, cluster: &mut Cluster) -> Result<Findings> {
     };
     rolling.load.wait_recovered()?;
     let targets = [Version::Current, Version::Released, Version::Current];
-    for to in &targets[..run.form(3, 2)] {
+    for to in &targets[..run.full_or_quick(3, 2)] {
         rolling.change_all(*to)?;
     }
     let mut audit = rolling.load.end()?;
@@ -108,7 +108,7 @@ impl RollingUpgrade<'_> {
             let next = left.clone().find(|(id, _)| **id != leader);
             let (&id, _) = next.or_else(|| left.next()).context("a node")?;
             self.change(id, to)?;
-            // Let each version lead the mixed cluster. The short form does this only once.
+            // While the versions are mixed, make a node of each version the leader. `--quick` does this only once.
             if changed < self.versions.len()
                 && (!self.run.quick || changed == 1 && to == Version::Current)
             {
@@ -134,7 +134,7 @@ impl RollingUpgrade<'_> {
         };
         let mut args = tls_args(&self.load.cluster.folder, id);
         if to == Version::Current {
-            // Keeps a rollback possible.
+            // Disable the automatic version switch, so that a rollback stays possible.
             args.extend(["--automatic-upgrade", "off"].map(str::to_owned));
         }
         let spec = self.load.cluster.spec(id)?;
@@ -146,10 +146,10 @@ impl RollingUpgrade<'_> {
         Ok(())
     }
 
-    /// A node of this version leads for a while and is then killed with SIGKILL.
+    /// Makes a node of this version the leader for a while, and then kills it with SIGKILL.
     fn kill_leader_of(&mut self, version: Version) -> Result<()> {
         let leader = self.transfer_to_version(version)?;
-        thread::sleep(self.run.form(LEAD_TIME, QUICK_LEAD_TIME));
+        thread::sleep(self.run.full_or_quick(LEAD_TIME, QUICK_LEAD_TIME));
         self.load.kill(&[leader])?;
         self.load.cluster.wait_leader(RECOVERY_TIMEOUT)?;
         self.load.restart(leader)?;

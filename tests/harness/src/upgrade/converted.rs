@@ -1,5 +1,5 @@
-//! Converts the folder of a stopped node to the other store. The released programs know only RocksDB. They must refuse
-//! a folder of segments and a folder that a conversion has disabled, and change neither.
+//! Converts the folder of a stopped node to the other store. The released programs support only RocksDB. They must
+//! refuse both a segment folder and the source folder of a conversion, without changing either.
 
 use std::fs;
 use std::path::Path;
@@ -13,7 +13,7 @@ use crate::crash::harm::fingerprint;
 use crate::programs;
 use crate::replicas::cluster::WAIT_TIMEOUT;
 
-/// Replaces the folder `dir` with one that has the store `to`.
+/// Replaces the folder `dir` with a copy that is converted to the store `to`.
 pub(super) fn convert(run: &Run, dir: &Path, to: StoreKind) -> Result<()> {
     let (new, old) = (dir.with_extension("new"), dir.with_extension("old"));
     let mut raftctl = command(programs::folder()?.join("raftctl"));
@@ -22,19 +22,19 @@ pub(super) fn convert(run: &Run, dir: &Path, to: StoreKind) -> Result<()> {
     ensure!(ended.status.success(), "convert to {to}: {ended:?}");
     ensure!(offline::store_kind(&new)? == to, "the copy has no {to}");
     fs::rename(dir, &old)?;
-    expect_released_refuses(run, &old)?;
+    expect_old_version_refuses(run, &old)?;
     fs::remove_dir_all(&old)?;
     if to == StoreKind::Segments {
-        expect_released_refuses(run, &new)?;
+        expect_old_version_refuses(run, &new)?;
         // A folder that was created with segments, and has no entries yet.
         open_folder(&old, None, to)?.store.close()?;
-        expect_released_refuses(run, &old)?;
+        expect_old_version_refuses(run, &old)?;
         fs::remove_dir_all(&old)?;
     }
     Ok(fs::rename(&new, dir)?)
 }
 
-fn expect_released_refuses(run: &Run, dir: &Path) -> Result<()> {
+fn expect_old_version_refuses(run: &Run, dir: &Path) -> Result<()> {
     let before = fingerprint(dir)?;
     let chat = run.demo_chat(Version::Released);
     let raftctl = run.released.join("raftctl");

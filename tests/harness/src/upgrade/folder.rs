@@ -1,13 +1,13 @@
-//! A single node, whose folder is the only copy of its data. The released version writes it, the current one opens it,
-//! and the released one reopens it. In between, it is converted to segments and back. After the version switch, the
-//! released one refuses it without damaging it.
+//! Tests a single node, whose folder is the only copy of its data. The released version writes the folder, the current
+//! version opens it, and the released version reopens it. In between, the folder is converted to segments and back.
+//! After the version switch, the released version must refuse the folder without damaging it.
 
 use anyhow::{Context as _, Result, bail, ensure};
 use raft_storage::StoreKind::{self, RocksDb, Segments};
 
 use super::converted::convert;
 use super::state::Recorded;
-use super::{Release, Run, Version, expect_released_refuses, switch};
+use super::{Release, Run, Version, expect_old_version_refuses, switch};
 use crate::replicas::client::{Session, propose};
 use crate::replicas::cluster::{Replicas, WAIT_TIMEOUT};
 use crate::replicas::machine::Command;
@@ -15,8 +15,8 @@ use crate::replicas::program::NOT_STARTED;
 use crate::replicas::protocol::{Reply, Request};
 use crate::replicas::slot::Slot;
 
-/// Which version opens the folder, the store to which it is converted first, and whether the cluster has switched
-/// versions before.
+/// The sequence in which the folder is opened. Each entry has the version that opens it, the store to convert it to
+/// first (if any), and whether the cluster has already switched versions.
 pub(super) const OPENINGS: [(Version, Option<StoreKind>, bool); 6] = [
     (Version::Current, None, false),
     (Version::Released, None, false),
@@ -34,7 +34,7 @@ pub(super) fn run(run: &Run) -> Result<u64> {
     run.start(&members, &slot, Version::Released)?;
     let session = Session::open(&members.links(), WAIT_TIMEOUT)?;
     // Half of the marks end up in the snapshot, and half in the log after it.
-    let marks = run.form(200, 40);
+    let marks = run.full_or_quick(200, 40);
     // The proposals keep their sequence numbers reserved, so the node must keep every response.
     let mut recorded = Vec::new();
     for number in 0..marks {
@@ -52,7 +52,7 @@ pub(super) fn run(run: &Run) -> Result<u64> {
     for (version, store, is_switched) in OPENINGS {
         if is_switched {
             switch(run, &members, &members.running())?;
-            expect_released_refuses(run, &members, &slot)?;
+            expect_old_version_refuses(run, &members, &slot)?;
         } else {
             slot.kill()?;
             if let Some(store) = store {

@@ -1,5 +1,5 @@
 //! A node is rolled back after the cluster has switched versions, but before the switch reaches its log. The released
-//! version opens its folder but would misread the others' messages, so they send it nothing, whichever node leads.
+//! version opens the folder but would misread the new messages, so no leader may send anything to that node.
 
 use std::sync::Arc;
 

@@ -32,10 +32,10 @@ use crate::report::{self, Report, RunOptions};
 /// A released commit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
 pub(crate) enum Release {
-    /// Does not know version switches, and refuses a folder that contains one.
+    /// This release does not support version switches, and refuses a folder that contains one.
     #[value(name = "6500476")]
     First,
-    /// After a switch beyond its version, it stores the log and votes, but applies nothing.
+    /// After a switch to a newer version, this release still stores the log and votes, but applies nothing.
     #[value(name = "fcc1f02")]
     Second,
 }
@@ -104,8 +104,8 @@ impl Run {
         (version == Version::Released).then(|| self.released.join("replica"))
     }
 
-    /// Starts the replica of `version` in `slot`, and waits until it runs. It does not switch the cluster's version,
-    /// so a rollback stays possible.
+    /// Starts the replica of `version` in `slot`, and waits until it is running. The replica does not switch the
+    /// cluster's version, so a rollback stays possible.
     fn start(&self, members: &Replicas, slot: &Slot, version: Version) -> Result<()> {
         slot.install(self.replica(version));
         match version {
@@ -116,17 +116,17 @@ impl Run {
     }
 
     /// Returns `short` with `--quick`, and `long` otherwise.
-    fn form<T>(&self, long: T, short: T) -> T {
+    fn full_or_quick<T>(&self, long: T, short: T) -> T {
         if self.quick { short } else { long }
     }
 }
 
-pub(crate) fn run(released: &Path, release: Release, form: RunOptions) -> Result<bool> {
+pub(crate) fn run(released: &Path, release: Release, options: RunOptions) -> Result<bool> {
     let name = match release {
         Release::First => "upgrade",
         Release::Second => "upgrade_fcc1f02",
     };
-    report::run(name, form, |report| upgrade(report, released, release))
+    report::run(name, options, |report| upgrade(report, released, release))
 }
 
 fn upgrade(report: &mut Report, released: &Path, release: Release) -> Result<()> {
@@ -167,7 +167,7 @@ fn upgrade(report: &mut Report, released: &Path, release: Release) -> Result<()>
     Ok(())
 }
 
-/// Allows these nodes to switch the cluster beyond the released library version, and waits until they have.
+/// Allows these nodes to switch the cluster to a newer library version, and waits until the switch is complete.
 fn switch(run: &Run, members: &Replicas, slots: &[Arc<Slot>]) -> Result<()> {
     for slot in slots {
         members.retry_request(slot, &Request::AllowUpgrade)?;
@@ -189,7 +189,7 @@ fn wait_for_version(members: &Replicas, slots: &[Arc<Slot>], wanted: u64) -> Res
     Ok(())
 }
 
-/// Starts the second release on the folder in `slot`, and waits until it has stopped at the switch.
+/// Starts the second release on the folder in `slot`, and waits until it stops applying at the version switch.
 fn roll_back_after_switch(run: &Run, members: &Replicas, slot: &Slot) -> Result<()> {
     let before = slot.status()?.applied;
     slot.kill()?;
@@ -200,8 +200,8 @@ fn roll_back_after_switch(run: &Run, members: &Replicas, slot: &Slot) -> Result<
     Ok(())
 }
 
-/// Checks that the released program applies nothing beyond the switch in `slot`, then upgrades the node again.
-fn expect_released_refuses(run: &Run, members: &Replicas, slot: &Slot) -> Result<()> {
+/// Checks that the released version in `slot` applies nothing after the version switch, then upgrades the node again.
+fn expect_old_version_refuses(run: &Run, members: &Replicas, slot: &Slot) -> Result<()> {
     if run.release == Release::Second {
         roll_back_after_switch(run, members, slot)?;
         slot.kill()?;

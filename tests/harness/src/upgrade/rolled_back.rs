@@ -1,6 +1,6 @@
-//! A cluster of the second release is upgraded and switches versions by itself. Then one voter is rolled back. It votes
-//! and stores the log, but as the leader it would answer no proposal. So the upgraded voters must keep it from leading,
-//! whether their leader is killed or shuts down.
+//! A cluster of the second release is upgraded and switches versions automatically. Then one voter is rolled back. That
+//! node votes and stores the log, but could not answer proposals as the leader. So the upgraded voters must prevent it
+//! from becoming the leader, whether their leader is killed or shuts down.
 
 use std::time::Duration;
 
@@ -33,7 +33,7 @@ pub(super) fn run(run: &Run) -> Result<()> {
     let old = members.follower()?;
     roll_back_after_switch(run, &members, &old)?;
     slots.retain(|slot| slot.number != old.number);
-    let rounds = run.form(20, 4);
+    let rounds = run.full_or_quick(20, 4);
     for round in 0..rounds {
         let (leader, other) = members.wait("an upgraded leader that both others follow", || {
             let leader = members.leader(None)?;

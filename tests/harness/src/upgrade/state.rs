@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
 
-use super::{Run, Version, expect_released_refuses, switch};
+use super::{Run, Version, expect_old_version_refuses, switch};
 use crate::random::Random;
 use crate::replicas::client::{ReservedName, Session, propose};
 use crate::replicas::cluster::{Replicas, WAIT_TIMEOUT};
@@ -21,9 +21,9 @@ use crate::replicas::protocol::Request;
 use crate::replicas::slot::Slot;
 use crate::report::Report;
 
-/// Frequent snapshots and a short log, so that a node that was offline for a second needs a snapshot.
+/// Arguments for frequent snapshots and a short log, so that a node that was offline for a second needs a snapshot.
 const ARGS: [&str; 4] = ["--every-entries", "200", "--margin", "50"];
-/// Enough data for a snapshot to be sent in several pieces.
+/// Creates enough data that a snapshot is sent in several chunks.
 const FILL_COMMAND: Command = Command::Fill { chunks: 3, seed: 7 };
 
 pub(super) fn run(run: &Run, report: &mut Report) -> Result<()> {
@@ -45,7 +45,7 @@ pub(super) fn run(run: &Run, report: &mut Report) -> Result<()> {
         };
         state.make_first_proposals(&session)?;
         let targets = [Version::Current, Version::Released, Version::Current];
-        for to in &targets[..run.form(3, 2)] {
+        for to in &targets[..run.full_or_quick(3, 2)] {
             joined += state.change_all(*to, random)?;
         }
         if !run.quick {
@@ -58,7 +58,7 @@ pub(super) fn run(run: &Run, report: &mut Report) -> Result<()> {
     figures.exactly("state_lost", stats.lost, "count", 0);
     figures.exactly("state_twice", stats.twice, "count", 0);
     figures.at_least("state_marks", stats.marks, "count", 500);
-    figures.at_least("joined", joined, "count", run.form(12, 2));
+    figures.at_least("joined", joined, "count", run.full_or_quick(12, 2));
     Ok(())
 }
 
@@ -156,7 +156,7 @@ impl<'a> RollingUpgrade<'a> {
             let at = next.or_else(|| left.next()).context("a node")?;
             self.change(at, to, changed == 0, random)?;
             let is_mixed = changed + 1 < self.slots.len();
-            // The short form has only one join in each direction.
+            // With `--quick`, only one node joins during an upgrade and one during a rollback.
             if is_mixed && (!self.run.quick || changed == 0) {
                 for version in [to, to.other()] {
                     self.join_and_leave(version)?;
@@ -175,7 +175,7 @@ impl<'a> RollingUpgrade<'a> {
         self.timeline.phase("switch");
         switch(self.run, self.members, &self.members.running())?;
         let leader = self.members.wait_leader()?;
-        expect_released_refuses(self.run, self.members, &leader)?;
+        expect_old_version_refuses(self.run, self.members, &leader)?;
         for (slot, _) in &self.slots {
             self.wait_caught_up(slot)?;
             self.retry_first_proposals(slot)?;

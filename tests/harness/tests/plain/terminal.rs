@@ -14,7 +14,7 @@ const CTRL_BACKSLASH: &[u8] = b"\x1c";
 /// A chat on its own terminal. Both are killed on drop.
 struct Screen {
     terminal: Process,
-    keys: ChildStdin,
+    keyboard: ChildStdin,
     output: Capture,
 }
 
@@ -43,10 +43,10 @@ impl Screen {
             .stdin(Stdio::piped())
             .stdout(output.stdio().unwrap());
         let terminal = Process::start("a terminal", command, None).unwrap();
-        let keys = terminal.stdin().unwrap();
+        let keyboard = terminal.stdin().unwrap();
         Self {
             terminal,
-            keys,
+            keyboard,
             output,
         }
     }
@@ -57,9 +57,9 @@ impl Screen {
         shown.unwrap_or_else(|| panic!("no {text:?} in {:?}", self.output.text()));
     }
 
-    fn press(&mut self, keys: &[u8]) {
-        self.keys.write_all(keys).unwrap();
-        self.keys.flush().unwrap();
+    fn press(&mut self, keyboard: &[u8]) {
+        self.keyboard.write_all(keyboard).unwrap();
+        self.keyboard.flush().unwrap();
     }
 
     /// Waits for the chat to exit, and returns its exit code.

@@ -20,7 +20,7 @@ pub(super) struct File {
     synced_pages: BTreeMap<u64, Page>,
     synced_size: u64,
     dirty: BTreeSet<u64>,
-    /// The resizes since the last sync: the position in the journal, and the new size.
+    /// The resizes since the last sync, each as (position in the journal, new size).
     resized: Vec<(usize, u64)>,
 }
 
@@ -96,7 +96,12 @@ impl File {
 
     /// Applies a power loss in which the first `durable` journal records survive. Returns the number of pages that
     /// were lost or torn.
-    pub(super) fn lose(&mut self, loss: Loss, durable: usize, random: &mut Random) -> usize {
+    pub(super) fn apply_power_loss(
+        &mut self,
+        loss: Loss,
+        durable: usize,
+        random: &mut Random,
+    ) -> usize {
         let mut pages = std::mem::take(&mut self.synced_pages);
         let mut size = self.synced_size;
         for (_, given) in self.resized.iter().filter(|(at, _)| *at < durable) {

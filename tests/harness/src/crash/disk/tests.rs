@@ -1,4 +1,4 @@
-//! Tests that the disk gives its guarantees and no more.
+//! Tests that the simulated disk provides exactly the documented guarantees, and no stronger ones.
 
 use std::collections::BTreeSet;
 
@@ -28,7 +28,7 @@ fn what_was_synced_survives_every_loss() {
         disk.write(number, 0, &[1; 10_000]).expect("written");
         disk.sync(number).expect("synced");
         disk.write(number, 10_000, &[2; 10_000]).expect("written");
-        disk.lose(loss, random);
+        disk.apply_power_loss(loss, random);
         let found = text(disk, "a").expect("there");
         assert_eq!(found[..10_000], [1; 10_000], "{loss:?}");
         assert!(found[10_000..].iter().all(|byte| [0, 2].contains(byte)));
@@ -43,7 +43,7 @@ fn each_kind_of_loss_discards_the_expected_data() {
         let number = file(disk, "a");
         disk.sync(number).expect("synced");
         disk.write(number, 0, &[2; 20_000]).expect("written");
-        disk.lose(loss, random);
+        disk.apply_power_loss(loss, random);
         let found = text(disk, "a").expect("there");
         sizes.insert(found.len());
         match loss {
@@ -66,7 +66,7 @@ fn a_sync_supersedes_an_earlier_resize() {
         disk.resize(number, 100).expect("resized");
         disk.write(number, 0, &[3; 200]).expect("written");
         disk.sync(number).expect("synced");
-        disk.lose(loss, random);
+        disk.apply_power_loss(loss, random);
         assert_eq!(text(disk, "a"), Some(vec![3; 200]), "{loss:?}");
     });
 }
@@ -79,7 +79,7 @@ fn an_unsynced_truncation_may_or_may_not_survive() {
         disk.write(number, 0, &[3; 9000]).expect("written");
         disk.sync(number).expect("synced");
         disk.resize(number, 5000).expect("resized");
-        disk.lose(loss, random);
+        disk.apply_power_loss(loss, random);
         let bytes = text(disk, "a").expect("there");
         // The truncated part may already be zeros: the last page can be written back before the journal.
         assert_eq!(bytes[..5000], [3; 5000]);
@@ -97,7 +97,7 @@ fn name_changes_become_durable_in_order() {
         disk.sync(second).expect("synced");
         disk.rename(ROOT, "second", ROOT, "third").expect("renamed");
         disk.remove(ROOT, "first", false).expect("removed");
-        disk.lose(loss, random);
+        disk.apply_power_loss(loss, random);
         let names = BTreeMap::from_iter(disk.list(ROOT).expect("listed"));
         let renamed = names.contains_key("third");
         assert!(renamed || names.contains_key("second"), "{names:?}");
@@ -111,7 +111,7 @@ fn a_synced_folder_keeps_its_names() {
         file(disk, "new");
         disk.rename(ROOT, "new", ROOT, "name").expect("renamed");
         disk.sync(ROOT).expect("synced");
-        disk.lose(loss, random);
+        disk.apply_power_loss(loss, random);
         assert!(disk.lookup(ROOT, "name").is_ok(), "{loss:?}");
     });
 }
@@ -126,7 +126,7 @@ fn unordered_names_are_durable_only_after_a_sync_of_their_folder() {
         file(disk, "first");
         let second = file(disk, "second");
         disk.sync(second).expect("synced");
-        disk.lose(loss, random);
+        disk.apply_power_loss(loss, random);
         assert!(disk.lookup(ROOT, "synced").is_ok(), "{loss:?}");
         found.insert(["first", "second"].map(|name| disk.lookup(ROOT, name).is_ok()));
     });
@@ -142,7 +142,7 @@ fn the_pages_of_a_failed_sync_are_readable_and_never_become_durable() {
     assert_eq!(disk.sync(number), Err(Errno::IO));
     disk.sync(number).expect("synced");
     assert_eq!(text(&mut disk, "a"), Some(b"x".to_vec()));
-    disk.lose(Loss::Nothing, &mut Random::new(1));
+    disk.apply_power_loss(Loss::Nothing, &mut Random::new(1));
     assert_eq!(text(&mut disk, "a"), Some(vec![0]));
 }
 
@@ -150,12 +150,12 @@ fn the_pages_of_a_failed_sync_are_readable_and_never_become_durable() {
 fn the_power_fails_at_the_chosen_call() {
     let mut disk = Disk::default();
     let number = file(&mut disk, "a");
-    disk.cut_after(3);
+    disk.power_off_after(3);
     assert_eq!(disk.write(number, 0, b"x"), Ok(()));
     assert_eq!(disk.sync(number), Ok(()));
     assert_eq!(disk.write(number, 1, b"y"), Err(Errno::IO));
     assert!(disk.is_off() && disk.read(number, 0, 1).is_err());
-    disk.lose(Loss::Nothing, &mut Random::new(1));
+    disk.apply_power_loss(Loss::Nothing, &mut Random::new(1));
     assert_eq!(text(&mut disk, "a"), Some(b"x".to_vec()));
 }
 
@@ -165,6 +165,6 @@ fn a_disk_that_ignores_syncs_loses_synced_data() {
     disk.ignore_syncs();
     let number = file(&mut disk, "a");
     disk.sync(number).expect("it says so");
-    disk.lose(Loss::All, &mut Random::new(1));
+    disk.apply_power_loss(Loss::All, &mut Random::new(1));
     assert_eq!(text(&mut disk, "a"), None);
 }
