@@ -1,4 +1,4 @@
-//! The names that parts of the API had before they were renamed. Programs that use them compile with a warning.
+//! Deprecated aliases for renamed API items. Applications that use them compile with a warning.
 //!
 //! Invariant: nothing else in this repository uses them, except for the programs in `tests/released`.
 
@@ -39,7 +39,7 @@ pub type Shown = PeerCertificate;
 #[deprecated(note = "use `StopListener`")]
 pub type Stop = StopListener;
 
-/// The old name of [`StopListener`], where it is a value.
+/// The old name of the [`StopListener`] value, for use in expressions.
 #[allow(non_upper_case_globals)]
 #[deprecated(note = "use `StopListener`")]
 pub const Stop: StopListener = StopListener;

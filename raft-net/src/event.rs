@@ -1,7 +1,7 @@
 //! What connections report to the node.
 //!
-//! Invariant: a connection waits until its event was handled. So at most one event of each connection is in the
-//! recipient's mailbox, possibly followed by a `Closed`.
+//! Invariant: a connection waits until its event has been handled. So the recipient's mailbox holds at most one event
+//! per connection, possibly followed by a `Closed` event.
 
 use std::io;
 use std::net::SocketAddr;
@@ -14,14 +14,14 @@ use crate::{DecodeError, DiskState, Frame, Refusal};
 
 /// Frames from a peer, in order.
 ///
-/// The connection waits until they were handled. In the meantime, further frames stay in the buffers of the socket, and
-/// then in the peer's queue. The frames of the urgent connection can overtake those of the main one.
+/// The connection waits until the frames have been handled. Meanwhile, further frames wait in the socket buffers, and
+/// then in the peer's queue. Frames on the urgent connection can overtake frames on the main connection.
 #[derive(Debug, Message)]
 #[rtype(result = "()")]
 pub struct Inbound {
     /// The id of the peer.
     pub from: NodeId,
-    /// How often the peer was started on its data folder.
+    /// The number of times the peer has started with its data folder.
     pub starts: u64,
     /// The frames, at least one.
     pub frames: Vec<Frame>,
@@ -30,19 +30,19 @@ pub struct Inbound {
 /// What a peer has sent about itself in a successful handshake.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PeerHello {
-    /// The id of its data folder.
+    /// The id of the peer's data folder.
     pub incarnation: Incarnation,
-    /// How often it was started on this folder.
+    /// The number of times the peer has started with this data folder.
     pub starts: u64,
-    /// Its cluster, if it has formed.
+    /// The id of the peer's cluster, or `None` if the cluster has not formed yet.
     pub cluster: Option<ClusterId>,
-    /// What its disk contained when its process started.
+    /// The state of the peer's disk when its process started.
     pub held: DiskState,
-    /// The address that it advertises. Can be empty.
+    /// The address that the peer advertises. It can be empty.
     pub address: String,
 }
 
-/// A change of a connection.
+/// A change in the state of a connection.
 #[derive(Debug, Message)]
 #[rtype(result = "()")]
 pub enum PeerEvent {
@@ -53,12 +53,13 @@ pub enum PeerEvent {
         /// What the peer has sent about itself.
         hello: PeerHello,
     },
-    /// The main connection to the peer, after its `Connected`, was lost. The frames in its queue were dropped.
+    /// The main connection to the peer was lost. This event follows `Connected`. All queued frames were dropped.
     Lost {
         /// The id of the peer.
         peer: NodeId,
-        /// Whether the peer's host has closed the connection, as it does when the process dies. If `Unreachable {
-        /// refused: true }` follows, the process is gone. If this is `false`, the process may be running or not.
+        /// `true` if the peer's host closed the connection, which happens when the peer's process dies. If the next
+        /// event is `Unreachable { refused: true }`, the process has exited. If the value is `false`, the state of the
+        /// process is unknown.
         reset: bool,
         /// Why the connection ended.
         reason: DisconnectReason,
@@ -67,8 +68,8 @@ pub enum PeerEvent {
     Unreachable {
         /// The id of the peer.
         peer: NodeId,
-        /// Whether the connection was refused at the address where the peer was connected last, so that no process
-        /// listens there any more. Other addresses do not count.
+        /// `true` if the connection was refused at the address of the last successful connection, which means that no
+        /// process listens there any more. A refusal at any other address gives `false`.
         refused: bool,
         /// Why the attempt failed.
         reason: DialError,
@@ -89,19 +90,19 @@ pub enum PeerEvent {
         /// What the peer has sent about itself.
         hello: PeerHello,
     },
-    /// The main connection from the peer has ended, and delivers no more frames. If the peer closed it, all frames that
-    /// arrived were delivered first. In that case, the event also waits up to 500 ms for the urgent connection to end.
-    /// There may be no `Accepted` before this, if the connection ended too early.
+    /// The main connection from the peer has ended and delivers no more frames. If the peer closed the connection, all
+    /// received frames are delivered first, and this event is delayed by up to 500 ms until the urgent connection ends.
+    /// If the connection ended early, no `Accepted` event precedes this one.
     Closed {
         /// The id of the peer.
         peer: NodeId,
         /// Why the connection ended.
         reason: DisconnectReason,
     },
-    /// This node has refused a connection. At most ten events in ten seconds are sent for each kind of refusal. The
-    /// statistics count all.
+    /// This node has refused a connection. At most ten events in ten seconds are sent for each kind of refusal, but
+    /// the statistics count every refusal.
     Turned {
-        /// The other node, if it has introduced itself.
+        /// The id of the other node, if it has sent one in the handshake.
         peer: Option<NodeId>,
         /// The address of the other node.
         remote: SocketAddr,
@@ -179,10 +180,10 @@ pub enum DisconnectReason {
     /// The same node has opened a newer connection.
     #[error("replaced by a newer connection from the same node")]
     Replaced,
-    /// New information, such as a change of members, contradicts what the other side has sent about itself.
+    /// New information, such as a membership change, contradicts what the other side sent in the handshake.
     #[error("closed, because the other node is no longer accepted: {0}")]
     Contradicted(Refusal),
-    /// The limit of connections was reached, and a newer one has replaced this one.
+    /// The connection limit was reached, and this connection was closed to make room for a newer one.
     #[error("too many connections")]
     Evicted,
     /// This node has closed the connection.

@@ -1,11 +1,11 @@
 //! Inquiries: a single request to a node, and its answer, between nodes that need not know each other.
 //!
-//! A node that joins a cluster has no id yet, so it cannot introduce itself as a peer. Instead, it sends an inquiry.
+//! A joining node has no id yet, so it cannot complete a peer handshake. Instead, it sends an inquiry.
 //! This crate does not interpret the data. The frames are called `Visit` and `VisitAnswer`, as in the first release.
 //!
 //! Invariants:
-//! - An inquiry does not make the sender a peer. Its connection counts as one in its handshake, which new connections
-//!   can replace.
+//! - An inquiry does not make the sender a peer. Its connection counts as an unfinished handshake, so a new connection
+//!   can evict it.
 //! - A node handles at most [`MAX_INQUIRIES`] inquiries at the same time, with limits for the length of data and
 //!   answer.
 //! - With TLS, both sides need a certificate from the CA. The receiver can check its names
@@ -34,11 +34,11 @@ use crate::{
     FrameEncoder, FrameKind, Limits, Refusal, Tls, TlsName,
 };
 
-/// The longest data of an inquiry, in bytes. With its header, it fits a frame of a handshake.
+/// The maximum length of an inquiry's data, in bytes. The data and its header fit in a handshake frame.
 pub const INQUIRY_LEN_MAX: usize = (4 << 10) - 64;
 /// The longest answer to an inquiry, in bytes, which is enough for a description of all members.
 pub const INQUIRY_ANSWER_LEN_MAX: usize = 256 << 10;
-/// The most inquiries that a node handles at the same time. Further ones are refused
+/// The maximum number of inquiries that a node handles at the same time. Further ones are refused
 /// ([`Refusal::TooManyConnections`]).
 pub(crate) const MAX_INQUIRIES: usize = 8;
 
@@ -52,8 +52,8 @@ pub struct Inquiry {
     pub remote: SocketAddr,
     /// The certificate of the sender, if this node uses TLS.
     pub shown: Option<PeerCertificate>,
-    /// Receives the answer, of at most [`INQUIRY_ANSWER_LEN_MAX`] bytes, or the reason why there is none. The sender
-    /// waits for [`Limits::handshake_timeout`]. If this is dropped, the connection is closed without an answer.
+    /// The channel for the answer (at most [`INQUIRY_ANSWER_LEN_MAX`] bytes) or for a refusal. The other node waits for
+    /// up to [`Limits::handshake_timeout`]. Dropping the channel closes the connection without an answer.
     pub reply: oneshot::Sender<Result<Bytes, Refusal>>,
 }
 
@@ -83,7 +83,7 @@ pub enum InquiryError {
         /// Why the connection or the request was refused.
         refusal: Refusal,
     },
-    /// The program at the address does not know inquiries, or not this one.
+    /// The process at the address does not support inquiries, or does not understand this one.
     #[error(
         "the program at {address} does not understand the request: run the same version on both hosts"
     )]
@@ -165,7 +165,7 @@ async fn inquire_at(
     match frame.kind {
         FrameKind::VisitAnswer => decode(&frame).map_err(malformed),
         FrameKind::Refuse => match Refusal::decode(&frame).map_err(malformed)? {
-            // The request is valid, so the other program does not know it.
+            // The request is valid, so this refusal means that the other side does not support it.
             Refusal::Malformed { .. } => Err(InquiryError::NotUnderstood { address }),
             refusal => Err(InquiryError::Refused { address, refusal }),
         },
@@ -215,7 +215,7 @@ impl Inquiries {
         Self { receiver, permits }
     }
 
-    /// Passes on the inquiry in the first frame of a connection, and waits for the response.
+    /// Forwards the inquiry in a connection's first frame to the node, and waits for the response.
     pub(crate) async fn receive(
         &self,
         frame: &RawFrame,

@@ -13,10 +13,9 @@
 //!
 //! - The frames of a connection arrive completely, unchanged and in order. When a connection is lost, it is unknown
 //!   which of the last frames have arrived. Raft repeats what is necessary.
-//! - [`Inbound::from`] is the node to which the connection belongs. The handshake has checked its cluster, its data
-//!   folder, how often the folder was started, and whether its disk still has what the node had acknowledged to this
-//!   one ([`LocalNode`]). It can be a member that this node does not know yet, but not one that was removed as far as
-//!   this node knows.
+//! - [`Inbound::from`] is the node that opened the connection. The handshake has checked that node's cluster, data
+//!   folder and start count, and that its disk still has everything it acknowledged to this node ([`LocalNode`]). The
+//!   sender can be a member that this node does not know yet, but never a node whose removal this node knows about.
 //! - Every queue has a limit ([`Limits`]). If a queue is full, the sender receives an error at once. Every dropped
 //!   frame is counted.
 //! - A decoded message cannot cause an overflow in `raft-core`, and needs memory in proportion to its length.

@@ -1,32 +1,32 @@
 //! All limits of this crate.
 //!
-//! Invariant: no limit can be disabled. When one is reached, this is returned as an error, counted or logged, as the
-//! documentation of each field says.
+//! Invariant: no limit can be disabled. Reaching a limit causes an error, or is counted or logged, as documented on
+//! each field.
 
 use std::time::Duration;
 
-/// The most entries, forwarded proposals or answers in a frame. Frames with more are neither encoded nor decoded.
+/// The maximum number of entries, forwarded proposals or answers per frame. Larger frames are not encoded or decoded.
 ///
 /// It limits the memory that a frame with many empty items needs.
 pub const ITEMS_MAX: usize = 4096;
 
-/// The most items for which memory is reserved before they are read, because the announced length may be wrong.
+/// The maximum number of items to preallocate memory for, because the announced length of a list may be wrong.
 pub(crate) const MAX_RESERVED_ITEMS: usize = 512;
 
-/// In frames up to this length, payloads are copied. In longer ones, they share the buffer into which they were read,
-/// and keep it in memory. So a payload keeps at most 16 times the length of its frame in memory.
+/// Payloads are copied out of frames of up to this many bytes. Payloads of longer frames share the read buffer and keep
+/// it allocated. So a payload retains at most 16 times the length of its frame.
 pub(crate) const MAX_COPIED_LEN: usize = 16 << 10;
 
 /// The longest chunk of a snapshot, in bytes. [`Limits::frame_len_max`] does not apply to snapshots.
 pub const SNAPSHOT_CHUNK_LEN_MAX: usize = 1 << 20;
 
-/// The longest frame of a snapshot connection. The list of members in an offer is far shorter.
+/// The maximum frame length on a snapshot connection, in bytes. An offer with its member list is far shorter.
 pub(crate) const MAX_SNAPSHOT_FRAME_LEN: usize = SNAPSHOT_CHUNK_LEN_MAX + FRAME_OVERHEAD_LEN;
 
 /// The longest frame with one item, not counting its payload, in bytes. Each further item adds up to 32 bytes.
 pub(crate) const FRAME_OVERHEAD_LEN: usize = 128;
 
-/// The longest frame on an urgent connection.
+/// The maximum frame length on an urgent connection, in bytes.
 pub(crate) const MAX_URGENT_FRAME_LEN: usize = 128;
 
 /// The limits of listeners and connections.
@@ -39,12 +39,12 @@ pub struct Limits {
     /// The longest frame of a handshake, in bytes. It limits the memory that an unknown host can use, and the list of
     /// members in a handshake ([`EncodeError::IntroductionTooLong`](crate::EncodeError::IntroductionTooLong)).
     pub handshake_frame_len_max: usize,
-    /// The most frames that wait for a peer or are being written. When the limit is reached,
+    /// The maximum number of frames per peer that are queued or being written. When the limit is reached,
     /// [`PeerSender::try_send`](crate::PeerSender::try_send) returns [`SendError::Full`](crate::SendError::Full).
     pub queue_frames_max: usize,
-    /// The most bytes of these frames.
+    /// The maximum total size of the frames that are queued for a peer or being written, in bytes.
     pub queue_bytes_max: usize,
-    /// The most frames that wait on an urgent connection. They are shorter than 128 bytes.
+    /// The maximum number of frames queued on an urgent connection. Urgent frames are shorter than 128 bytes.
     pub urgent_frames_max: usize,
     /// The timeout for the lookup of a name, and for connecting to each of its addresses.
     pub connect_timeout: Duration,
@@ -57,25 +57,24 @@ pub struct Limits {
     /// is closed ([`DisconnectReason::Idle`](crate::DisconnectReason::Idle)). It must be much longer than
     /// `ping_interval`, and long enough to transfer what the buffers of the operating system contain.
     pub idle_timeout: Duration,
-    /// How long writing may make no progress, and the other host may acknowledge nothing. Then the connection is
-    /// closed.
+    /// The connection is closed if writing makes no progress, or the other host acknowledges nothing, for this long.
     pub stall_timeout: Duration,
-    /// The most connections in their handshake. When the limit is reached, the oldest handshake of the address with the
-    /// most handshakes is closed.
+    /// The maximum number of concurrent handshakes. At the limit, the oldest handshake from the address with the most
+    /// handshakes is closed.
     pub handshakes_max: usize,
-    /// The most accepted connections. When the limit is reached, a new connection replaces one in its handshake. If
-    /// there is none, the new one is refused.
+    /// The maximum number of accepted connections. At the limit, a new connection evicts one that is still in its
+    /// handshake. If all connections are established, the new one is refused.
     pub connections_max: usize,
-    /// The most accepted connections from one address. If all nodes run on the same host, each of them accepts three
-    /// connections from every other one.
+    /// The maximum number of accepted connections from one address. If all nodes run on the same host, each of them
+    /// accepts three connections from every other node.
     pub connections_per_address_max: usize,
-    /// The most frames in an [`Inbound`](crate::Inbound). Further frames wait until it was handled.
+    /// The maximum number of frames in an [`Inbound`](crate::Inbound). Further frames wait until that batch is handled.
     pub batch_frames_max: usize,
-    /// The most bytes of these frames as encoded. A single frame can exceed this limit.
+    /// The maximum encoded size of the frames in a batch, in bytes. A single frame can exceed this limit.
     pub batch_bytes_max: usize,
     /// The longest random delay before the second attempt to connect. It doubles with each further attempt.
     pub backoff_min: Duration,
-    /// The limit of this delay.
+    /// The maximum delay between attempts to connect.
     pub backoff_max: Duration,
     /// The rate at which this node sends snapshots to all peers together, in bytes per second, or `None` for no limit.
     /// Values below 128 KiB count as 128 KiB, so that no chunk exceeds the timeout of the receiver.
@@ -89,10 +88,10 @@ pub struct Limits {
     /// How long the sender of a snapshot waits until the receiver has synced and installed it. The receiver can still
     /// install it later.
     pub snapshot_finish_timeout: Duration,
-    /// The most snapshots that this node receives at the same time, at most one from each peer. Further ones are
-    /// refused ([`WhyNotTaken::Busy`](crate::WhyNotTaken::Busy)).
+    /// The maximum number of snapshots that this node receives at the same time, with at most one per peer. Further
+    /// ones are refused ([`WhyNotTaken::Busy`](crate::WhyNotTaken::Busy)).
     pub snapshots_received_max: usize,
-    /// The most interrupted transfers whose data is kept, at most one from each peer. When the limit is reached, the
+    /// The maximum number of interrupted transfers whose data is kept, with at most one per peer. At the limit, the
     /// oldest is discarded.
     pub snapshots_kept_max: usize,
     /// How long the data of an interrupted transfer is kept.

@@ -34,7 +34,7 @@ impl LogRateLimiter {
     }
 }
 
-/// Suppresses log lines that repeat the previous one, for half a minute.
+/// Suppresses a log line if it repeats the previous line within 30 seconds.
 #[derive(Debug, Default)]
 pub struct RepeatFilter {
     last: Option<(String, Instant)>,
@@ -55,7 +55,7 @@ impl RepeatFilter {
         Some(std::mem::take(&mut self.suppressed))
     }
 
-    /// Allows the next line, whatever it is.
+    /// Forgets the previous line, so that the next line is always logged.
     pub fn reset(&mut self) {
         *self = Self::default();
     }
@@ -66,7 +66,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_first_line_of_a_window_counts_the_suppressed_ones() {
+    fn a_new_window_reports_the_number_of_suppressed_lines() {
         let mut limiter = LogRateLimiter::default();
         let start = Instant::now();
         for _ in 0..MAX_LINES {

@@ -1,4 +1,4 @@
-//! Handshakes without sockets, for the simulation in `tests/nodes`. Not for users.
+//! Handshakes without sockets, for the simulation in `tests/nodes`. This module is not part of the supported API.
 
 use futures_util::FutureExt;
 use raft_core::NodeId;
@@ -25,11 +25,11 @@ impl End {
     }
 }
 
-/// Connects `from` to `to`, which it expects to be `peer`. Returns the end of `to`, and then that of `from` or its
-/// refusal.
+/// Runs a handshake in which `from` connects to `to` and expects it to have the id `peer`. Returns the accepting end of
+/// the connection, and either the connecting end or the reason why `from` refused.
 ///
 /// # Errors
-/// The refusal of `to`.
+/// `to` has refused the connection.
 pub fn handshake(
     from: &LocalNode,
     peer: NodeId,
@@ -43,7 +43,7 @@ pub fn handshake(
             closer,
         })
     };
-    let (hello, welcome) = (from.introduction(peer), to.introduction(from.node()));
+    let (hello, welcome) = (from.handshake_info(peer), to.handshake_info(from.node()));
     let accepted = register(to, Side::Accepted, &hello)?;
     Ok((accepted, register(from, Side::Dialled(peer), &welcome)))
 }

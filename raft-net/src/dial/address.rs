@@ -16,25 +16,25 @@ const INVALID_HOST_CHARS: [char; 14] = [
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum AddressProblem {
-    /// It does not consist of a host and a port.
+    /// The address does not have the form `host:port`.
     #[error("is not of the form host:port, with a port from 1 to 65535")]
     Form,
-    /// It is a URL.
+    /// The address is a URL.
     #[error("is a URL: write {0}")]
     Url(
         /// What to write instead.
         String,
     ),
-    /// It contains a placeholder like `${POD}`.
+    /// The address contains a placeholder like `${POD}`.
     #[error("contains a placeholder that was not replaced: check that its variable is set")]
     Placeholder,
-    /// It is `0.0.0.0` or `[::]`: a node can listen there, but there is no host with this address.
+    /// The address is `0.0.0.0` or `[::]`. A node can listen there, but no host has this address.
     #[error("means all interfaces of a host, so other nodes cannot connect to it")]
     Unspecified,
-    /// It is a multicast or broadcast address, which TCP does not support.
+    /// The address is a multicast or broadcast address, which TCP does not support.
     #[error("is a multicast or broadcast address, which TCP does not support")]
     Multicast,
-    /// It is an IPv6 link-local address without a zone, so it does not identify a network.
+    /// The address is an IPv6 link-local address without a zone, so it does not identify a network.
     #[error(
         "is a link-local address, which is valid only within one network segment: use an address at which all other nodes \
          can reach this host"

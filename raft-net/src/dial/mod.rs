@@ -31,8 +31,8 @@ use race::{connect, record_handshake};
 pub use address::AddressProblem;
 pub use names::LookupError;
 
-/// Returns the addresses of `address` (`host:port`). If the lookup takes longer than `limit`, or fails, these are the
-/// addresses from the last successful lookup.
+/// Resolves `address` (`host:port`) to socket addresses. If the lookup fails or takes longer than `limit`, returns the
+/// result of the last successful lookup.
 ///
 /// A slow lookup continues on its own thread, and the next call for the same address uses its result.
 ///
@@ -42,12 +42,12 @@ pub async fn look_up(address: &str, limit: Duration) -> Result<Vec<SocketAddr>, 
     let mut lookup = start_lookup(address);
     let found = timeout(limit, lookup.result()).await;
     match found.unwrap_or_else(|_| Err(LookupError::slow(address, limit))) {
-        Err(_) if !lookup.last.is_empty() => Ok(lookup.last),
+        Err(_) if !lookup.last_addresses.is_empty() => Ok(lookup.last_addresses),
         found => found,
     }
 }
 
-/// Returns the addresses of `address`, for connecting to each of them separately.
+/// Resolves `address` to a list of addresses, so that the caller can try each one separately.
 pub(crate) async fn resolve(address: &str, limits: &Limits) -> Result<Vec<String>, DialError> {
     if is_within_process(address) {
         return Ok(vec![address.to_owned()]);
@@ -60,7 +60,7 @@ pub(crate) async fn resolve(address: &str, limits: &Limits) -> Result<Vec<String
     Ok(found.iter().map(ToString::to_string).collect())
 }
 
-/// Connects to the first address of `address` that responds.
+/// Resolves `address`, and connects to the first resolved address that responds.
 pub(crate) async fn dial(address: &str, limits: &Limits) -> Result<Stream, DialError> {
     let failed = |source| DialError::Connect {
         address: address.to_owned(),
@@ -126,7 +126,7 @@ pub(crate) async fn connect_peer(
             let name = local.tls_name(peer);
             stream = tls.connect(name, stream, &mut decoder).await?;
         }
-        let hello = local.introduction(peer).encode(purpose.hello(), limits);
+        let hello = local.handshake_info(peer).encode(purpose.hello(), limits);
         write_frame(&mut stream, hello).await?;
         let theirs = read_welcome(&mut stream, &mut decoder).await?;
         confirm(&mut stream, theirs.extra.nonce, limits).await?;
@@ -139,7 +139,7 @@ pub(crate) async fn connect_peer(
                 hello: theirs.hello(),
             }),
             Err(refusal) => {
-                // If this fails, the other node only notices that the connection is closed.
+                // If the refusal cannot be sent, the other node only sees a closed connection.
                 let refuse = refusal.without_secrets().encode(limits);
                 let _ = write_frame(&mut stream, refuse).await;
                 Err(HandshakeError::Refused(refusal))

@@ -5,7 +5,7 @@
 //!
 //! Invariants:
 //! - There is at most one lookup of a name at a time. All callers wait for the same one.
-//! - If no caller waits for a result any more, the next caller gets it, unless it is too old.
+//! - If all callers have stopped waiting, the next caller gets the result, unless the result is too old.
 //! - The addresses from the last successful lookup are kept, and are used while a new lookup takes long or fails.
 
 use std::collections::BTreeMap;
@@ -20,9 +20,9 @@ use tokio::sync::watch;
 use super::address::AddressProblem;
 use crate::util::lock;
 
-/// The most addresses of a name that are used.
+/// The maximum number of addresses used per host name.
 const MAX_ADDRESSES: usize = 16;
-/// The most names that are remembered. When the limit is reached, all names without a running lookup are forgotten.
+/// The maximum number of cached names. At the limit, all names without a running lookup are removed from the cache.
 const MAX_NAMES: usize = 1024;
 /// How long a result is kept if no caller waits for it. After that, the next caller starts a new lookup.
 const UNUSED_RESULT_TIMEOUT: Duration = Duration::from_secs(30);
@@ -34,7 +34,7 @@ pub enum LookupError {
     /// The address has an invalid form.
     #[error("it {0}")]
     Address(AddressProblem),
-    /// The operating system knows no address of the name.
+    /// The operating system cannot resolve the host name.
     #[error("cannot look up the host name {host}: {why}")]
     Unknown {
         /// The host name, without the port.
@@ -88,17 +88,17 @@ pub(crate) struct Resolver {
 #[derive(Default)]
 struct NameState {
     /// The addresses from the last successful lookup.
-    last: Vec<SocketAddr>,
-    /// The running lookup. It contains `None` until there is a result.
+    last_addresses: Vec<SocketAddr>,
+    /// Receives the result of the running lookup. The channel holds `None` until the lookup finishes.
     running: Option<watch::Receiver<Option<LookupResult>>>,
-    /// A result for which no caller was waiting, with its time.
+    /// A result for which no caller was waiting, and the time at which it arrived.
     unused: Option<(Instant, LookupResult)>,
 }
 
 /// A lookup that is running or has ended.
 pub(crate) struct PendingLookup {
     /// The addresses from the last successful lookup, which can be out of date.
-    pub(crate) last: Vec<SocketAddr>,
+    pub(crate) last_addresses: Vec<SocketAddr>,
     result: watch::Receiver<Option<LookupResult>>,
 }
 
@@ -139,9 +139,9 @@ impl Resolver {
 
     /// Starts the lookup of `name` (`host:port`), unless it is running already.
     pub(crate) fn start_lookup(&self, name: &str) -> PendingLookup {
-        if let Some(found) = Self::without_lookup(name) {
+        if let Some(found) = Self::resolve_literal(name) {
             return PendingLookup {
-                last: Vec::new(),
+                last_addresses: Vec::new(),
                 result: watch::channel(Some(found)).1,
             };
         }
@@ -150,19 +150,25 @@ impl Resolver {
             names.retain(|_, name| name.running.is_some());
         }
         let entry = names.entry(name.to_owned()).or_default();
-        let last = entry.last.clone();
+        let last_addresses = entry.last_addresses.clone();
         if let Some((at, found)) = entry.unused.take()
             && at.elapsed() < UNUSED_RESULT_TIMEOUT
         {
             let result = watch::channel(Some(found)).1;
-            return PendingLookup { last, result };
+            return PendingLookup {
+                last_addresses,
+                result,
+            };
         }
         // If the lookup has panicked, its channel is closed.
         if let Some(running) = &entry.running
             && running.has_changed().is_ok()
         {
             let result = running.clone();
-            return PendingLookup { last, result };
+            return PendingLookup {
+                last_addresses,
+                result,
+            };
         }
         let (sender, result) = watch::channel(None);
         entry.running = Some(result.clone());
@@ -181,13 +187,19 @@ impl Resolver {
             let host = host(name).to_owned();
             let failed = Err(LookupError::Unknown { host, why });
             let result = watch::channel(Some(failed)).1;
-            return PendingLookup { last, result };
+            return PendingLookup {
+                last_addresses,
+                result,
+            };
         }
-        PendingLookup { last, result }
+        PendingLookup {
+            last_addresses,
+            result,
+        }
     }
 
     /// Returns the result if no lookup is needed, because `name` is an IP address or is invalid.
-    fn without_lookup(name: &str) -> Option<LookupResult> {
+    fn resolve_literal(name: &str) -> Option<LookupResult> {
         if let Ok(address) = name.parse() {
             return Some(Ok(vec![address]));
         }
@@ -197,7 +209,7 @@ impl Resolver {
 
     /// Looks up `name` on this thread.
     pub(crate) fn look_up(&self, name: &str) -> LookupResult {
-        if let Some(found) = Self::without_lookup(name) {
+        if let Some(found) = Self::resolve_literal(name) {
             return found;
         }
         let unknown = |why: String| LookupError::Unknown {
@@ -226,7 +238,7 @@ impl Resolver {
         if let Some(entry) = names.get_mut(name) {
             entry.running = None;
             if let Ok(addresses) = &found {
-                entry.last.clone_from(addresses);
+                entry.last_addresses.clone_from(addresses);
             }
             if sender.receiver_count() == 0 {
                 entry.unused = Some((Instant::now(), found.clone()));
@@ -242,7 +254,7 @@ impl Resolver {
 
 #[cfg(test)]
 thread_local! {
-    /// Replaces the resolver of the operating system in this test.
+    /// The resolver that the current test uses instead of the system resolver.
     static TEST_RESOLVER: std::cell::RefCell<Option<Resolver>> = const { std::cell::RefCell::new(None) };
 }
 
@@ -306,7 +318,7 @@ mod tests {
     }
 
     #[actix_rt::test]
-    async fn a_late_result_is_used_once_and_the_last_addresses_stay_known() {
+    async fn a_late_result_is_used_once_and_old_addresses_stay_cached() {
         let (names, answers, asks) = controlled_resolver();
         drop(names.start_lookup("a:1"));
         answers.send(Ok(loopback(1))).unwrap();
@@ -315,7 +327,7 @@ mod tests {
         assert_eq!(asks.iter().take(1).count(), 1);
         // The next caller starts a new lookup.
         let mut lookup = names.start_lookup("a:1");
-        assert_eq!(lookup.last, loopback(1));
+        assert_eq!(lookup.last_addresses, loopback(1));
         answers.send(Err(io::ErrorKind::TimedOut.into())).unwrap();
         assert!(matches!(
             lookup.result().await,
@@ -324,7 +336,11 @@ mod tests {
         assert_eq!(asks.iter().take(1).count(), 1);
         wait_until_idle(&names, "a:1").await;
         let lookup = names.start_lookup("a:1");
-        assert_eq!(lookup.last, loopback(1), "a failure removes no address");
+        assert_eq!(
+            lookup.last_addresses,
+            loopback(1),
+            "a failure removes no address"
+        );
         answers.send(Ok(loopback(2))).unwrap();
     }
 

@@ -23,19 +23,19 @@ use crate::util::lock;
 
 /// The delay before the next address is tried in parallel: the "Connection Attempt Delay" that RFC 8305 recommends.
 const ATTEMPT_DELAY: Duration = Duration::from_millis(250);
-/// The most addresses with a failed handshake that are remembered.
+/// The maximum number of entries in [`FAILED_HANDSHAKES`].
 const MAX_FAILED_ADDRESSES: usize = 256;
 
 /// The addresses at which a handshake has failed, and when.
 static FAILED_HANDSHAKES: Mutex<BTreeMap<SocketAddr, Instant>> = Mutex::new(BTreeMap::new());
 
-fn failed() -> MutexGuard<'static, BTreeMap<SocketAddr, Instant>> {
+fn failed_handshakes() -> MutexGuard<'static, BTreeMap<SocketAddr, Instant>> {
     lock(&FAILED_HANDSHAKES)
 }
 
 /// Remembers the result of a handshake, for the order in which addresses are tried.
 pub(crate) fn record_handshake(address: SocketAddr, has_succeeded: bool) {
-    let mut failed = failed();
+    let mut failed = failed_handshakes();
     if has_succeeded {
         failed.remove(&address);
         return;
@@ -52,22 +52,22 @@ pub(crate) fn record_handshake(address: SocketAddr, has_succeeded: bool) {
 struct ConnectAttempts {
     limit: Duration,
     /// The addresses that were not tried yet.
-    waiting: VecDeque<SocketAddr>,
+    untried: VecDeque<SocketAddr>,
     /// The addresses that were tried, with the error if the attempt has failed.
     tried: Vec<(SocketAddr, Option<io::Error>)>,
 }
 
-/// Connects to `target` (`host:port`), whose lookup is running. The lookup and the attempt at each address can each
-/// take `limit`.
+/// Connects to `target` (`host:port`), whose lookup has already started. The timeout `limit` applies separately to the
+/// lookup and to each address.
 pub(crate) async fn connect(
     target: &str,
     mut lookup: PendingLookup,
     limit: Duration,
 ) -> Result<TcpStream, DialError> {
-    let last = std::mem::take(&mut lookup.last);
+    let last_addresses = std::mem::take(&mut lookup.last_addresses);
     let mut race = ConnectAttempts {
         limit,
-        waiting: VecDeque::new(),
+        untried: VecDeque::new(),
         tried: Vec::new(),
     };
     let mut attempts = FuturesUnordered::new();
@@ -76,38 +76,38 @@ pub(crate) async fn connect(
     let mut found: Option<LookupResult> = None;
     let mut is_slow = false;
     loop {
-        if attempts.is_empty() && race.waiting.is_empty() && (found.is_some() || is_slow) {
+        if attempts.is_empty() && race.untried.is_empty() && (found.is_some() || is_slow) {
             let found = found.unwrap_or_else(|| Err(LookupError::slow(target, limit)));
             return Err(race.error(target, found.err()));
         }
-        let may_start = !race.waiting.is_empty();
-        let falls_back = !may_start && race.tried.is_empty() && !last.is_empty();
+        let may_start = !race.untried.is_empty();
+        let falls_back = !may_start && race.tried.is_empty() && !last_addresses.is_empty();
         tokio::select! {
             biased;
             Some((address, connected)) = attempts.next() => match connected {
                 Ok(stream) => return Ok(stream),
                 Err(error) => {
-                    race.failed(address, error);
+                    race.record_failure(address, error);
                     next_at = Instant::now();
                 }
             },
             result = lookup.result(), if found.is_none() => {
                 match &result {
                     Ok(addresses) => race.set_addresses(addresses),
-                    Err(_) if race.tried.is_empty() => race.set_addresses(&last),
+                    Err(_) if race.tried.is_empty() => race.set_addresses(&last_addresses),
                     Err(_) => {}
                 }
                 found = Some(result);
             }
             () = sleep_until(next_at), if may_start => {
-                if let Some(address) = race.waiting.pop_front() {
+                if let Some(address) = race.untried.pop_front() {
                     race.tried.push((address, None));
                     attempts.push(attempt(address, limit));
                     next_at = Instant::now() + ATTEMPT_DELAY;
                 }
             }
             () = sleep_until(began + ATTEMPT_DELAY.min(limit)), if falls_back && found.is_none() => {
-                race.set_addresses(&last);
+                race.set_addresses(&last_addresses);
             }
             () = sleep_until(began + limit), if found.is_none() && !is_slow => is_slow = true,
         }
@@ -118,7 +118,7 @@ pub(crate) async fn connect(
 async fn attempt(address: SocketAddr, limit: Duration) -> (SocketAddr, io::Result<TcpStream>) {
     let connect = async {
         let socket = TcpStream::connect(address).await?;
-        // If nothing listens on a port of this host, a connection can reach itself, and would block the port.
+        // If nothing listens on a local port, a socket can connect to itself, which would keep the port occupied.
         if socket.local_addr()? == socket.peer_addr()? {
             return Err(io::ErrorKind::ConnectionRefused.into());
         }
@@ -133,13 +133,13 @@ impl ConnectAttempts {
     /// Queues the addresses that were not tried yet. Those at which a handshake has failed come last.
     fn set_addresses(&mut self, addresses: &[SocketAddr]) {
         let is_new = |address: &&SocketAddr| !self.tried.iter().any(|(tried, _)| tried == *address);
-        let mut waiting: Vec<_> = addresses.iter().filter(is_new).copied().collect();
-        let failed = failed();
-        waiting.sort_by_key(|address| failed.get(address).copied());
-        self.waiting = waiting.into();
+        let mut untried: Vec<_> = addresses.iter().filter(is_new).copied().collect();
+        let failed = failed_handshakes();
+        untried.sort_by_key(|address| failed.get(address).copied());
+        self.untried = untried.into();
     }
 
-    fn failed(&mut self, address: SocketAddr, error: io::Error) {
+    fn record_failure(&mut self, address: SocketAddr, error: io::Error) {
         if let Some(tried) = self.tried.iter_mut().find(|tried| tried.0 == address) {
             tried.1 = Some(error);
         }
@@ -150,7 +150,7 @@ impl ConnectAttempts {
         let address = target.to_owned();
         let failures = self.tried.into_iter();
         let mut failures: Vec<_> = failures.filter_map(|(at, why)| Some((at, why?))).collect();
-        // A fixed order makes repeated errors equal, so that the log omits them.
+        // Sorting makes repeated errors identical, so that the log can suppress them.
         failures.sort_by_key(|(at, _)| *at);
         let all = |kind| failures.iter().all(|(_, error)| error.kind() == kind);
         let source = match (lookup, failures.len()) {

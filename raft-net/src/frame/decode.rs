@@ -1,9 +1,9 @@
-//! From bytes to frames.
+//! Decodes frames from bytes.
 //!
 //! Invariants:
-//! - The pieces in which the bytes arrive make no difference.
-//! - Memory is reserved for received bytes, not for announced lengths. A decoded frame needs at most 48 bytes for each
-//!   received byte, and 32 KiB.
+//! - The result does not depend on how the bytes are split into reads.
+//! - Memory is reserved for received bytes, not for announced lengths. A decoded frame needs at most 48 bytes per
+//!   received byte, plus 32 KiB.
 //! - Payloads share the memory of the frame. Only short frames are copied, so that their payloads do not keep a much
 //!   larger buffer alive.
 //! - After an error, the rest of the stream cannot be read.
@@ -29,7 +29,7 @@ impl RawFrame {
     }
 }
 
-/// Decodes the frames of a stream, which can arrive in any pieces.
+/// Decodes frames from a byte stream. The bytes can be split at any position.
 #[derive(Debug)]
 pub struct FrameDecoder {
     frame_len_max: usize,
@@ -54,7 +54,7 @@ impl FrameDecoder {
         }
     }
 
-    /// Sets another limit for the length of the following frames.
+    /// Changes the maximum length of the following frames.
     pub(crate) fn set_frame_len_max(&mut self, frame_len_max: usize) {
         self.frame_len_max = frame_len_max;
     }
@@ -79,7 +79,7 @@ impl FrameDecoder {
             .transpose()
     }
 
-    /// As [`next_frame`](Self::next_frame), but without decoding the body.
+    /// Like [`next_frame`](Self::next_frame), but does not decode the body.
     pub(crate) fn next_raw(&mut self) -> Result<Option<RawFrame>, DecodeError> {
         let Some(header) = Header::parse(&self.buffer, self.frame_len_max)? else {
             return Ok(None);

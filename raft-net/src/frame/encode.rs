@@ -1,4 +1,4 @@
-//! From frames to bytes.
+//! Encodes frames as bytes.
 //!
 //! Invariants:
 //! - What is encoded here can be decoded by the receiver: both sides check the same limits.
@@ -15,9 +15,9 @@ use super::{Frame, FrameKind, Outgoing};
 use crate::limits::{FRAME_OVERHEAD_LEN, ITEMS_MAX, Limits, MAX_SNAPSHOT_FRAME_LEN};
 use crate::{EncodeError, ForwardOutcome, INQUIRY_ANSWER_LEN_MAX, PeerSender};
 
-/// Frames up to this length are encoded into a reused buffer, and copied to memory of their exact length.
+/// Frames of up to this many bytes are encoded into a reused buffer, and then copied to an exactly sized allocation.
 const MAX_SCRATCH_LEN: usize = 8 << 10;
-/// The longest encoding of an entry, a proposal or an answer, without its payload.
+/// The maximum encoded size in bytes of an entry, a proposal or an answer, excluding its payload.
 const ITEM_OVERHEAD_LEN: usize = 40;
 
 /// An encoded frame. Clones share its memory.
@@ -54,13 +54,13 @@ impl EncodedFrame {
     }
 }
 
-/// What a frame contains, for an estimate of its length.
+/// A summary of a frame's contents, used to estimate the frame's length.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct FrameContent {
     pub(crate) kind: FrameKind,
     /// The number of entries, proposals or answers, or 1 in other frames.
     items: usize,
-    /// The length of their payloads, in bytes.
+    /// The total length of the items' payloads, in bytes.
     payload_len: usize,
 }
 
@@ -96,13 +96,13 @@ impl FrameContent {
         }
     }
 
-    /// An upper bound of the frame's length that is close to it.
+    /// Returns a tight upper bound on the length of the frame, in bytes.
     pub(crate) fn len_max(&self) -> usize {
         HEADER_LEN + self.payload_len + (self.items + 1) * ITEM_OVERHEAD_LEN
     }
 }
 
-/// Fails if the receiver would reject the frame, also if it is in the same process.
+/// Fails if the receiver would reject the frame. Receivers in the same process have the same limits.
 pub(crate) fn check(frame: &Frame, frame_len_max: usize) -> Result<FrameContent, EncodeError> {
     let content = FrameContent::of(frame);
     let items = content.items;
@@ -121,12 +121,12 @@ fn check_len(len: usize, max: usize) -> Result<(), EncodeError> {
     Ok(())
 }
 
-/// Encodes frames. It reuses a buffer, and the last `AppendEntries`.
+/// Encodes frames. The encoder reuses its buffer, and caches the last encoded `AppendEntries`.
 #[derive(Debug)]
 pub struct FrameEncoder {
     frame_len_max: usize,
     scratch: Vec<u8>,
-    last: Option<(AppendEntries, EncodedFrame)>,
+    last_append: Option<(AppendEntries, EncodedFrame)>,
 }
 
 impl FrameEncoder {
@@ -150,14 +150,14 @@ impl FrameEncoder {
         Self {
             frame_len_max,
             scratch: Vec::new(),
-            last: None,
+            last_append: None,
         }
     }
 
     /// Encodes `frame`.
     ///
-    /// If it is the same `AppendEntries` as the last one, sharing its entries, this returns the same memory. So a
-    /// leader encodes entries once for all followers that need them.
+    /// If `frame` is the same `AppendEntries` as the previous one and shares its entries, the cached encoding is
+    /// returned. So a leader encodes entries only once for all followers that need them.
     ///
     /// # Errors
     /// The receiver would reject the frame.
@@ -165,14 +165,14 @@ impl FrameEncoder {
         let Frame::Raft(Message::Open(OpenMessage::AppendEntries(message))) = frame else {
             return self.encode_new(frame);
         };
-        if let Some((last, encoded)) = &self.last
+        if let Some((last, encoded)) = &self.last_append
             && Arc::ptr_eq(&last.entries, &message.entries)
             && (last.term, last.prev, last.commit) == (message.term, message.prev, message.commit)
         {
             return Ok(encoded.clone());
         }
         let encoded = self.encode_new(frame)?;
-        self.last = Some((message.clone(), encoded.clone()));
+        self.last_append = Some((message.clone(), encoded.clone()));
         Ok(encoded)
     }
 
@@ -181,10 +181,10 @@ impl FrameEncoder {
         self.write(content, |body| frame.put(body))
     }
 
-    /// Encodes `frame` for one peer. If the peer is in this process, the frame stays as it is.
+    /// Encodes `frame` for one peer. If the peer is in this process, the frame is left unencoded.
     ///
     /// # Errors
-    /// The same as for [`encode`](Self::encode), wherever the peer is.
+    /// The same as for [`encode`](Self::encode), even if the peer is in this process.
     pub fn encode_for(&mut self, to: &PeerSender, frame: Frame) -> Result<Outgoing, EncodeError> {
         if !to.is_within_process() {
             return Ok(self.encode(&frame)?.into());
@@ -193,8 +193,8 @@ impl FrameEncoder {
         Ok(Outgoing::within_process(frame, content, self.frame_len_max))
     }
 
-    /// Encodes a frame that is not a [`Frame`]: one of the handshake, a ping, or a part of a snapshot. `payload_len` is
-    /// the length of long fields.
+    /// Encodes a frame that has no [`Frame`] variant: a handshake frame, a ping, or a part of a snapshot. `payload_len`
+    /// is the length of the large fields, in bytes.
     pub(crate) fn encode_body(
         &mut self,
         kind: FrameKind,

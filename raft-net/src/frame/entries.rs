@@ -1,7 +1,7 @@
 //! `AppendEntries` and its response.
 //!
 //! The body of an `AppendEntries` is `[term, prev.term, prev.index, commit, entries]`, and an entry is
-//! `[term, kind, data]`. The indexes of the entries follow from `prev`. Each outcome of a response is a kind of frame.
+//! `[term, kind, data]`. Entry indexes are derived from `prev`. Each outcome of a response has its own frame kind.
 //!
 //! Invariant: the entries of a message are consecutive. Their terms do not decrease, and do not exceed the term of the
 //! message.

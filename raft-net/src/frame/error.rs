@@ -22,7 +22,7 @@ pub enum EncodeError {
         /// The number of items.
         items: usize,
     },
-    /// This node has more members in its list than a handshake can contain.
+    /// This node's member list is too long for a handshake.
     #[error("the list of peers names {members} nodes, but the limit is {max}", max = MEMBERS_MAX)]
     TooManyMembers {
         /// The number of members.
@@ -100,7 +100,7 @@ pub enum DecodeError {
         /// The version of the kind, which is 0 for frames of the handshake.
         expected: u8,
     },
-    /// This program does not know the kind of the frame, and did not announce support for it in the handshake.
+    /// This version does not know the frame kind, and did not announce support for it in the handshake.
     #[error("unknown frame kind {number}")]
     Kind {
         /// The number of the kind.
@@ -112,13 +112,13 @@ pub enum DecodeError {
         /// The kind of the frame.
         kind: FrameKind,
     },
-    /// The header has flags. None are defined.
+    /// The header has flags set, but the protocol defines no flags.
     #[error("unknown flags {flags:#06x}")]
     Flags {
         /// The flags in the header, which must be 0.
         flags: u16,
     },
-    /// The header names another group than 0.
+    /// The group id in the header is not 0.
     #[error("unknown group {group}")]
     Group {
         /// The id of the group.
@@ -132,7 +132,7 @@ pub enum DecodeError {
         /// The highest value that is allowed.
         max: usize,
     },
-    /// The frame was damaged on its way.
+    /// The frame was corrupted in transit.
     #[error("a frame is damaged: its checksum is {found:08x} instead of {expected:08x}")]
     Checksum {
         /// The checksum of the received bytes.
@@ -148,7 +148,7 @@ pub enum DecodeError {
         /// The error in the body.
         source: rmp_serde::decode::Error,
     },
-    /// The frame continues after its body.
+    /// The frame has extra bytes after its body.
     #[error("unexpected bytes after the body of a {kind:?} frame")]
     Trailing {
         /// The kind of the frame.
@@ -157,12 +157,12 @@ pub enum DecodeError {
     /// A term, an index or a round is 2^63 or more.
     #[error("{what} {number} is out of range")]
     Number {
-        /// What the number is.
+        /// The name of the field that is out of range.
         what: &'static str,
         /// The number that is out of range.
         number: u64,
     },
-    /// This program does not know the kind of a log entry.
+    /// This version does not know the kind of a log entry.
     #[error("entry {index} has the unknown kind {number}")]
     EntryKind {
         /// The number of the kind.

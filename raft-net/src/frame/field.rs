@@ -1,10 +1,10 @@
 //! The fields of frame bodies: how each type is encoded, and which values are valid.
 //!
-//! A body is a MessagePack array. [`body!`] describes the fields of a struct once, for both directions.
+//! A body is a MessagePack array. [`body!`] generates both the encoder and the decoder from one list of fields.
 //!
 //! Invariants:
 //! - The encoding of a type never changes once a released version sends it.
-//! - What passes `check` passes `take` on the other node.
+//! - If `check` accepts a value on the sender, `take` accepts it on the receiver.
 //! - Terms, indexes and rounds are below 2^63, so that `raft-core` can add to them without an overflow.
 //! - Received payloads are slices of the frame, not copies.
 //! - The length of a list is checked against its limit before memory is reserved for it.
@@ -21,7 +21,7 @@ use serde::{Deserialize, Serialize};
 use serde_bytes::ByteArray;
 
 use crate::limits::MAX_RESERVED_ITEMS;
-use crate::refusal::printable;
+use crate::refusal::sanitize_text;
 use crate::{DecodeError, EncodeError, FrameKind};
 
 /// The highest valid term, index or round.
@@ -32,7 +32,8 @@ pub(crate) trait Field: Sized {
     /// How many elements of the MessagePack array the field occupies. For an enum, this is the minimum.
     const LEN: usize;
 
-    /// How many elements this value occupies. Only enums differ from [`LEN`](Self::LEN).
+    /// Returns the number of array elements that this value occupies. This is always [`LEN`](Self::LEN), except for
+    /// enums, where it depends on the variant.
     fn element_count(&self) -> usize {
         Self::LEN
     }
@@ -125,7 +126,7 @@ pub(crate) fn put_list<T>(
 pub(crate) struct Reader<'a> {
     kind: FrameKind,
     body: &'a Bytes,
-    /// The end of `body` that was not read yet.
+    /// The unread part of `body`.
     rest: &'a [u8],
 }
 
@@ -200,7 +201,9 @@ impl<'a> Reader<'a> {
     }
 
     /// Reads a string or binary data, without copying it.
-    pub(crate) fn slice<T: Deserialize<'a> + AsRef<[u8]>>(&mut self) -> Result<T, DecodeError> {
+    pub(crate) fn borrowed_value<T: Deserialize<'a> + AsRef<[u8]>>(
+        &mut self,
+    ) -> Result<T, DecodeError> {
         let value: T = rmp_serde::from_slice(self.rest).map_err(|error| self.invalid(error))?;
         // The deserializer does not report its position, but the value is a slice of `rest` and ends there.
         let end = value.as_ref().as_ptr_range().end.addr() - self.rest.as_ptr().addr();
@@ -208,10 +211,10 @@ impl<'a> Reader<'a> {
         Ok(value)
     }
 
-    /// Returns the error for an invalid body. `why` may quote received data, so it is cut to the length of a log line.
+    /// Returns the error for an invalid body. `why` may quote received data, so it is truncated to fit a log line.
     #[cold]
     pub(crate) fn invalid(&self, why: impl Display) -> DecodeError {
-        let (kind, source) = (self.kind, Error::Syntax(printable(&why.to_string())));
+        let (kind, source) = (self.kind, Error::Syntax(sanitize_text(&why.to_string())));
         DecodeError::Body { kind, source }
     }
 }
@@ -254,7 +257,7 @@ impl<T: Scalar> Field for T {
     }
 }
 
-/// Absent values are nil.
+/// `None` is encoded as MessagePack nil.
 impl<T: Scalar> Field for Option<T> {
     const LEN: usize = 1;
 
@@ -339,7 +342,7 @@ impl Field for Bytes {
     }
 
     fn take(body: &mut Reader<'_>) -> Result<Self, DecodeError> {
-        let data: &serde_bytes::Bytes = body.slice()?;
+        let data: &serde_bytes::Bytes = body.borrowed_value()?;
         let (kind, len, max) = (body.kind, data.len(), body.kind.data_len_max());
         if len > max {
             return Err(DecodeError::Payload { kind, len, max });
@@ -405,7 +408,7 @@ impl Field for Vec<NodeId> {
     }
 }
 
-/// Human-readable text. Received text is cut to the length of a log line.
+/// Human-readable text. Received text is truncated to fit a log line.
 impl Field for String {
     const LEN: usize = 1;
 
@@ -414,7 +417,7 @@ impl Field for String {
     }
 
     fn take(body: &mut Reader<'_>) -> Result<Self, DecodeError> {
-        Ok(printable(body.slice()?))
+        Ok(sanitize_text(body.borrowed_value()?))
     }
 }
 

@@ -12,11 +12,11 @@ use crate::DecodeError;
 
 /// The length of a header, in bytes.
 pub(crate) const HEADER_LEN: usize = 24;
-/// The protocol version in the header of frames of the handshake.
+/// The protocol version in the header of handshake frames.
 pub(crate) const HANDSHAKE_VERSION: u8 = 0;
-/// The oldest protocol version that this program supports.
+/// The oldest protocol version that this release supports.
 pub(crate) const MIN_VERSION: u8 = 1;
-/// The newest protocol version that this program supports.
+/// The newest protocol version that this release supports.
 pub(crate) const MAX_VERSION: u8 = 1;
 
 const MAGIC: [u8; 4] = *b"rAFt";
@@ -33,8 +33,8 @@ pub(crate) struct Header {
 }
 
 impl Header {
-    /// Reads the header at the beginning of `bytes`, or returns `None` if it is incomplete. Bytes that cannot be the
-    /// beginning of a header are an error even then.
+    /// Reads the header at the beginning of `bytes`, or returns `None` if it is incomplete. An incomplete header is
+    /// still an error if its bytes are already invalid.
     pub(crate) fn parse(bytes: &[u8], frame_len_max: usize) -> Result<Option<Self>, DecodeError> {
         let received = bytes.len().min(MAGIC.len());
         if bytes[..received] != MAGIC[..received] {
@@ -81,7 +81,7 @@ impl Header {
         Ok(())
     }
 
-    /// Writes the header into the first [`HEADER_LEN`] bytes of `frame`, which the body follows. The body must be
+    /// Writes the header into the first [`HEADER_LEN`] bytes of `frame`. The rest of `frame` is the body, which must be
     /// shorter than 4 GiB.
     pub(crate) fn write(frame: &mut [u8], kind: FrameKind) {
         let body_len = u32::try_from(frame.len() - HEADER_LEN).unwrap_or(u32::MAX);

@@ -1,7 +1,7 @@
 //! Every kind of frame, and the fields of the messages that they carry.
 //!
-//! A new message between peers needs a kind in [`FrameKind`], its fields in `frames!`, and a row in `docs/wire.md`. If
-//! it comes from `raft-core`, no other file of this crate changes.
+//! To add a message between peers, add a kind to [`FrameKind`], its fields to `frames!`, and a row to `docs/wire.md`.
+//! If the message is defined in `raft-core`, no other file in this crate needs to change.
 //!
 //! Invariants:
 //! - A kind keeps its number, the format of its body and its version forever. A new kind, or a new format of a body,
@@ -21,7 +21,7 @@ use crate::{DecodeError, EncodeError, INQUIRY_ANSWER_LEN_MAX, INQUIRY_LEN_MAX, I
 
 macro_rules! kinds {
     ($($(#[$doc:meta])* $name:ident = $number:literal,)*) => {
-        /// The kind of a frame. Nodes send its number, which never changes its meaning.
+        /// The kind of a frame. It is encoded as a number, and the meaning of a number never changes.
         #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
         #[repr(u8)]
         pub enum FrameKind {
@@ -55,7 +55,7 @@ kinds! {
     UrgentHello = 5,
     /// Echoes the nonce of a `Welcome`.
     Confirm = 6,
-    /// Asks a node that need not be a peer, see [`inquire`](crate::inquire()).
+    /// A request between nodes that need not be peers. See [`inquire`](crate::inquire()).
     Visit = 7,
     /// Checks whether the peer still responds.
     Ping = 8,
@@ -110,8 +110,8 @@ kinds! {
 }
 
 impl FrameKind {
-    /// The protocol version that introduced this kind. All its frames carry it, whatever newer versions the sender
-    /// supports, so that every node that knows the kind accepts them.
+    /// The protocol version that introduced this kind. Frames of this kind always carry that version, even if the
+    /// sender supports newer ones, so that every node that knows the kind accepts them.
     pub(crate) fn version(self) -> u8 {
         match self {
             kind if kind.is_handshake() => HANDSHAKE_VERSION,
@@ -150,7 +150,7 @@ impl FrameKind {
         )
     }
 
-    /// The longest data in a frame of this kind, in bytes, if that is less than the limit of the whole frame.
+    /// The maximum payload length for this kind, in bytes. Only some kinds have a limit below the frame length limit.
     pub(super) fn data_len_max(self) -> usize {
         match self {
             Self::Manage => MANAGE_LEN_MAX,

@@ -56,8 +56,8 @@ pub enum Frame {
         index: LogIndex,
         /// A hash that is equal on nodes that have applied the same entries.
         digest: u128,
-        /// Whether the sender is the leader and asks the receiver for its own digest at `index`. Otherwise this is the
-        /// answer.
+        /// `true` if the sender is the leader and asks for the receiver's digest at `index`. `false` if this frame
+        /// answers such a request.
         announced: bool,
     },
     /// A request to the leader about members or leadership. This crate does not interpret it.
@@ -97,7 +97,7 @@ pub struct Answer {
 /// What happened to a [`Forwarded`] proposal.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ForwardOutcome {
-    /// It was committed and applied.
+    /// The proposal was committed and applied.
     Committed {
         /// The index of its log entry.
         index: LogIndex,
@@ -106,7 +106,7 @@ pub enum ForwardOutcome {
         /// The response of the leader's state machine.
         response: Bytes,
     },
-    /// It was committed, but the state machine refused it, so it has changed nothing.
+    /// The proposal was committed, but the state machine refused it, so it had no effect.
     Refused {
         /// The index of its log entry.
         index: LogIndex,
@@ -115,54 +115,54 @@ pub enum ForwardOutcome {
         /// The reason, as UTF-8 text of at most [`REASON_LEN_MAX`] bytes.
         reason: Bytes,
     },
-    /// It was committed, but not applied at this index because of the state of its session.
+    /// The proposal was committed, but not applied at this index because of the state of its session.
     NotApplied {
-        /// The state of the session that prevented it.
+        /// Why the proposal was not applied.
         why: NotApplied,
     },
-    /// It is not in the log, because the receiver is not the leader.
+    /// The proposal was not appended, because the receiver is not the leader.
     NotLeader {
         /// The leader, if the receiver knows it.
         leader: Option<NodeId>,
     },
-    /// It is not in the log, because the leader has reached its limit of pending proposals.
+    /// The proposal was not appended, because the leader has reached its limit of pending proposals.
     Busy,
-    /// It is not in the log, because the command is too long.
+    /// The proposal was not appended, because the command is too long.
     TooLarge {
         /// The longest command that the leader accepts, in bytes.
         max: u64,
     },
-    /// It is not in the log, because another leader has replaced its entry.
+    /// The proposal is not in the log, because another leader has replaced its entry.
     Superseded,
-    /// It may be in the log, or may still be added to it.
+    /// The outcome is unknown: the proposal may be in the log, or may still be appended.
     Unknown,
 }
 
 /// Why a committed proposal was not applied.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum NotApplied {
-    /// It was applied before, but the response is no longer stored.
+    /// The proposal was applied earlier, but the response is no longer stored.
     AnswerForgotten {
         /// The index of the log entry that was applied.
         index: LogIndex,
         /// The term of that entry.
         term: Term,
     },
-    /// It was cancelled before it was applied, and will never be applied.
+    /// The proposal was cancelled before it was applied, and will never be applied.
     Cancelled {
         /// The index of the log entry that cancelled it.
         index: LogIndex,
         /// The term of that entry.
         term: Term,
     },
-    /// Its session does not exist any more. The proposal may have been applied before.
+    /// The session no longer exists. The proposal may have been applied earlier.
     SessionExpired,
-    /// Its sequence number is too far above the lowest one that has no known outcome.
+    /// The proposal's sequence number is too far above the lowest pending sequence number of its session.
     BeyondWindow,
-    /// Its sequence number is below the lowest one that has no known outcome, so the client knows its outcome already.
+    /// The proposal's sequence number is below the lowest pending one, so the client already knows the outcome.
     Acknowledged,
     /// The cluster has reached its limit of sessions.
     TooManySessions,
-    /// Its encoding is invalid.
+    /// The proposal's encoding is invalid.
     Malformed,
 }

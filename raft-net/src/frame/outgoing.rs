@@ -8,7 +8,7 @@ use super::FrameContent;
 use crate::peer::queue::Queue;
 use crate::{EncodedFrame, Frame, FrameKind};
 
-/// A frame for one peer. It counts for about the same number of bytes in the queue, whether it is encoded or not.
+/// A frame for one peer. It counts about equally against the queue's byte limit whether or not it is encoded.
 #[derive(Debug)]
 pub struct Outgoing {
     pub(crate) encoding: Encoding,
@@ -19,7 +19,7 @@ pub struct Outgoing {
 #[derive(Debug)]
 pub(crate) enum Encoding {
     Encoded(EncodedFrame),
-    /// For a peer in this process.
+    /// Used for a peer in this process.
     Unencoded(Frame),
 }
 
@@ -31,7 +31,7 @@ impl Outgoing {
     ) -> Self {
         Self {
             encoding: Encoding::Unencoded(frame),
-            // The estimate can exceed the limit although the frame does not.
+            // The estimate can exceed the limit even if the real length does not.
             len: content.len_max().min(frame_len_max),
             kind: content.kind,
         }
@@ -48,7 +48,7 @@ impl From<EncodedFrame> for Outgoing {
     }
 }
 
-/// A frame on its way to a peer in this process. It counts as waiting until it is [taken](Self::take).
+/// A frame in transit to a peer in this process. It counts as queued until it is [taken](Self::take).
 #[derive(Debug)]
 pub(crate) struct InProcessFrame {
     pub(crate) frame: Frame,
@@ -65,6 +65,6 @@ impl InProcessFrame {
     }
 }
 
-/// The channel has no limit of its own, because the queue counts its frames.
+/// An unbounded channel. It needs no limit, because its frames count against the limits of the peer's queue.
 pub(crate) type InProcessSender = mpsc::UnboundedSender<InProcessFrame>;
 pub(crate) type InProcessReceiver = mpsc::UnboundedReceiver<InProcessFrame>;

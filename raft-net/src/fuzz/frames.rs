@@ -13,10 +13,11 @@ use crate::{
 
 /// The number of piece lengths at the start of the input.
 const PIECE_COUNT: usize = 7;
-/// How much memory a buffer can always reserve.
+/// The capacity in bytes that a buffer may have regardless of how much was received.
 const BASE_BUFFER_LEN: usize = 64 << 10;
 
-/// `FrameDecoder`: the pieces in which bytes arrive make no difference, and memory is reserved only for received bytes.
+/// Checks that `FrameDecoder` gives the same result however the bytes are split, and that it reserves memory only for
+/// received bytes.
 ///
 /// Bit 0 of the first byte says whether the checksums are corrected, and bit 1 whether the decoder is for a handshake.
 /// The lengths of the pieces follow, and then the stream.
@@ -80,7 +81,7 @@ fn read(mut decoder: FrameDecoder, mut stream: Pieces<'_>, piece_max: usize) -> 
     }
 }
 
-/// The body of any frame: what can be decoded can be encoded and decoded again, and `raft-core` accepts it.
+/// Checks that any decodable frame body survives a round trip through the encoder, and that `raft-core` accepts it.
 ///
 /// The first byte is the number of the kind. The rest is the body.
 pub fn message(data: &[u8]) {

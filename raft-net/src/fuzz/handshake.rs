@@ -9,7 +9,7 @@ use tokio_util::sync::CancellationToken;
 use super::{Choices, Pieces, framed};
 use crate::frame::RawFrame;
 use crate::frame::header::{MAX_VERSION, MIN_VERSION};
-use crate::handshake::{Address, Extra, Introduction, read_frame};
+use crate::handshake::{Address, Extra, HandshakeInfo, read_frame};
 use crate::local::{MAX_PROVISIONAL_PEERS, Purpose, Registration, Side};
 use crate::transport::close::Closer;
 use crate::{
@@ -26,11 +26,11 @@ const KINDS: [FrameKind; 5] = [
     FrameKind::Welcome,
     FrameKind::Refuse,
 ];
-/// When more connections are open, the oldest one is closed.
+/// The maximum number of open connections. Above the limit, the oldest one is closed.
 const MAX_OPEN_CONNECTIONS: usize = 12;
 
-/// Handshakes at a node, and the claims of its peers in between: what can be decoded can be encoded again, each refusal
-/// can be sent, and only known nodes are accepted.
+/// Runs handshakes against one node, interleaved with claims from its peers. Checks that decoded frames can be encoded
+/// again, that every refusal can be sent, and that only known nodes are accepted.
 pub fn handshake(data: &[u8]) {
     let mut choices = Choices(data);
     let Some(flags) = choices.byte() else { return };
@@ -98,7 +98,7 @@ impl Node {
             }
             128..224 => {
                 let kind = KINDS[usize::from(what) % 4];
-                let introduction = introduction(choices)?;
+                let introduction = handshake_info(choices)?;
                 let frame = introduction.encode(kind, &self.limits);
                 let frame = frame.expect("a short list of members");
                 self.receive(frame.as_bytes(), &[], what >= 192, choices);
@@ -170,14 +170,14 @@ impl Node {
             }
             Ok(frame) => {
                 let kind = frame.kind;
-                let introduction = match Introduction::decode(&frame) {
+                let introduction = match HandshakeInfo::decode(&frame) {
                     Ok(introduction) if KINDS.contains(&kind) => introduction,
                     Ok(_) => return,
                     Err(error) => return self.check_refusal(&Refusal::malformed(&error)),
                 };
                 let again = introduction.encode(kind, &self.limits);
                 let again = self.frame(again.expect("it came in such a frame").as_bytes());
-                let again = Introduction::decode(&again);
+                let again = HandshakeInfo::decode(&again);
                 assert_eq!(again.ok().as_ref(), Some(&introduction));
                 let asked = NodeId(u64::from(choices.byte().unwrap_or(2)));
                 let side = if dialled {
@@ -194,7 +194,7 @@ impl Node {
         }
     }
 
-    fn register(&mut self, side: Side, kind: FrameKind, theirs: &Introduction) {
+    fn register(&mut self, side: Side, kind: FrameKind, theirs: &HandshakeInfo) {
         let purpose = Purpose::of(kind).unwrap_or(Purpose::Main);
         let closer = Closer::child_of(&CancellationToken::new());
         let registration = match self.local.register(side, purpose, theirs, None, &closer) {
@@ -235,15 +235,15 @@ impl Node {
         }
     }
 
-    /// A refusal fits a frame of a handshake, and can be decoded.
+    /// Checks that the refusal fits in a handshake frame and can be decoded.
     fn check_refusal(&self, refusal: &Refusal) {
         let frame = refusal.encode(&self.limits).expect("a refusal is short");
         let read = Refusal::decode(&self.frame(frame.as_bytes()));
         self.check_refusal_round_trip(&read.expect("a refusal can be read"));
     }
 
-    /// A received refusal can be encoded and decoded again. Decoding exchanges `ours` and `theirs`, so after two
-    /// rounds, the refusal is the same.
+    /// Checks that a received refusal can be encoded and decoded again. Decoding swaps `ours` and `theirs`, so two
+    /// round trips restore the original refusal.
     fn check_refusal_round_trip(&self, refusal: &Refusal) {
         let turned = |refusal: &Refusal| {
             let frame = refusal.encode(&self.limits).expect("a refusal is short");
@@ -264,12 +264,12 @@ impl Node {
     }
 }
 
-/// An introduction that can be valid.
-fn introduction(choices: &mut Choices<'_>) -> Option<Introduction> {
+/// Generates handshake contents that have a chance of being valid.
+fn handshake_info(choices: &mut Choices<'_>) -> Option<HandshakeInfo> {
     let incarnation = |number: u64| Incarnation(number.into());
     let (flags, from) = (choices.byte()?, choices.number()?);
     let (listed, run) = (choices.byte()?, choices.number()?);
-    Some(Introduction {
+    Some(HandshakeInfo {
         version_min: if flags & 1 != 0 {
             choices.byte()?
         } else {

@@ -40,14 +40,14 @@ impl<'a> Choices<'a> {
         })
     }
 
-    /// A kind of frame, by its number.
+    /// Reads a number from the input, and returns the frame kind with that number.
     pub(crate) fn kind(&mut self) -> Option<FrameKind> {
         let number = self.byte()?;
         let mut kinds = FrameKind::ALL.iter().copied();
         kinds.find(|kind| *kind as u8 == number)
     }
 
-    /// The next bytes, preceded by their length in two bytes. If fewer are left, this returns all of them.
+    /// Reads a byte string with a two-byte length prefix. If the input is too short, returns all remaining bytes.
     pub(crate) fn bytes(&mut self) -> Option<&'a [u8]> {
         let len = usize::from(u16::from_be_bytes([self.byte()?, self.byte()?]));
         let (bytes, rest) = self.0.split_at(len.min(self.0.len()));
@@ -56,7 +56,7 @@ impl<'a> Choices<'a> {
     }
 }
 
-/// Corrects the checksum of each complete frame, because a fuzzer cannot find it.
+/// Corrects the checksum of each complete frame, because a fuzzer cannot guess valid checksums.
 fn fix_checksums(stream: &mut [u8]) {
     let mut rest = stream;
     while let Some(len) = rest.get(16..CRC_OFFSET) {
@@ -86,7 +86,7 @@ fn raw(kind: FrameKind, body: &[u8]) -> RawFrame {
     }
 }
 
-/// A connection from which `bytes` arrive in pieces of these lengths, over and over.
+/// A fake connection that returns `bytes` in pieces, cycling through `lengths` for the piece sizes.
 struct Pieces<'a> {
     bytes: &'a [u8],
     lengths: &'a [u8],
@@ -102,7 +102,7 @@ impl<'a> Pieces<'a> {
         }
     }
 
-    /// The next piece, of at most `max` bytes. Empty at the end.
+    /// Returns the next piece of at most `max` bytes, or an empty slice at the end of the stream.
     fn next(&mut self, max: usize) -> &'a [u8] {
         let length = self.lengths.get(self.next % self.lengths.len().max(1));
         self.next += 1;

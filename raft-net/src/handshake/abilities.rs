@@ -1,27 +1,27 @@
-//! What a node supports. Nodes exchange this in the handshake, so that nodes with different versions of the program use
-//! only what both support.
+//! The features and versions that a node supports. Nodes exchange them in the handshake, so that nodes running
+//! different versions use only what both support.
 //!
-//! In the field `extra` of an introduction, this follows the nonce. All numbers are big-endian. Later versions can add
-//! fields at the end. Nodes ignore the fields that they do not know, and missing fields have their default.
+//! The abilities follow the nonce in the handshake's `extra` field. All numbers are big-endian. Later versions can
+//! append fields. Nodes ignore unknown fields, and use default values for missing ones.
 
 use bytes::{Buf, BufMut};
 
 /// What a node supports, according to its latest handshake.
 ///
-/// The default is what programs of the first release support, which do not send this.
+/// The default value describes nodes of the first release, which do not send their abilities.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Abilities {
     /// A set of bits, one for each feature that was added after the first release, for example
     /// [`VERSION_SWITCH`](Self::VERSION_SWITCH). Unknown bits are kept and have no effect.
     pub features: u64,
-    /// The highest version of the state machine that the node's program supports.
+    /// The highest state machine version that the node's application supports.
     pub machine_version: u32,
     /// The longest command, in bytes, that the node accepts from a client or in an entry of the log. 0 if the node did
     /// not send it.
     pub max_command_bytes: u64,
-    /// The highest version of the library's rules for replicated data that the node's program supports. 0 if the node
-    /// did not send it.
+    /// The highest version of the library's rules for replicated data that the node supports, or 0 if the node did not
+    /// send a version.
     pub library_version: u32,
 }
 
@@ -59,7 +59,7 @@ impl Abilities {
             abilities.library_version = extra.try_get_u32()?;
             Ok::<_, bytes::TryGetError>(())
         };
-        // It ends early if the sender is older and has fewer fields.
+        // Reading stops early if the sender runs an older version with fewer fields.
         let _ = read();
         abilities
     }

@@ -16,7 +16,7 @@ use crate::{
 
 /// What a node sends about itself.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Introduction {
+pub(crate) struct HandshakeInfo {
     pub(crate) version_min: u8,
     pub(crate) version_max: u8,
     /// `None` until the cluster has formed.
@@ -25,7 +25,7 @@ pub(crate) struct Introduction {
     /// The intended receiver.
     pub(crate) to: NodeId,
     pub(crate) incarnation: Incarnation,
-    /// How often a node was started on this data folder.
+    /// The number of times the sender has started with its data folder.
     pub(crate) starts: u64,
     /// A random number that identifies the sender's process.
     pub(crate) run: u64,
@@ -35,12 +35,12 @@ pub(crate) struct Introduction {
     pub(crate) held: DiskState,
     /// The members that the sender knows, including itself, in ascending order.
     pub(crate) members: Vec<NodeId>,
-    /// Where other nodes reach the sender. Can be empty.
+    /// The address at which other nodes can reach the sender. It can be empty.
     pub(crate) address: Address,
     pub(crate) extra: Extra,
 }
 
-body!(Introduction {
+body!(HandshakeInfo {
     version_min,
     version_max,
     cluster,
@@ -77,7 +77,7 @@ impl Field for Address {
     }
 
     fn take(body: &mut Reader<'_>) -> Result<Self, DecodeError> {
-        let address: &str = body.slice()?;
+        let address: &str = body.borrowed_value()?;
         if !is_address(address) {
             let len = address.len();
             return Err(DecodeError::Address { len });
@@ -86,10 +86,10 @@ impl Field for Address {
     }
 }
 
-/// The end of an introduction. It is encoded without MessagePack, so that later versions can append fields.
+/// The last field of an [`HandshakeInfo`]. It does not use MessagePack inside, so that later versions can append to it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Extra {
-    /// In a `Welcome`, the random number that the other side must return. 0 in a hello.
+    /// In a `Welcome`, the random number that the other side must echo. In a hello, it is 0.
     pub(crate) nonce: u64,
     pub(crate) abilities: Abilities,
 }
@@ -127,7 +127,7 @@ impl Field for Extra {
     }
 }
 
-impl Introduction {
+impl HandshakeInfo {
     pub(crate) fn hello(&self) -> PeerHello {
         PeerHello {
             incarnation: self.incarnation,
@@ -138,7 +138,7 @@ impl Introduction {
         }
     }
 
-    /// Encodes the introduction as a frame of `kind`: a `Welcome` or one of the hellos.
+    /// Encodes `self` as a frame of `kind`, which is `Welcome` or one of the hello kinds.
     pub(crate) fn encode(
         &self,
         kind: FrameKind,

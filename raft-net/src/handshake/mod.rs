@@ -10,15 +10,15 @@
 //!    │ other frames, or Refuse ─────────▶ │
 //! ```
 //!
-//! `Confirm` returns the random number of the `Welcome`. A replay of a recorded session returns another number, so it
-//! is refused before it can replace a connection.
+//! `Confirm` echoes the random nonce from the `Welcome`. A replayed session contains an old nonce, so it is refused
+//! before it can replace an existing connection.
 //!
-//! The kind of the first frame determines the purpose of the connection. A program that does not know the kind refuses
-//! it. It would ignore an unknown field, and take the connection for the peer's main connection.
+//! The kind of the first frame determines the purpose of the connection, because an older version refuses an unknown
+//! kind. If the purpose were a field, an older version would ignore it and assume that this is the main connection.
 //!
 //! Invariants:
 //! - No other frame is read or written before the handshake is complete.
-//! - Before that, a node keeps at most [`Limits::handshake_frame_len_max`] bytes of what the other side has sent.
+//! - During the handshake, a node buffers at most [`Limits::handshake_frame_len_max`] bytes from the other side.
 //! - The callers set a deadline.
 
 mod abilities;
@@ -28,7 +28,7 @@ use bytes::BufMut;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 
 pub use abilities::Abilities;
-pub(crate) use introduction::{Address, Extra, Introduction};
+pub(crate) use introduction::{Address, Extra, HandshakeInfo};
 
 use crate::frame::RawFrame;
 use crate::frame::field::take_body;
@@ -37,7 +37,7 @@ use crate::{
     FrameKind, Limits, Refusal,
 };
 
-/// The most bytes that one read takes during a handshake.
+/// The maximum number of bytes per read during a handshake.
 const READ_LEN: usize = 512;
 
 /// Why a handshake failed.
@@ -45,14 +45,14 @@ const READ_LEN: usize = 512;
 pub(crate) enum HandshakeError {
     /// One of the two sides refused the other.
     Refused(Refusal),
-    /// The other side sent something else than a handshake.
+    /// The other side sent data that is not a handshake.
     Malformed(DecodeError),
     /// The connection ended.
     Ended(DisconnectReason),
 }
 
 impl HandshakeError {
-    /// Returns the refusal that this error amounts to, or the reason why the connection has ended without one.
+    /// Converts this error to a refusal. If the connection ended without a refusal, returns the disconnect reason.
     pub(crate) fn into_refusal(self) -> Result<Refusal, DisconnectReason> {
         match self {
             Self::Refused(refusal) => Ok(refusal),
@@ -66,7 +66,7 @@ impl<E: Into<DisconnectReason>> From<E> for HandshakeError {
     fn from(error: E) -> Self {
         match error.into() {
             DisconnectReason::Malformed(error) => Self::Malformed(error),
-            // With TLS, a refused certificate shows as an error of the connection.
+            // With TLS, a refused certificate is reported as a connection error.
             DisconnectReason::Refused(refusal) => Self::Refused(refusal),
             reason => Self::Ended(reason),
         }
@@ -94,10 +94,10 @@ pub(crate) async fn read_frame(
 pub(crate) async fn read_welcome(
     stream: &mut (impl AsyncRead + Unpin),
     decoder: &mut FrameDecoder,
-) -> Result<Introduction, HandshakeError> {
+) -> Result<HandshakeInfo, HandshakeError> {
     let frame = read_frame(stream, decoder).await?;
     match frame.kind {
-        FrameKind::Welcome => Ok(Introduction::decode(&frame)?),
+        FrameKind::Welcome => Ok(HandshakeInfo::decode(&frame)?),
         FrameKind::Refuse => Err(HandshakeError::Refused(Refusal::decode(&frame)?)),
         kind => Err(DecodeError::OutOfPlace { kind }.into()),
     }
@@ -113,7 +113,7 @@ pub(crate) async fn confirm(
     write_frame(stream, frame).await
 }
 
-/// Waits until the other side has returned `nonce`.
+/// Waits until the other side has echoed `nonce`.
 pub(crate) async fn read_confirm(
     stream: &mut (impl AsyncRead + Unpin),
     decoder: &mut FrameDecoder,

@@ -17,7 +17,7 @@ use tracing::Instrument;
 
 use super::limiter::{ConnectionLimiter, ConnectionPermit};
 use super::sockets::{OpenSockets, Sockets};
-use crate::handshake::{HandshakeError, Introduction, read_frame};
+use crate::handshake::{HandshakeError, HandshakeInfo, read_frame};
 use crate::inquiry::{Inquiries, Response};
 use crate::local::Purpose;
 use crate::log_limit::LogRateLimiter;
@@ -55,7 +55,7 @@ impl Socket {
     }
 }
 
-/// A socket in the runtime of this thread.
+/// A listening socket that is registered with this thread's runtime.
 enum OpenSocket {
     Tcp(OpenSockets),
     InProcess(Arc<InProcessListener>),
@@ -80,11 +80,11 @@ impl OpenSocket {
 pub(crate) trait ConnectionHandler: 'static {
     fn limits(&self) -> &Limits;
 
-    /// A connection was accepted.
-    fn accepted(&self) {}
+    /// Called when a connection has been accepted.
+    fn on_accepted(&self) {}
 
-    /// `accept` has failed.
-    fn accept_failed(&self) {}
+    /// Called when `accept` has failed.
+    fn on_accept_failed(&self) {}
 
     /// Refuses a connection because a limit was reached. `stream` is `None` in the middle of a TLS handshake, when no
     /// frame can be sent.
@@ -119,7 +119,7 @@ pub(crate) async fn accept(
         };
         match accepted {
             Ok((stream, remote)) => {
-                handler.accepted();
+                handler.on_accepted();
                 let address = remote.ip().to_canonical();
                 if !limiter.make_room(address, tasks.len(), handler.limits()) {
                     handler.refuse(Some(stream), remote);
@@ -132,7 +132,7 @@ pub(crate) async fn accept(
                 tasks.spawn_local(task.instrument(span));
             }
             Err(error) => {
-                handler.accept_failed();
+                handler.on_accept_failed();
                 if let Some(suppressed) = log_limiter.allow(Instant::now()) {
                     tracing::warn!(%error, suppressed, "cannot accept a connection");
                 }
@@ -144,7 +144,7 @@ pub(crate) async fn accept(
         }
     }
     drop(socket);
-    // `stop` ends the tasks through their closers.
+    // Cancelling `stop` has triggered the `Closer` of each task, so the tasks end by themselves.
     let all = async { while tasks.join_next().await.is_some() {} };
     if tokio::time::timeout(STOP_TIMEOUT, all).await.is_err() {
         tasks.shutdown().await;
@@ -162,7 +162,7 @@ pub(crate) async fn watch_files(tls: Option<&Tls>) -> std::convert::Infallible {
 
 /// The first frame of an accepted connection.
 pub(super) enum FirstFrame {
-    Hello(Purpose, Box<Introduction>),
+    Hello(Purpose, Box<HandshakeInfo>),
     /// An inquiry, with the response of this node.
     Inquiry(Response),
 }
@@ -170,7 +170,8 @@ pub(super) enum FirstFrame {
 /// Completes the TLS handshake if this node uses TLS, and reads the first frame. If it is an inquiry, this also waits
 /// for the response. The caller sets a deadline.
 ///
-/// `slot` contains the stream whenever frames can be sent: not during a TLS handshake, nor after a failed one.
+/// `slot` holds the stream whenever frames can be sent on it. It is `None` during a TLS handshake and after a failed
+/// TLS handshake.
 pub(super) async fn read_first_frame<'a>(
     slot: &'a mut Option<Stream>,
     decoder: &mut FrameDecoder,
@@ -207,7 +208,7 @@ pub(super) async fn read_first_frame<'a>(
         }
         kind => {
             let purpose = Purpose::of(kind).ok_or(DecodeError::OutOfPlace { kind })?;
-            FirstFrame::Hello(purpose, Introduction::decode(&frame)?.into())
+            FirstFrame::Hello(purpose, HandshakeInfo::decode(&frame)?.into())
         }
     };
     Ok((stream, first))

@@ -36,9 +36,9 @@ pub(crate) struct Acceptor {
     pub(super) inquiries: Inquiries,
     pub(crate) incoming_transfers: Arc<IncomingTransfers>,
     stats: Mutex<ListenerStats>,
-    /// Separate for each number of a refusal, so that many refusals for one reason do not hide another one.
+    /// One log limiter per refusal reason, so that many refusals for one reason do not hide other reasons.
     refusal_log: Mutex<BTreeMap<u8, (LogRateLimiter, RepeatFilter)>>,
-    /// Separate for each peer, because a peer may connect again and again.
+    /// One log limiter per peer, because a peer may reconnect repeatedly.
     peer_log: Mutex<BTreeMap<NodeId, LogRateLimiter>>,
 }
 
@@ -77,7 +77,7 @@ impl Acceptor {
         lock(&self.stats)
     }
 
-    /// Counts and logs a refusal. Returns the event for it, unless there were too many.
+    /// Counts and logs a refusal. Returns the event that reports it, unless the rate limit suppresses the event.
     pub(super) fn record_refusal(
         &self,
         peer: Option<NodeId>,
@@ -134,11 +134,11 @@ impl ConnectionHandler for Acceptor {
         &self.limits
     }
 
-    fn accepted(&self) {
+    fn on_accepted(&self) {
         self.stats().connections += 1;
     }
 
-    fn accept_failed(&self) {
+    fn on_accept_failed(&self) {
         self.stats().accept_failures += 1;
     }
 

@@ -13,7 +13,7 @@ use tokio::time::timeout;
 use super::accept::{ConnectionHandler, FirstFrame, read_first_frame, timeout_error};
 use super::acceptor::Acceptor;
 use super::limiter::ConnectionPermit;
-use crate::handshake::{HandshakeError, Introduction, read_confirm, write_frame};
+use crate::handshake::{HandshakeError, HandshakeInfo, read_confirm, write_frame};
 use crate::inquiry::Response;
 use crate::local::{Purpose, Registration, Side};
 use crate::snapshot::IncomingSnapshot;
@@ -23,7 +23,7 @@ use crate::transport::stream::Stream;
 use crate::util::random_u64;
 use crate::{DisconnectReason, FrameDecoder, FrameKind, PeerEvent};
 
-/// How long the end of the main connection is not reported while the urgent one still exists.
+/// The maximum time to wait for the urgent connection to end before reporting that the main connection has ended.
 const URGENT_END_TIMEOUT: Duration = Duration::from_millis(500);
 
 pub(super) struct Connection<'a> {
@@ -36,7 +36,7 @@ pub(super) struct Connection<'a> {
 
 /// The result of a successful handshake, or of an inquiry.
 enum HandshakeOutcome {
-    Peer(Registration, Purpose, Box<Introduction>),
+    Peer(Registration, Purpose, Box<HandshakeInfo>),
     Inquiry(Response),
 }
 
@@ -91,8 +91,8 @@ impl Connection<'_> {
         }
     }
 
-    /// Waits for the first frame, and completes the handshake or waits for the response. The caller sets a deadline.
-    /// For `slot`, see [`read_first_frame`].
+    /// Reads the first frame, and then completes the handshake or waits for the response to the inquiry. The caller
+    /// sets a deadline. For `slot`, see [`read_first_frame`].
     async fn handshake(
         &self,
         slot: &mut Option<Stream>,
@@ -112,12 +112,12 @@ impl Connection<'_> {
         let refused = |refusal| failure(HandshakeError::Refused(refusal));
         let validated = local.validate(Side::Accepted, &theirs, stream.peer_certificate());
         validated.map_err(refused)?;
-        let mut ours = local.introduction(theirs.from);
+        let mut ours = local.handshake_info(theirs.from);
         let nonce = random_u64() | 1;
         ours.extra.nonce = nonce;
         let written = write_frame(stream, ours.encode(FrameKind::Welcome, limits)).await;
         written.map_err(HandshakeError::Ended)?;
-        // Before the nonce has returned, the hello may be a replay. It must not replace the peer's connection.
+        // Until the peer has echoed the nonce, the hello may be a replay and must not replace the peer's connection.
         let confirmed = read_confirm(stream, decoder, nonce).await;
         confirmed.map_err(failure)?;
         let certificate = stream.peer_certificate();
@@ -158,7 +158,7 @@ impl Connection<'_> {
         mut decoder: FrameDecoder,
         mut registration: Registration,
         purpose: Purpose,
-        theirs: &Introduction,
+        theirs: &HandshakeInfo,
     ) -> DisconnectReason {
         let acceptor = self.acceptor;
         if let Err(reason) = self.closer.run(registration.wait_for_replaced()).await {
@@ -172,7 +172,7 @@ impl Connection<'_> {
                 decoder,
                 closer: self.closer.clone(),
             };
-            // The registration ends after the transfer.
+            // The connection stays registered until the transfer ends.
             let reason = acceptor.incoming_transfers.serve(incoming).await;
             drop(registration);
             return reason;
@@ -191,7 +191,7 @@ impl Connection<'_> {
         }
         let frames = async {
             if is_main {
-                // If the recipient is gone, the frames are delivered nevertheless.
+                // Frames are delivered even if the recipient of events has stopped.
                 let accepted = PeerEvent::Accepted { peer, hello };
                 let _ = acceptor.events.send(accepted).await;
             }
@@ -205,8 +205,8 @@ impl Connection<'_> {
         reason
     }
 
-    /// The peer has closed its main connection. Before this is reported, the frames on its urgent connection are
-    /// delivered: a heartbeat that is delivered later would make a dead leader look alive.
+    /// Waits for the urgent connection to end after the peer has closed its main connection. The remaining urgent
+    /// frames must be delivered before the close is reported, or a late heartbeat would make a dead leader look alive.
     async fn wait_for_urgent_end(&self, peer: NodeId) {
         let Some(ended) = self.acceptor.local.urgent_connection_ended(peer) else {
             return;

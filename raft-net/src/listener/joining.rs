@@ -59,7 +59,7 @@ impl BoundListener {
     /// or refused, and the other node tries again.
     ///
     /// # Errors
-    /// The operating system does not allow it.
+    /// The operating system reports an error for the socket.
     pub fn start_joining(
         self,
         tls: Option<Tls>,
@@ -108,7 +108,7 @@ impl JoiningListener {
     }
 }
 
-/// What the connections of a node without an id share.
+/// The state that all connections to a joining node share.
 struct JoiningNode {
     tls: Option<Tls>,
     limits: Limits,

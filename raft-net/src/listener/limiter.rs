@@ -1,7 +1,7 @@
 //! The limits for accepted connections.
 //!
 //! Invariants:
-//! - There are limits for all connections, for those of each address, and for those in their handshake.
+//! - There are three limits: total connections, connections per address, and concurrent handshakes.
 //! - When a limit is reached, a new connection replaces one that is still in its handshake. An established connection
 //!   is never closed for another one.
 
@@ -23,7 +23,7 @@ struct State {
     handshakes: BTreeMap<u64, Closer>,
     /// All connections that were not evicted, with the address of the other side.
     connections: BTreeMap<u64, IpAddr>,
-    /// The number of these connections for each address.
+    /// The number of entries in `connections` for each address.
     per_address: BTreeMap<IpAddr, usize>,
     next_id: u64,
 }
@@ -68,7 +68,7 @@ impl ConnectionLimiter {
 }
 
 impl State {
-    /// The oldest handshake of the address with the most handshakes, including a new one from `address`.
+    /// Returns the oldest handshake of the address with the most handshakes, counting the new one from `address`.
     fn handshake_to_evict(&self, address: IpAddr) -> Option<u64> {
         let mut counts = BTreeMap::from([(address, 1_usize)]);
         let address_of = |id: &u64| self.connections.get(id).copied();
@@ -76,7 +76,7 @@ impl State {
             *counts.entry(address).or_default() += 1;
         }
         let count_of = |id: &&u64| address_of(id).map_or(0, |address| counts[&address]);
-        // Of several equal elements, `max_by_key` returns the last one: in reverse order, the oldest.
+        // `max_by_key` returns the last of several equal elements, so iterating in reverse selects the oldest.
         self.handshakes.keys().rev().max_by_key(count_of).copied()
     }
 
@@ -151,7 +151,7 @@ mod tests {
     }
 
     #[test]
-    fn an_address_at_its_limit_replaces_only_its_own_handshakes() {
+    fn an_address_at_its_limit_evicts_only_its_own_handshakes() {
         let limits = Limits {
             connections_per_address_max: 3,
             ..Limits::default()
@@ -178,7 +178,7 @@ mod tests {
     }
 
     #[test]
-    fn the_oldest_handshake_of_the_address_with_the_most_is_evicted() {
+    fn the_busiest_address_loses_its_oldest_handshake() {
         let limits = Limits {
             handshakes_max: 4,
             ..Limits::default()

@@ -127,8 +127,8 @@ impl Listener {
     /// Listens on `address` (`host:port`). Connections are accepted after [`start`](BoundListener::start).
     ///
     /// If the host is a name, this looks it up, which can block for several seconds, and listens on each of its
-    /// addresses that this host has. A name with the address `0.0.0.0` or `[::]` is refused, because no other node
-    /// could connect to it. Both can be given as addresses.
+    /// addresses that this host has. A name that resolves to `0.0.0.0` or `[::]` is refused, because no other node
+    /// could connect to it. Passing `0.0.0.0` or `[::]` directly is allowed.
     ///
     /// At `memory/NAME:PORT`, only nodes in the same process can connect, through memory instead of a socket. This is
     /// for tests, and for measuring a cluster without its network. Such connections cannot use TLS, and all of them
@@ -238,13 +238,13 @@ pub struct ListenerStats {
     pub frames: u64,
     /// The number of batches in which the frames were delivered.
     pub batches: u64,
-    /// The length of these frames, in bytes.
+    /// The total length of the received frames, in bytes.
     pub bytes: u64,
     /// The number of answered [inquiries](crate::Inquiry).
     pub visits: u64,
-    /// The snapshots that were offered.
+    /// Statistics about the snapshots offered to this node.
     pub snapshots: ReceptionStats,
-    /// The TLS files, if this node uses TLS.
+    /// Statistics about the TLS files, if this node uses TLS.
     pub tls: Option<TlsStats>,
 }
 

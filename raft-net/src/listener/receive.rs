@@ -1,7 +1,7 @@
 //! Receives the frames of an established connection, and delivers them in batches.
 //!
 //! Invariants:
-//! - At most one batch of a connection is in the recipient's mailbox. The next one is read when it was handled.
+//! - The recipient's mailbox holds at most one batch per connection. The next batch is read after that one is handled.
 //! - The buffer grows with the received data, not with announced lengths.
 //! - When the peer closes the connection, the frames that have arrived are still delivered.
 
@@ -15,25 +15,25 @@ use tokio::time::{Sleep, sleep};
 use super::connection::Connection;
 use crate::frame::field::take_body;
 use crate::frame::outgoing::{InProcessFrame, InProcessReceiver};
-use crate::handshake::Introduction;
+use crate::handshake::HandshakeInfo;
 use crate::transport::socket::write_both;
 use crate::transport::stream::Stream;
 use crate::{
     DisconnectReason, Frame, FrameDecoder, FrameEncoder, FrameKind, Inbound, Limits, Refusal,
 };
 
-/// How much memory is reserved for reading. It grows while reads fill it. Payloads share this memory, so it is reserved
-/// when little is left, and not for each read.
+/// The initial number of bytes reserved for reading. The amount grows as long as reads fill the buffer. Payloads share
+/// the buffer, so more memory is reserved only when the buffer is almost full, not for each read.
 const MIN_READ_LEN: usize = 8 << 10;
 const MAX_READ_LEN: usize = 256 << 10;
-/// New memory is reserved when less than this is left.
+/// More memory is reserved when fewer than this many bytes are free in the buffer.
 const MIN_FREE_LEN: usize = 2 << 10;
 
 /// Frames that were decoded together.
 #[derive(Default)]
 struct Batch {
     frames: Vec<Frame>,
-    /// The last ping. A peer does not send another one before it was answered.
+    /// The number of the last ping. A peer sends no new ping until the previous one has been answered.
     ping: Option<u64>,
 }
 
@@ -43,7 +43,7 @@ impl Connection<'_> {
         &self,
         stream: &mut Stream,
         decoder: &mut FrameDecoder,
-        theirs: &Introduction,
+        theirs: &HandshakeInfo,
     ) -> Result<(), DisconnectReason> {
         let limits = &self.acceptor.limits;
         let mut encoder = FrameEncoder::new(limits);
@@ -66,7 +66,7 @@ impl Connection<'_> {
             let read = loop {
                 tokio::select! {
                     biased;
-                    // First, so that pings do not wait for frames.
+                    // The stream is polled first, so that a flood of in-process frames cannot delay pings.
                     read = stream.read_buf(buffer) => break read?,
                     Some(first) = next_in_process(&mut in_process) => {
                         let frames = self.batch_in_process(first, &mut in_process);
@@ -97,7 +97,7 @@ impl Connection<'_> {
         stream: &mut Stream,
         decoder: &mut FrameDecoder,
         encoder: &mut FrameEncoder,
-        theirs: &Introduction,
+        theirs: &HandshakeInfo,
     ) -> Result<(), DisconnectReason> {
         loop {
             let mut batch = Batch::default();
@@ -116,7 +116,7 @@ impl Connection<'_> {
     }
 
     /// Sends a pong. It is not an error if the peer has closed the connection: its last frames may still be unread, and
-    /// reading reports the end after them.
+    /// the read loop reports the close after delivering them.
     async fn answer_ping(
         &self,
         stream: &mut Stream,
@@ -135,7 +135,7 @@ impl Connection<'_> {
     /// Delivers a batch, and waits until it was handled.
     async fn deliver(
         &self,
-        theirs: &Introduction,
+        theirs: &HandshakeInfo,
         frames: Vec<Frame>,
     ) -> Result<(), DisconnectReason> {
         if frames.is_empty() {

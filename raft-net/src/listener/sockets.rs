@@ -15,17 +15,17 @@ use tokio::net::TcpStream;
 use crate::AddressProblem;
 use crate::dial::names::Resolver;
 
-/// The most attempts to find a free port. With port 0, the operating system chooses one for the first address. If it is
-/// in use at another address, it must choose again.
+/// The maximum number of attempts to find a free port. With port 0, the operating system chooses a port for the first
+/// address. If that port is in use at another address, binding starts again with a new port.
 const MAX_PORT_CHOICES: usize = 8;
-/// The error `EAFNOSUPPORT`, which the standard library does not name: the operating system does not support IPv6.
-const FAMILY_NOT_SUPPORTED: i32 = 97;
+/// The error code if the operating system does not support IPv6. The standard library has no `ErrorKind` for it.
+const EAFNOSUPPORT: i32 = 97;
 
-/// Listening sockets that belong to no runtime yet. There is at least one.
+/// One or more listening sockets that are not registered with a runtime yet.
 #[derive(Debug)]
 pub(crate) struct Sockets(Vec<TcpListener>);
 
-/// The name leads to an address at which other nodes cannot reach this one.
+/// The host name resolves to an address at which other nodes cannot reach this node.
 #[derive(Debug, thiserror::Error)]
 #[error("its host name resolves to {address}, which {problem}: correct the DNS or hosts entry")]
 struct UnusableAddress {
@@ -34,7 +34,7 @@ struct UnusableAddress {
 }
 
 impl Sockets {
-    /// Listens on `address` (`host:port`). If it contains a name, this looks it up and blocks.
+    /// Listens on `address` (`host:port`). If the host is a name, this blocks while resolving it.
     pub(crate) fn bind(address: &str, names: &Resolver) -> io::Result<Self> {
         let is_name = address.parse::<SocketAddr>().is_err();
         let addresses = names.look_up(address)?;
@@ -87,7 +87,7 @@ impl Sockets {
         Ok(Self(sockets))
     }
 
-    /// The address of a socket. If there are several, this is one that other hosts can reach, if possible.
+    /// Returns the address of one of the sockets, preferring an address that other hosts can reach.
     pub(crate) fn local_addr(&self) -> io::Result<SocketAddr> {
         let mut addresses = Vec::new();
         for socket in &self.0 {
@@ -117,8 +117,7 @@ impl Sockets {
 
 /// Whether the error means that this host does not have the address.
 fn is_not_local(error: &io::Error) -> bool {
-    error.kind() == io::ErrorKind::AddrNotAvailable
-        || error.raw_os_error() == Some(FAMILY_NOT_SUPPORTED)
+    error.kind() == io::ErrorKind::AddrNotAvailable || error.raw_os_error() == Some(EAFNOSUPPORT)
 }
 
 /// Sockets that accept connections.
@@ -189,7 +188,7 @@ mod tests {
     }
 
     #[test]
-    fn only_an_address_can_mean_all_interfaces() {
+    fn names_that_resolve_to_a_wildcard_address_are_rejected() {
         let names = resolving_to(&["0.0.0.0:0"]);
         let error = Sockets::bind("any.example:0", &names).unwrap_err();
         assert!(

@@ -9,7 +9,7 @@ use rustls::pki_types::CertificateDer;
 use tokio_util::sync::CancellationToken;
 
 use super::{LocalNode, State};
-use crate::handshake::Introduction;
+use crate::handshake::HandshakeInfo;
 use crate::transport::close::{CloseReason, Closer};
 use crate::{FrameKind, PeerHello, Refusal};
 
@@ -40,9 +40,9 @@ impl State {
         peers.filter(|id| !self.members.contains_key(id)).collect()
     }
 
-    /// Closes the connections to an earlier start of a node that has introduced itself. Its old host may not respond
-    /// any more, which would be noticed much later.
-    pub(super) fn close_dialled_to_earlier_start(&self, theirs: &Introduction) {
+    /// Closes the outgoing connections to the previous process of a peer that has restarted. The peer's old host may no
+    /// longer respond, and a timeout would detect that only much later.
+    pub(super) fn close_outgoing_to_old_process(&self, theirs: &HandshakeInfo) {
         for connection in self.connections.values() {
             let is_earlier = connection.peer == theirs.from
                 && connection.hello.incarnation == theirs.incarnation
@@ -78,8 +78,8 @@ impl State {
         }
     }
 
-    /// Validates a connection against what has become known since it was accepted. If a provisional peer has become a
-    /// member, this is the first time that its folder and its certificate can be checked.
+    /// Validates a connection again, using information that arrived after it was accepted. If a provisional peer has
+    /// become a member, this is the first time that its data folder and its certificate can be checked.
     fn validate_again(&self, connection: &Connection, uses_tls: bool) -> Result<(), Refusal> {
         let hello = &connection.hello;
         if let (Some(theirs), Some(ours)) = (hello.cluster, self.cluster)
@@ -102,7 +102,7 @@ impl State {
         if uses_tls && let Some(name) = &member.tls_name {
             name.check(connection.certificate.as_ref())?;
         }
-        // Once one of the two nodes belongs to a cluster, the lists need not be equal any more.
+        // Once either node belongs to a cluster, the member lists may differ.
         if self.cluster.is_none() && hello.cluster.is_none() {
             self.check_same_members(&connection.members)?;
         }
@@ -157,20 +157,20 @@ impl Drop for Registration {
 /// Which side has opened a connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Side {
-    /// This node, to reach the node with this id.
+    /// This node opened the connection, to reach the node with the given id.
     Dialled(NodeId),
-    /// The id of the peer.
+    /// The peer opened the connection.
     Accepted,
 }
 
 /// What a connection is used for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Purpose {
-    /// All frames but those of the other purposes. A peer counts as connected while this connection exists.
+    /// Carries everything except urgent frames and snapshots. A peer counts as connected while this connection exists.
     Main,
-    /// Votes and heartbeats.
+    /// Carries votes and heartbeats.
     Urgent,
-    /// A single snapshot.
+    /// Carries a single snapshot.
     Snapshot,
 }
 

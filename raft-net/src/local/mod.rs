@@ -12,11 +12,11 @@
 //!   time, one of them is refused.
 //! - When members or the cluster change, connections that would not be accepted any more are closed.
 //! - Each peer has at most one accepted connection for each [`Purpose`]. A newer connection replaces the older one. A
-//!   connection from a later start of the peer replaces all of the earlier start, in both directions. It delivers
-//!   frames only when the replaced ones have ended, except for those that receive a snapshot, which may wait for the
-//!   disk.
-//! - Only the latest start of a peer is accepted, and only if its disk has everything that the peer has claimed to this
-//!   node ([`Claim`]). Claims are recorded under the same lock.
+//!   connection from a restarted peer replaces all connections to and from its previous process. The new connection
+//!   delivers frames only after the replaced ones have ended. It does not wait for snapshot connections, which may be
+//!   blocked on the disk.
+//! - Only the newest process of a peer is accepted, and only if its disk has everything that the peer has acknowledged
+//!   to this node ([`Claim`]). Claims are recorded under the same lock.
 //! - The memory is limited by the number of members and connections.
 
 mod claims;
@@ -31,7 +31,7 @@ use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
 
 use crate::frame::header::{MAX_VERSION, MIN_VERSION};
-use crate::handshake::{Address, Extra, Introduction};
+use crate::handshake::{Address, Extra, HandshakeInfo};
 use crate::util::lock;
 use crate::util::random_u64;
 use crate::{Abilities, Tls, TlsName, TlsStats};
@@ -43,7 +43,7 @@ pub(crate) use connections::{Purpose, Registration, Side};
 #[cfg(any(test, feature = "fuzzing"))]
 pub(crate) use validate::MAX_PROVISIONAL_PEERS;
 
-/// The state of this node that its connections share, and against which handshakes are validated. Clones share it, too.
+/// The node's state that is used to validate handshakes. All connections and all clones share the same state.
 #[derive(Clone, Debug)]
 pub struct LocalNode(Arc<LocalNodeInner>, Option<Tls>);
 
@@ -52,7 +52,7 @@ struct LocalNodeInner {
     node: NodeId,
     incarnation: Incarnation,
     starts: u64,
-    /// A random number of this process. It differs between two processes on copies of the same folder.
+    /// A random id of this process. It distinguishes two processes that run on copies of the same data folder.
     run: u64,
     disk: DiskState,
     state: Mutex<State>,
@@ -68,7 +68,7 @@ struct State {
     peers: BTreeMap<NodeId, Peer>,
     connections: BTreeMap<u64, Connection>,
     next_connection: u64,
-    /// Notified when the peer has connected to this node.
+    /// One notifier per peer, triggered when that peer connects to this node.
     peer_connected: BTreeMap<NodeId, Arc<Notify>>,
     /// The address that this node sends to its peers.
     advertised_address: String,
@@ -81,12 +81,12 @@ struct State {
 /// What is known about a member.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct KnownMember {
-    /// The id of its data folder, once that cannot change any more. The member is refused with another folder.
+    /// The id of the member's data folder, once the id is final. A member that presents another folder is refused.
     pub incarnation: Option<Incarnation>,
-    /// Its address (`host:port`) in the configuration of the cluster. Empty if it is not known.
+    /// The member's address (`host:port`) in the cluster configuration, or an empty string if it is not known.
     pub address: String,
-    /// The name that its certificate must contain, by default [`TlsName::of`] its id. `None` while it can still change.
-    /// Then any certificate from the CA is accepted.
+    /// The name that the member's certificate must contain, by default [`TlsName::of`] its id. While the name can still
+    /// change, this is `None`, and any certificate from the CA is accepted.
     pub tls_name: Option<TlsName>,
 }
 
@@ -96,11 +96,11 @@ struct Peer {
     incarnation: Incarnation,
     starts: u64,
     run: u64,
-    /// Whether a later start of the peer has connected, even if it was refused.
+    /// Whether a newer process of the peer has connected, even if that process was refused.
     is_superseded: bool,
-    /// What the peer has claimed about the disk with this folder.
+    /// What the peer has claimed to have stored in this data folder.
     claims: Claims,
-    /// The last address that it has advertised.
+    /// The last address that the peer has advertised.
     address: String,
     abilities: Option<Abilities>,
     /// Whether the peer was refused because it has lost data, since the last call of `take_lost`.
@@ -110,8 +110,9 @@ struct Peer {
 impl LocalNode {
     /// Creates the state of a node.
     ///
-    /// - `starts` is how often a node was started on the data folder. It must be higher at each start. A peer refuses a
-    ///   lower number than before, and the same number from another process, because the folder must be a copy.
+    /// - `starts` is the number of times the node has started with its data folder, and must increase on every restart.
+    ///   Peers refuse a lower number than before, or the same number from another process, as a sign of a copied
+    ///   folder.
     /// - `cluster` is `None` until the cluster has formed.
     /// - `members` contains all peers and this node. Until the cluster has formed, all nodes must list the same
     ///   members.
@@ -143,7 +144,7 @@ impl LocalNode {
         Self(Arc::new(shared), None)
     }
 
-    /// Uses TLS for all connections. Call this before the first one.
+    /// Enables TLS for all connections. Call this before the first connection is opened.
     #[must_use]
     pub fn with_tls(self, tls: Tls) -> Self {
         Self(self.0, Some(tls))
@@ -165,7 +166,7 @@ impl LocalNode {
         self.state().advertised_address = address.into();
     }
 
-    /// Sets the address (`host:port`) of `peer` in the node's own list. It is tried first.
+    /// Sets the address (`host:port`) of `peer` in this node's list of peers. This address is tried first.
     pub fn list(&self, peer: NodeId, address: impl Into<String>) {
         self.state().listed_addresses.insert(peer, address.into());
     }
@@ -178,8 +179,8 @@ impl LocalNode {
 
     /// Returns what `peer` supports, according to its latest handshake. This is kept when the connection is lost.
     ///
-    /// Returns `None` if there was no handshake since this process started, and the default if the peer's program is
-    /// too old to send this.
+    /// Returns `None` if there was no handshake since this process started, and the default if the peer's version is
+    /// too old to send its abilities.
     #[must_use]
     pub fn abilities_of(&self, peer: NodeId) -> Option<Abilities> {
         self.state().peers.get(&peer)?.abilities
@@ -229,8 +230,8 @@ impl LocalNode {
     /// Sets the members, including this node if it is one, and the highest id that was ever assigned in the cluster.
     /// Connections that contradict this are closed.
     ///
-    /// Nodes that are not members are refused forever if their id is not above `highest_id`
-    /// ([`Refusal::Removed`](crate::Refusal::Removed)). So only committed entries may increase it.
+    /// A non-member whose id is at most `highest_id` is refused permanently
+    /// ([`Refusal::Removed`](crate::Refusal::Removed)). So only committed entries may increase `highest_id`.
     pub fn set_members(&self, members: BTreeMap<NodeId, KnownMember>, highest_id: NodeId) {
         let mut state = self.state();
         (state.members, state.highest_id) = (members, highest_id);
@@ -238,7 +239,7 @@ impl LocalNode {
         let provisional = state.provisional_peers().into_iter();
         kept.extend(provisional.filter(|id| state.check_non_member(*id, state.cluster).is_ok()));
         state.peers.retain(|id, _| kept.contains(id));
-        // If the peer still has a connector, the connector owns another clone.
+        // Only notifiers that are still in use have another clone, which the peer's `Connector` owns.
         let connected = &mut state.peer_connected;
         connected.retain(|_, notify| Arc::strong_count(notify) > 1);
         state.close_contradicted(self.tls().is_some());
@@ -251,9 +252,9 @@ impl LocalNode {
         state.close_contradicted(self.tls().is_some());
     }
 
-    /// Records what a message claims about the disk of `peer`, in the start with the number `starts`. Returns `false`
-    /// if a later start has connected since. Then the message must be ignored, because the later start was accepted
-    /// without this claim.
+    /// Records what a message claims about the disk of `peer`. `starts` is the start count of the sending process.
+    /// Returns `false` if a newer process of the peer has connected since. The message must then be ignored, because
+    /// the newer process was not checked against this claim.
     #[must_use]
     pub fn witness(&self, peer: NodeId, starts: u64, claim: Option<Claim>) -> bool {
         let mut state = self.state();
@@ -295,10 +296,10 @@ impl LocalNode {
     }
 
     /// What this node sends to `peer` about itself.
-    pub(crate) fn introduction(&self, peer: NodeId) -> Introduction {
+    pub(crate) fn handshake_info(&self, peer: NodeId) -> HandshakeInfo {
         let state = self.state();
         let known = state.members.get(&peer);
-        Introduction {
+        HandshakeInfo {
             version_min: MIN_VERSION,
             version_max: MAX_VERSION,
             cluster: state.cluster,
@@ -309,7 +310,7 @@ impl LocalNode {
             run: self.0.run,
             known: known.and_then(|member| member.incarnation),
             held: self.0.disk,
-            members: state.introduced_members(),
+            members: state.handshake_members(),
             address: Address(state.advertised_address.clone()),
             extra: Extra {
                 nonce: 0,

@@ -1,9 +1,9 @@
 //! Which connections are accepted.
 //!
-//! A node whose log is behind may not know a new member yet, even if that is the leader. So it accepts *provisional
-//! peers*: nodes of its cluster that are not members, and whose ids are higher than any that was assigned as far as it
-//! knows. Their data folders and TLS names are checked when the log names them. There are at most
-//! [`MAX_PROVISIONAL_PEERS`].
+//! A node whose log is behind may not know a new member yet, even if that member is the leader. So the node accepts
+//! *provisional peers*: nodes of its cluster that are not known members, and whose ids are above the highest assigned
+//! id it knows. Their data folders and TLS names are checked once they appear in the log. There are at most
+//! [`MAX_PROVISIONAL_PEERS`] of them.
 
 use raft_core::membership::MEMBERS_MAX;
 use raft_core::{ClusterId, Incarnation, NodeId};
@@ -14,48 +14,47 @@ use super::claims::Claims;
 use super::connections::{Connection, Registration};
 use super::{LocalNode, Peer, Purpose, Side, State};
 use crate::frame::header::{MAX_VERSION, MIN_VERSION};
-use crate::handshake::Introduction;
+use crate::handshake::HandshakeInfo;
 use crate::transport::close::{CloseReason, Closer};
 use crate::{Claim, Refusal};
 
-/// The most provisional peers with a connection. Further ones are refused ([`Refusal::TooManyConnections`]), and try
-/// again.
+/// The maximum number of connected provisional peers. Further ones are refused ([`Refusal::TooManyConnections`]), and
+/// try again.
 pub(crate) const MAX_PROVISIONAL_PEERS: usize = 24;
 
 impl LocalNode {
-    /// Validates the introduction of a peer that has not confirmed it yet. From then on, claims of the peer's earlier
-    /// starts are not accepted, because this start was accepted without them.
+    /// Validates a peer's handshake before the peer has echoed the nonce. From then on, claims from the peer's earlier
+    /// processes are rejected, because the new process was not checked against them.
     ///
-    /// A replay of a recorded introduction does no harm: one from an earlier start is refused, and one from the current
-    /// start changes nothing.
+    /// A replayed handshake does no harm: one from an earlier process is refused, and one from the current process
+    /// changes nothing.
     pub(crate) fn validate(
         &self,
         side: Side,
-        theirs: &Introduction,
+        theirs: &HandshakeInfo,
         certificate: Option<&CertificateDer<'static>>,
     ) -> Result<(), Refusal> {
         let mut state = self.state();
         self.validate_locked(&mut state, side, theirs, certificate)?;
-        // Provisional peers are remembered only when they have confirmed. Otherwise, any host could fill the memory.
+        // A provisional peer is recorded only after it has echoed the nonce. Otherwise, any host could exhaust memory.
         if state.members.contains_key(&theirs.from) || state.peers.contains_key(&theirs.from) {
-            state.remember_start(theirs);
+            state.record_process(theirs);
         }
         Ok(())
     }
 
-    /// Validates the introduction of a peer, and registers the connection. This closes the connections that it
-    /// replaces.
+    /// Validates a peer's handshake, registers the new connection, and closes the connections that it replaces.
     pub(crate) fn register(
         &self,
         side: Side,
         purpose: Purpose,
-        theirs: &Introduction,
+        theirs: &HandshakeInfo,
         certificate: Option<&CertificateDer<'static>>,
         closer: &Closer,
     ) -> Result<Registration, Refusal> {
         let mut state = self.state();
         self.validate_locked(&mut state, side, theirs, certificate)?;
-        let peer = state.remember_start(theirs);
+        let peer = state.record_process(theirs);
         peer.abilities = Some(theirs.extra.abilities);
         if !theirs.address.0.is_empty() {
             peer.address.clone_from(&theirs.address.0);
@@ -91,7 +90,7 @@ impl LocalNode {
         &self,
         state: &mut State,
         side: Side,
-        theirs: &Introduction,
+        theirs: &HandshakeInfo,
         certificate: Option<&CertificateDer<'static>>,
     ) -> Result<(), Refusal> {
         let member = state.members.get(&theirs.from);
@@ -119,7 +118,7 @@ impl LocalNode {
     }
 
     /// Checks the protocol versions, the cluster and the ids of both nodes.
-    fn check_ids(&self, state: &State, side: Side, theirs: &Introduction) -> Result<(), Refusal> {
+    fn check_ids(&self, state: &State, side: Side, theirs: &HandshakeInfo) -> Result<(), Refusal> {
         let (node, from) = (self.0.node, theirs.from);
         if theirs.version_max.min(MAX_VERSION) < theirs.version_min.max(MIN_VERSION) {
             return Err(Refusal::Version {
@@ -156,7 +155,7 @@ impl LocalNode {
     }
 
     /// Checks that each node has the data folder that the other one expects.
-    fn check_folders(&self, state: &State, theirs: &Introduction) -> Result<(), Refusal> {
+    fn check_folders(&self, state: &State, theirs: &HandshakeInfo) -> Result<(), Refusal> {
         let (ours, folder) = (self.0.incarnation, state.folder_of(theirs.from));
         for (node, known, shown) in [
             (self.0.node, theirs.known, ours),
@@ -173,9 +172,9 @@ impl LocalNode {
 }
 
 impl State {
-    /// Closes the connections that a new one from the same peer replaces. Returns tokens that are cancelled when those
-    /// for which the new one must wait have ended.
-    fn replace(&self, purpose: Purpose, theirs: &Introduction) -> Vec<CancellationToken> {
+    /// Closes the connections that a new connection from the same peer replaces. Returns one token for each connection
+    /// that the new one must wait for. A token is cancelled when its connection has ended.
+    fn replace(&self, purpose: Purpose, theirs: &HandshakeInfo) -> Vec<CancellationToken> {
         let closed = self.close_accepted(theirs.from, &CloseReason::Replaced, |connection| {
             connection.purpose == purpose || connection.hello.starts != theirs.starts
         });
@@ -183,16 +182,16 @@ impl State {
             connection.purpose != Purpose::Snapshot || connection.purpose == purpose
         });
         let awaited = awaited.map(|connection| connection.ended.clone()).collect();
-        self.close_dialled_to_earlier_start(theirs);
+        self.close_outgoing_to_old_process(theirs);
         if let Some(notify) = self.peer_connected.get(&theirs.from) {
             notify.notify_one();
         }
         awaited
     }
 
-    /// The members in this node's introduction. Only nodes that form a cluster compare them. During a change, a cluster
-    /// can have more members than an introduction can list.
-    pub(super) fn introduced_members(&self) -> Vec<NodeId> {
+    /// The members that this node lists in its handshake. The lists are compared only while a cluster forms. During a
+    /// membership change, a cluster can have more members than a handshake can list.
+    pub(super) fn handshake_members(&self) -> Vec<NodeId> {
         let max = match self.cluster {
             Some(_) => MEMBERS_MAX,
             None => usize::MAX,
@@ -201,8 +200,8 @@ impl State {
     }
 
     /// Checks whether `node`, which is not a member, can be a provisional peer. `cluster` is the cluster to which it
-    /// claims to belong. Ids are assigned in order, so an id that was assigned, and is not a member's, will never be
-    /// one again.
+    /// claims to belong. Ids are assigned in order and never reused, so a non-member with an already assigned id can
+    /// never become a member.
     pub(super) fn check_non_member(
         &self,
         node: NodeId,
@@ -215,17 +214,17 @@ impl State {
         }
     }
 
-    /// Checks that the peer is not a copy of its latest start, and that its disk has everything that earlier starts
-    /// have claimed.
-    fn check_start(&self, theirs: &Introduction) -> Result<(), Refusal> {
+    /// Checks that the peer does not run on a copy of its data folder, and that its disk has everything that its
+    /// earlier processes have acknowledged.
+    fn check_start(&self, theirs: &HandshakeInfo) -> Result<(), Refusal> {
         let (node, starts) = (theirs.from, theirs.starts);
         let peer = self.peers.get(&node);
         let Some(peer) = peer.filter(|peer| peer.incarnation == theirs.incarnation) else {
             return Ok(());
         };
         if starts > peer.starts {
-            // Only a new process is checked, because it introduces itself with the state of the disk at its start.
-            return match peer.claims.missing(theirs.held) {
+            // Only a new process is checked, because the handshake reports the disk state at process startup.
+            return match peer.claims.unfulfilled_claim(theirs.held) {
                 Some(Claim { term, through }) => Err(Refusal::LostAcknowledged {
                     node,
                     term,
@@ -240,7 +239,7 @@ impl State {
             if theirs.run == peer.run {
                 return Ok(());
             }
-            // Two processes have started on copies of the folder. Without a connection, the first one has ended.
+            // Two processes have started on copies of the folder. If the first is not connected, it counts as stopped.
             if self.has_connection(node) {
                 return Err(Refusal::DuplicateNode { node });
             }
@@ -253,7 +252,7 @@ impl State {
     }
 
     /// Checks that no other process with the same id is connected, if the data folder of the member is not known yet.
-    fn check_duplicate(&self, theirs: &Introduction) -> Result<(), Refusal> {
+    fn check_duplicate(&self, theirs: &HandshakeInfo) -> Result<(), Refusal> {
         let node = theirs.from;
         let mut connections = self.connections.values();
         let is_duplicate = connections.any(|connection| {
@@ -270,9 +269,9 @@ impl State {
     /// Whether both nodes must list the same members, because at least one of them could form another cluster with its
     /// list.
     ///
-    /// That is not possible if the other node, which belongs to a cluster, knows the folder of this one. Then this node
-    /// helped to form the cluster, and stopped before it could record that.
-    fn must_list_same_members(&self, theirs: &Introduction) -> bool {
+    /// There is no such risk if the other node belongs to a cluster and knows this node's data folder. In that case,
+    /// this node helped to form the cluster, but stopped before it could record the result.
+    fn must_list_same_members(&self, theirs: &HandshakeInfo) -> bool {
         match (self.cluster, theirs.cluster) {
             (Some(_), Some(_)) => false,
             (Some(_), None) => self.folder_of(theirs.from).is_none(),
@@ -306,8 +305,8 @@ impl State {
         self.members.get(&member)?.incarnation
     }
 
-    /// Remembers the start of a peer that was accepted.
-    fn remember_start(&mut self, theirs: &Introduction) -> &mut Peer {
+    /// Records the current process of a peer whose handshake was accepted.
+    fn record_process(&mut self, theirs: &HandshakeInfo) -> &mut Peer {
         let new = || Peer {
             incarnation: theirs.incarnation,
             starts: theirs.starts,
@@ -329,9 +328,9 @@ impl State {
         peer
     }
 
-    /// Ignores further messages of the earlier start of `peer`, and closes its connections, because the later start has
-    /// lost data. If the earlier process is still running, the later one uses a copy of its folder. Then the earlier
-    /// one connects again, and is accepted.
+    /// Handles a restarted `peer` that has lost data: ignores further messages from its previous process, and closes
+    /// that process's connections. If the previous process is still running, the new one must be using a copy of its
+    /// data folder. The previous process then reconnects and is accepted.
     fn mark_data_lost(&mut self, peer: NodeId, refusal: &Refusal) {
         let reason = CloseReason::Contradicted(refusal.clone());
         if let Some(state) = self.peers.get_mut(&peer)

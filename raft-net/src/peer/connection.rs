@@ -1,11 +1,11 @@
 //! A connection that this node opens to a peer: it sends frames and pings, and receives only pongs or a refusal.
 //!
-//! There are two links to each peer. The urgent one is connected only while the main one is, so its state is not
-//! reported to the node. If it is missing or does not respond, its frames use the main one.
+//! There are two links to each peer. The urgent link is connected only while the main link is, so its state is not
+//! reported to the node. If the urgent link is down or unresponsive, urgent frames use the main link.
 //!
 //! Invariants:
-//! - At most one ping is unanswered. If that takes [`Limits::idle_timeout`], the connection is closed.
-//! - The connection is read all the time, so that its end is noticed at once.
+//! - At most one ping is unanswered. If no pong arrives within [`Limits::idle_timeout`], the connection is closed.
+//! - The connection is read continuously, so that a disconnect is noticed at once.
 
 use std::collections::VecDeque;
 use std::mem;
@@ -30,11 +30,11 @@ use crate::{
     LocalNode, Refusal,
 };
 
-/// After a connection that existed for this time, the next attempt to connect follows without a delay.
+/// If a connection lasted at least this long, the node reconnects without a delay when it is lost.
 pub(super) const STABLE_AFTER: Duration = Duration::from_secs(1);
-/// Frames up to this length are copied into one buffer. Longer ones are written from where they are.
+/// Frames of up to this many bytes are copied into one write buffer. Longer frames are written without copying.
 const MAX_COPIED_LEN: usize = 16 << 10;
-/// The size of the buffer into which short frames are copied.
+/// The size in bytes of the buffer into which short frames are copied.
 const MAX_BUFFER_LEN: usize = 64 << 10;
 
 /// One of the two links to a peer, connected or not.
@@ -68,7 +68,7 @@ impl Link {
     pub(super) async fn run(&self, connection: &mut Connection) -> DisconnectReason {
         let (mut read, mut write) = tokio::io::split(&mut connection.stream);
         tokio::select! {
-            // Reading goes first: if the process was paused, a pong may have arrived before the timeout.
+            // Reading has priority: if the process was paused, a pong may have arrived before the timeout.
             biased;
             reason = self.read(&mut read, &mut connection.decoder) => reason,
             reason = self.write(&mut write) => reason,
@@ -103,7 +103,7 @@ impl Link {
         }
     }
 
-    /// Writes frames and pings until that fails.
+    /// Writes frames and pings until a write fails.
     async fn write(&self, write: &mut (impl AsyncWrite + Unpin)) -> DisconnectReason {
         let mut batch = VecDeque::new();
         let mut buffer = Vec::new();
@@ -240,7 +240,7 @@ impl Backoff {
         Duration::from_nanos(random_u64() % nanos.saturating_add(1).max(1))
     }
 
-    /// Starts again with the shortest delay, after a stable connection.
+    /// Resets the delay to its minimum. Called after a stable connection.
     pub(crate) fn reset(&mut self) {
         self.upper = self.min;
     }

@@ -5,7 +5,8 @@
 //! - After a connection that was stable, the node connects again at once. So it learns within a round trip whether the
 //!   peer's process has died, or only the connection was lost. After other failures it waits for a random time that
 //!   grows.
-//! - A panic ends one connection and is reported as its loss. A panic while that is logged or reported has no effect.
+//! - A panic ends only one connection and is reported as a lost connection. A second panic during logging or reporting
+//!   is ignored.
 //! - After a stop, no task is left.
 //!
 //! | module | content |
@@ -43,11 +44,11 @@ use queue::Queue;
 pub use sender::{PeerSender, SendError};
 pub use stats::{PeerStats, RoundTrip};
 
-/// When a peer has connected to this node, the node connects back after a random time up to this one, in microseconds.
-/// Without it, two nodes that cannot keep their connections could make each other reconnect in a loop.
+/// The maximum random delay, in microseconds, before this node connects back to a peer that has connected to it.
+/// Without the delay, two nodes whose connections keep failing could make each other reconnect in a tight loop.
 const MAX_CONNECT_BACK_MICROS: u64 = 10_000;
-/// How long after the loss of a connection failures are only logged at the debug level, because the peer is probably
-/// being restarted.
+/// For this long after a connection is lost, failures are logged only at the debug level, because the peer is probably
+/// restarting.
 const RESTART_GRACE_PERIOD: Duration = Duration::from_secs(10);
 
 /// Connects to a peer, and sends it the frames from its [`PeerSender`].
@@ -60,8 +61,8 @@ impl PeerConnection {
     /// Starts connecting to `peer` on the current arbiter. It tries the addresses of [`LocalNode::addresses`] in turn,
     /// and looks up their names each time.
     ///
-    /// This continues until [`PeerSender::stop`], or until all senders are dropped. `events` receives all changes. If
-    /// its actor has stopped, the connections stay.
+    /// Reconnecting continues until [`PeerSender::stop`] is called or all senders are dropped. `events` receives all
+    /// changes of the connection state. The connections stay open even if that actor stops.
     #[must_use]
     pub fn start(
         peer: NodeId,
@@ -161,7 +162,7 @@ struct Connector {
     events: Recipient<PeerEvent>,
     stop: CancellationToken,
     ended: CancellationToken,
-    /// When the current attempt has led to a connection.
+    /// The time at which the current attempt connected, if it has.
     connected_at: Cell<Option<Instant>>,
     /// When the last connection was lost.
     lost_at: Cell<Option<Instant>>,
@@ -186,7 +187,7 @@ impl Connector {
                 return;
             }
             let outcome = outcome.unwrap_or(ConnectionError::Lost(DisconnectReason::Panicked));
-            // A subscriber of the log can panic, too. The event is sent nevertheless.
+            // The tracing subscriber can panic, too. The event is sent even then.
             catch_panic(async { self.log(&outcome, &mut repeats) }).await;
             if catch_panic(self.report(outcome)).await.is_none() {
                 catch_panic(self.report(ConnectionError::Lost(DisconnectReason::Panicked))).await;
@@ -210,7 +211,7 @@ impl Connector {
         }
     }
 
-    /// The address after the last one that was tried, or the first one again.
+    /// Returns the next address to try, wrapping around at the end of the list.
     fn next_address(&self) -> String {
         let mut all = self.main.local.addresses(self.main.peer);
         let last = all.iter().position(|address| *address == self.address);
@@ -239,7 +240,7 @@ impl Connector {
         let urgent = AbortOnDropHandle::new(actix_rt::spawn(urgent.in_current_span()));
         let peer = main.peer;
         let run = async {
-            // If the recipient is gone, the connection stays nevertheless.
+            // The connection stays open even if the recipient has stopped.
             let connected = PeerEvent::Connected { peer, hello };
             let _ = self.events.send(connected).await;
             main.run(&mut connection).await
@@ -247,7 +248,7 @@ impl Connector {
         let (Ok(reason) | Err(reason)) = closer.run(run).await;
         drop((open, connection));
         urgent.abort();
-        // This is an error, because the task was aborted or has panicked. In both cases it has ended.
+        // The result is always an error, because the task was aborted or has panicked. Either way, the task has ended.
         let _ = urgent.await;
         ConnectionError::Lost(reason)
     }
@@ -331,7 +332,7 @@ impl Connector {
                 if matches!(reason, DisconnectReason::Malformed(_)) {
                     tracing::warn!(%address, %reason, "connection lost");
                 } else {
-                    // The node that owns the connection logs it.
+                    // The caller that owns this connection logs the loss, so the debug level is enough here.
                     tracing::debug!(%address, %reason, "connection lost");
                 }
             }

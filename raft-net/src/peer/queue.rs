@@ -1,14 +1,14 @@
-//! The frames that wait for a peer. Each of its two connections has a queue.
+//! The queues of outgoing frames. Each of the two connections to a peer has its own queue.
 //!
-//! Two threads can write to a connection: that of its task, which writes everything that waits, and that of a sender
-//! ([`PeerSender::try_send_now`](crate::PeerSender::try_send_now)), if nothing waits.
+//! Two threads can write to a connection. The connection's task writes all queued frames. A sender's thread can write
+//! directly ([`PeerSender::try_send_now`](crate::PeerSender::try_send_now)) if the queue is empty.
 //!
 //! Invariants:
 //! - The number and the length of waiting frames are limited. Frames count until they are written completely.
-//! - Only one thread at a time writes to a connection. If the sender's thread cannot write a whole frame, the rest is
-//!   the first that the task writes.
-//! - Frames wait only while there is a connection. When it is lost, they are dropped, and Raft repeats what is
-//!   necessary.
+//! - Only one thread at a time writes to a connection. If the sender's thread cannot write a whole frame, the task
+//!   writes the rest of that frame before anything else.
+//! - Frames are queued only while there is a connection. When the connection is lost, they are dropped, and Raft
+//!   resends what is necessary.
 //! - Frames to a peer in the same process count until the peer has received them. If the connection is lost before
 //!   that, they count as lost, but can still arrive.
 
@@ -58,7 +58,7 @@ pub(super) struct State {
     waiting: VecDeque<EncodedFrame>,
     /// Whether a thread is writing.
     writing: bool,
-    /// Whether the connection's task waits until the other thread has written.
+    /// Whether the connection's task is waiting for a sender's thread to finish writing.
     task_is_waiting: bool,
     fast_path: FastPath,
     /// The newest protocol version that the peer supports.
@@ -118,17 +118,17 @@ impl Queue {
         state.stats.connected && !state.pending_ping.is_some_and(silent)
     }
 
-    /// Sends a frame: at once if `now` is set and nothing is waiting, otherwise through the connection's task. This
-    /// never blocks.
+    /// Sends a frame without blocking. If `write_directly` is set and the queue is empty, the calling thread writes the
+    /// frame. Otherwise, the connection's task writes it.
     pub(super) fn send(
         self: &Arc<Self>,
         mut state: MutexGuard<'_, State>,
         frame: Outgoing,
-        now: bool,
+        write_directly: bool,
     ) -> Result<(), SendError> {
         let in_process = matches!(state.fast_path, FastPath::InProcess(_));
         if in_process != matches!(frame.encoding, Encoding::Unencoded(_)) {
-            // The frame was encoded for another kind of connection than there is now.
+            // The frame was prepared for an in-process connection but this one is TCP, or vice versa.
             state.stats.dropped_not_connected += 1;
             return Err(SendError::NotConnected { peer: self.peer });
         }
@@ -138,7 +138,7 @@ impl Queue {
         }
         self.reserve(&mut state, frame.len)?;
         match frame.encoding {
-            Encoding::Encoded(frame) if now => self.write_now(state, frame),
+            Encoding::Encoded(frame) if write_directly => self.write_now(state, frame),
             Encoding::Encoded(frame) => self.enqueue(state, frame),
             Encoding::Unencoded(unencoded) => {
                 let frame = InProcessFrame {
@@ -182,7 +182,7 @@ impl Queue {
         self.finish_direct_write(connection, frame, written);
     }
 
-    /// The peer in this process has received a frame of `len` bytes from the connection with this number.
+    /// Records that an in-process peer has received a frame of `len` bytes over the connection with this number.
     pub(crate) fn received_in_process(&self, connection: u64, len: usize) {
         let stats = &mut self.state().stats;
         if stats.connected && stats.connects == connection {
@@ -193,7 +193,7 @@ impl Queue {
         }
     }
 
-    /// The sender's thread has written the first `written` bytes of `frame`.
+    /// Records that the sender's thread has written the first `written` bytes of `frame`.
     fn finish_direct_write(&self, connection: u64, frame: EncodedFrame, written: usize) {
         let mut state = self.state();
         if state.stats.connects != connection || !state.writing {
@@ -263,7 +263,7 @@ impl Queue {
                     (state.writing, state.task_is_waiting) = (true, false);
                     return;
                 }
-                // The other thread wakes the task when it has written.
+                // The sender's thread wakes this task when it has finished writing.
                 state.task_is_waiting = state.writing;
             }
             self.wake.notified().await;
@@ -275,7 +275,7 @@ impl Queue {
         self.state().writing = false;
     }
 
-    /// Counts frames from a batch as sent, with the number of system calls.
+    /// Adds the frames, bytes and system calls of a written batch to the statistics.
     pub(crate) fn count_batch(&self, frames: usize, bytes: usize, writes: u64) {
         let stats = &mut self.state().stats;
         stats.queued_frames -= frames;
@@ -316,7 +316,7 @@ impl Queue {
             Some((pending_ping, since)) if pending_ping == number => {
                 state.pending_ping = None;
                 let before = state.stats.round_trip;
-                state.stats.round_trip = Some(RoundTrip::after(before, since.elapsed()));
+                state.stats.round_trip = Some(RoundTrip::with_sample(before, since.elapsed()));
                 true
             }
             _ => false,
@@ -328,7 +328,9 @@ impl Queue {
         let mut stats = state.stats;
         if let Some((_, since)) = state.pending_ping {
             let waits = since.elapsed();
-            let known = stats.round_trip.unwrap_or(RoundTrip::after(None, waits));
+            let known = stats
+                .round_trip
+                .unwrap_or(RoundTrip::with_sample(None, waits));
             stats.round_trip = Some(RoundTrip {
                 last: known.last.max(waits),
                 ..known
@@ -405,7 +407,7 @@ mod tests {
     use crate::tests::{commit, encode};
 
     #[test]
-    fn a_peer_does_not_get_frames_that_are_newer_than_its_program() {
+    fn frames_that_the_peer_does_not_support_are_dropped() {
         let queue = Arc::new(Queue::new(NodeId(2), &Limits::default()));
         let send = || queue.send(queue.state(), encode(&commit(1)).into(), false);
         let version = FrameKind::CommitAdvanced.version();
@@ -420,7 +422,7 @@ mod tests {
     }
 
     #[actix_rt::test]
-    async fn the_task_continues_when_another_thread_has_written() {
+    async fn the_task_resumes_after_a_direct_write() {
         let queue = Queue::new(NodeId(2), &Limits::default());
         let _opened = queue.open(FastPath::None, MAX_VERSION);
         let frame = encode(&commit(1));
@@ -437,7 +439,7 @@ mod tests {
     }
 
     #[actix_rt::test]
-    async fn frames_of_a_lost_connection_do_not_count_for_the_next_one() {
+    async fn frames_of_a_lost_connection_do_not_fill_the_new_queue() {
         let queue = Arc::new(Queue::new(NodeId(2), &Limits::default()));
         let (sender, mut receiver) = tokio::sync::mpsc::unbounded_channel();
         let content = check(&commit(1), 1000).unwrap();

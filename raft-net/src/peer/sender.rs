@@ -27,7 +27,7 @@ pub enum SendError {
         /// The length of these frames, in bytes.
         bytes: usize,
     },
-    /// The frame is longer than frames or the whole queue may be.
+    /// The frame exceeds the maximum frame length, or the byte limit of the whole queue.
     #[error("a frame of {len} bytes is too long for the queue to node {peer}: the limit is {max}")]
     TooLarge {
         /// The id of the peer.
@@ -85,13 +85,12 @@ impl PeerSender {
         self.0.main.address()
     }
 
-    /// Adds `frame` to the queue to the peer. [Urgent](crate::FrameKind::is_urgent) frames use the urgent connection,
-    /// if it exists and the peer responds on it. Frames on the same connection keep their order. There is no notice
-    /// whether a frame arrives.
+    /// Adds `frame` to the peer's queue. [Urgent](crate::FrameKind::is_urgent) frames use the urgent connection, if it
+    /// exists and the peer responds on it. Frames on the same connection keep their order. Delivery is not confirmed.
     ///
-    /// For a peer in the same process, the frame must come from [`encode_for`](crate::FrameEncoder::encode_for). A peer
-    /// with an older program does not know all kinds of frames. Other frames are dropped, as if there were no
-    /// connection.
+    /// For a peer in the same process, the frame must come from [`encode_for`](crate::FrameEncoder::encode_for). For a
+    /// peer that runs an older version, the frame must be of a kind that the peer knows. Otherwise, the frame is
+    /// dropped as if there were no connection.
     ///
     /// # Errors
     /// The frame was dropped.
@@ -100,8 +99,8 @@ impl PeerSender {
     }
 
     /// Like [`try_send`](Self::try_send), but writes the frame to the socket on this thread if no other frame is
-    /// waiting. This never blocks. It is for other threads than that of the connection, which does not need to wake up
-    /// then. With TLS, this is the same as [`try_send`](Self::try_send).
+    /// waiting. This never blocks. Call it from another thread to avoid waking up the connection's thread. With TLS,
+    /// this is the same as [`try_send`](Self::try_send).
     ///
     /// Frames that follow each other closely are better sent with [`try_send`](Self::try_send), which writes them
     /// together.
@@ -112,15 +111,15 @@ impl PeerSender {
         self.send(frame.into(), true)
     }
 
-    fn send(&self, frame: Outgoing, now: bool) -> Result<(), SendError> {
+    fn send(&self, frame: Outgoing, write_directly: bool) -> Result<(), SendError> {
         let PeerQueues { main, urgent, .. } = &*self.0;
         if frame.kind.is_urgent() {
             let state = urgent.state();
             if urgent.is_responsive(&state) {
-                return urgent.send(state, frame, now);
+                return urgent.send(state, frame, write_directly);
             }
         }
-        main.send(main.state(), frame, now)
+        main.send(main.state(), frame, write_directly)
     }
 
     /// Whether the peer is in this process, so that its frames are not encoded.

@@ -14,7 +14,7 @@ pub struct PeerStats {
     pub urgent_connected: bool,
     /// The number of frames that wait to be sent or are being sent, on both connections.
     pub queued_frames: usize,
-    /// The size of these frames, in bytes.
+    /// The total size of the queued frames, in bytes.
     pub queued_bytes: usize,
     /// The highest number of frames that have waited on one connection.
     pub queued_frames_max: usize,
@@ -61,8 +61,8 @@ pub struct RoundTrip {
 }
 
 impl RoundTrip {
-    /// Adds a measurement to the previous ones.
-    pub(super) fn after(before: Option<Self>, took: Duration) -> Self {
+    /// Returns the round trip times `before`, updated with a new measurement.
+    pub(super) fn with_sample(before: Option<Self>, took: Duration) -> Self {
         let smoothed = before.map_or(took, |before| (before.smoothed * 7 + took) / 8);
         Self {
             last: took,

@@ -17,7 +17,7 @@ use crate::{
     CertificateProblem, DecodeError, EncodeError, EncodedFrame, FrameEncoder, FrameKind, Limits,
 };
 
-/// The most ids that are sent of each list of peers. With the text, they fit a frame of a handshake.
+/// The maximum number of ids sent from each list of peers, so that the lists and the text fit in a handshake frame.
 const MAX_IDS: usize = 128;
 
 macro_rules! reasons {
@@ -50,7 +50,7 @@ macro_rules! reasons {
             }
 
             /// Encodes the fields of the reason.
-            fn details(&self) -> Result<Bytes, EncodeError> {
+            fn encode_details(&self) -> Result<Bytes, EncodeError> {
                 match self {
                     $(Self::$reason { $($field),* } => put_details(&($($field.clone(),)*)),)*
                     $(Self::Certificate { problem: CertificateProblem::$problem { $($problem_field),* }, .. } => {
@@ -114,7 +114,7 @@ reasons! {
     }
 }
 
-/// A single field is encoded without an array around it.
+/// Encodes the fields of a reason. A single field is encoded without an array around it.
 fn put_details<T: Field>(fields: &T) -> Result<Bytes, EncodeError> {
     let mut details = Vec::new();
     fields.check(FrameKind::Refuse)?;
@@ -134,7 +134,7 @@ fn take_details<T: Field>(details: &Bytes) -> Result<T, DecodeError> {
     }
 }
 
-/// In seconds since 1970.
+/// A time is encoded as seconds since the Unix epoch.
 impl Scalar for SystemTime {
     type Encoded = u64;
 
@@ -153,13 +153,13 @@ impl Refusal {
         self.encode_with_text(self.text(), limits)
     }
 
-    /// Encodes the refusal with another text, which is not part of the format.
+    /// Encodes the refusal with a custom text. The wording of the text is not part of the wire format.
     pub(crate) fn encode_with_text(
         &self,
         text: String,
         limits: &Limits,
     ) -> Result<EncodedFrame, EncodeError> {
-        let details = self.clone().with_short_lists().details()?;
+        let details = self.clone().with_truncated_lists().encode_details()?;
         let payload_len = text.len() + details.len();
         let fields = (self.number(), text, details);
         FrameEncoder::new(limits).encode_body(FrameKind::Refuse, &fields, payload_len)
@@ -171,7 +171,7 @@ impl Refusal {
         Ok(Self::from_details(number, text, &details)?.swap_sides())
     }
 
-    fn with_short_lists(mut self) -> Self {
+    fn with_truncated_lists(mut self) -> Self {
         if let Self::OtherPeers { theirs, ours } = &mut self {
             theirs.truncate(MAX_IDS);
             ours.truncate(MAX_IDS);

@@ -1,6 +1,6 @@
 //! Why a node refuses a connection or a request of another node.
 //!
-//! Invariant: text from other nodes is cut to [`MAX_TEXT_LEN`], and contains no control characters.
+//! Invariant: text from other nodes is truncated to [`MAX_TEXT_LEN`] bytes, and contains no control characters.
 
 use std::fmt;
 
@@ -11,12 +11,13 @@ use crate::{CertificateProblem, DecodeError};
 
 mod encode;
 
-/// The longest text that is shown of what another node has sent, in bytes.
+/// The maximum length in bytes of a displayed text that another node has sent.
 const MAX_TEXT_LEN: usize = 1024;
-/// When the text of a list of ids exceeds this length, in bytes, the other ids are only counted.
+/// The maximum length in bytes of a displayed list of ids. Further ids are shown only as a count.
 const MAX_IDS_TEXT_LEN: usize = 384;
 
-/// What to do if the right folder is lost. With the old id and an empty folder, the node could vote twice.
+/// Advice for an operator who has lost a node's data folder. With its old id and an empty folder, the node could vote
+/// twice.
 const REJOIN_ADVICE: &str =
     "if that is lost, move this one away and `join` the cluster again from the same address";
 
@@ -29,7 +30,7 @@ const REJOIN_ADVICE: &str =
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum Refusal {
-    /// The two programs do not support a common version of the network protocol.
+    /// The two nodes do not support a common version of the network protocol.
     #[error(
         "the other node supports protocol versions {theirs_min} to {theirs_max}, and this one {ours_min} to {ours_max}: \
          upgrade the node with the older program, one release at a time"
@@ -108,7 +109,7 @@ pub enum Refusal {
         node: NodeId,
         /// The highest number of starts that the node has reported before.
         seen_starts: u64,
-        /// The number of starts that it reports now.
+        /// The number of starts that the node reports now.
         shown: u64,
     },
     /// Another process already runs as the same node.
@@ -184,7 +185,7 @@ pub enum Refusal {
     /// A node does not accept the certificate of the other one.
     #[error("{} certificate {problem}", if *.ours { "this node's" } else { "the other node's" })]
     Certificate {
-        /// Whether it is the certificate of this node, and not that of the other one.
+        /// `true` if this node's certificate was refused, and `false` if the other node's was.
         ours: bool,
         /// What is wrong with the certificate.
         problem: CertificateProblem,
@@ -246,7 +247,7 @@ pub enum Refusal {
     /// The cluster has 256 members, which is the limit.
     #[error("the cluster has {MEMBERS_MAX} members, which is the limit: remove one first")]
     TooManyMembers,
-    /// A reason that has no variant of its own. Usually, the other node runs a newer program, and this program does not
+    /// A reason that has no variant of its own. Usually, the other node runs a newer version, and this version does not
     /// know the reason.
     #[error("{text}")]
     Other {
@@ -263,7 +264,7 @@ struct ShortId(u128);
 
 impl fmt::Display for ShortId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        if self.0 == first_digits(self.0) {
+        if self.0 == mask_id(self.0) {
             write!(f, "{:08x}…", self.0 >> 96)
         } else {
             write!(f, "{:032x}", self.0)
@@ -272,7 +273,7 @@ impl fmt::Display for ShortId {
 }
 
 /// Replaces all digits of an id but the first eight by zeros.
-fn first_digits(id: u128) -> u128 {
+fn mask_id(id: u128) -> u128 {
     id & !(u128::MAX >> 32)
 }
 
@@ -296,22 +297,22 @@ impl fmt::Display for IdList<'_> {
 }
 
 impl Refusal {
-    /// The [number](Self::number) in [`Other`](Self::Other) when a joining node's program is too old for the cluster.
-    /// This refusal has no variant of its own, because the old program would not know it.
+    /// The [number](Self::number) in [`Other`](Self::Other) when a joining node's version is too old for the cluster.
+    /// This refusal has no variant of its own, because the old version would not know it.
     pub const PROGRAM_TOO_OLD: u8 = 31;
 
-    /// The refusal without the ids that this node expected, because another program could use them to pass the next
-    /// handshake. Their first eight digits remain, so that people can tell them apart. This node logs the whole ids.
+    /// Returns the refusal with the expected ids masked, because another process could use them to pass the next
+    /// handshake. The first eight digits remain, so that operators can tell ids apart. This node logs the full ids.
     pub(crate) fn without_secrets(&self) -> Self {
         match self {
             Self::WrongCluster { theirs, ours } => Self::WrongCluster {
                 theirs: *theirs,
-                ours: ClusterId(first_digits(ours.0)),
+                ours: ClusterId(mask_id(ours.0)),
             },
             Self::WrongIncarnation { node, known, shown } => Self::WrongIncarnation {
                 node: *node,
-                known: Incarnation(first_digits(known.0)),
-                shown: Incarnation(first_digits(shown.0)),
+                known: Incarnation(mask_id(known.0)),
+                shown: Incarnation(mask_id(shown.0)),
             },
             other => other.clone(),
         }
@@ -319,24 +320,24 @@ impl Refusal {
 
     pub(crate) fn malformed(error: &DecodeError) -> Self {
         Self::Malformed {
-            what: printable(&error.to_string()),
+            what: sanitize_text(&error.to_string()),
         }
     }
 
     /// The text that is sent to the other node.
     pub(crate) fn text(&self) -> String {
-        printable(&self.to_string())
+        sanitize_text(&self.to_string())
     }
 }
 
-/// Removes control characters from `text`, and cuts it to [`MAX_TEXT_LEN`].
-pub(crate) fn printable(text: &str) -> String {
-    let mut printable = String::new();
+/// Removes control characters from `text`, and truncates it to [`MAX_TEXT_LEN`] bytes.
+pub(crate) fn sanitize_text(text: &str) -> String {
+    let mut sanitize_text = String::new();
     for c in text.chars().filter(|c| !c.is_control()) {
-        if printable.len() + c.len_utf8() > MAX_TEXT_LEN {
+        if sanitize_text.len() + c.len_utf8() > MAX_TEXT_LEN {
             break;
         }
-        printable.push(c);
+        sanitize_text.push(c);
     }
-    printable
+    sanitize_text
 }

@@ -13,8 +13,8 @@ use crate::fuzz::{Choices, framed};
 use crate::limits::MAX_SNAPSHOT_FRAME_LEN;
 use crate::{FrameDecoder, FrameEncoder, Limits};
 
-/// Two nodes send snapshots over connections that are interrupted. A sink receives the chunks of its offer once and in
-/// order, only complete snapshots are finished, and no more interrupted transfers are kept than allowed.
+/// Simulates two nodes that send snapshots over unreliable connections. Checks that a sink receives each chunk once and
+/// in order, that only complete snapshots are finished, and that the limit of interrupted transfers holds.
 pub fn snapshot_chunk(data: &[u8]) {
     let mut choices = Choices(data);
     let mut receiver = Receiver::default();
@@ -119,7 +119,7 @@ impl Receiver {
         Some(())
     }
 
-    /// The connection is interrupted, and there is a new one.
+    /// Interrupts the current connection, and opens a new one from `from`.
     fn connect(&mut self, from: NodeId) {
         if let Some((offer, received)) = self.transfer.take() {
             self.interrupted.keep(self.from, offer, received);
@@ -193,7 +193,7 @@ fn decoder(limits: &Limits) -> FrameDecoder {
     decoder
 }
 
-/// An offer that can be valid.
+/// Generates an offer that has a chance of being valid.
 fn offer(choices: &mut Choices<'_>) -> Option<SnapshotOffer> {
     let term = choices.number()? & (u64::MAX >> 1);
     let last = LogId::new(

@@ -3,7 +3,7 @@
 //! Invariants:
 //! - A sink receives each chunk of its offer once, in order and with the right length.
 //! - [`Limits`] set how many interrupted transfers are kept, and for how long. There is at most one from each peer.
-//! - Sinks are not dropped on the node's thread, because they may delete files then.
+//! - Sinks are never dropped on the node's thread, because dropping a sink may delete files.
 //! - After `close`, nothing is kept.
 
 use std::convert::Infallible;
@@ -66,7 +66,7 @@ struct InterruptedTransfer {
 
 #[derive(Default)]
 struct State {
-    /// The oldest first.
+    /// The interrupted transfers, oldest first.
     transfers: Vec<InterruptedTransfer>,
     closed: bool,
 }
@@ -110,8 +110,8 @@ impl InterruptedTransfers {
         self.added.notify_one();
     }
 
-    /// Returns what was received of `offer`. If the peer now offers another snapshot, the old one is discarded. Call
-    /// this on the thread of a transfer.
+    /// Removes and returns the data already received for `offer`. If the peer now offers a different snapshot, the old
+    /// data is discarded. Call this on the thread of a transfer.
     pub(super) fn take(&self, from: NodeId, offer: &SnapshotOffer) -> Option<PartialSnapshot> {
         let mut state = self.state();
         let at = state
@@ -125,7 +125,7 @@ impl InterruptedTransfers {
             .then_some(transfer.received)
     }
 
-    /// Discards transfers when they have been kept long enough.
+    /// Discards each interrupted transfer when its timeout expires.
     pub(crate) async fn expire(&self) -> Infallible {
         loop {
             let expires_at = self
@@ -148,7 +148,7 @@ impl InterruptedTransfers {
         }
     }
 
-    /// Removes the oldest transfer if it is kept until `expires_at` at the latest.
+    /// Removes the oldest transfer if it expires at or before `expires_at`.
     fn take_expired(&self, expires_at: Instant) -> Option<InterruptedTransfer> {
         let mut state = self.state();
         let expired = state
@@ -158,7 +158,7 @@ impl InterruptedTransfers {
         expired.then(|| state.transfers.remove(0))
     }
 
-    /// Discards all transfers, and keeps no more.
+    /// Discards all transfers. Transfers that are interrupted later are discarded immediately.
     pub(crate) async fn close(&self) {
         let all = {
             let mut state = self.state();

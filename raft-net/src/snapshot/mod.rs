@@ -17,8 +17,8 @@
 //! - Chunks arrive in order and with the length from the offer, and nothing follows the last one. Otherwise, the
 //!   transfer fails, and what was received is discarded.
 //! - Waiting for the other side has a timeout ([`Limits`](crate::Limits)). Waiting for the local disk has none.
-//! - The sender's node gets exactly one report of the end. The receiver's node only learns of snapshots that are
-//!   complete and synced. That can happen more than once, and without the sender learning of it.
+//! - The sending node gets exactly one report when a transfer ends. The receiving node is notified only of complete and
+//!   synced snapshots. It can be notified more than once, and the sender may not learn of the success.
 //! - If the connection was interrupted, the receiver keeps what it has received for a while, and the transfer is
 //!   resumed when the same node offers the same file again.
 
@@ -92,7 +92,7 @@ impl SnapshotOffer {
         Ok(())
     }
 
-    /// Whether both offers are of the same file in the same chunks. The terms can differ.
+    /// Whether both offers describe the same file with the same chunk size. The terms can differ.
     fn can_resume(&self, earlier: &Self) -> bool {
         let what = |offer: &Self| (offer.id, offer.bytes, offer.chunk_bytes);
         what(self) == what(earlier) && self.message.snapshot == earlier.message.snapshot
@@ -134,14 +134,14 @@ pub trait SnapshotReceiver: Send + Sync + 'static {
     fn begin(&self, from: NodeId, offer: &SnapshotOffer) -> Result<Box<dyn ChunkSink>, String>;
 }
 
-/// A snapshot was received, verified and synced. The node answers whether it has installed the snapshot, and the sender
-/// learns the answer. If not, the node must delete the file.
+/// A snapshot was received, verified and synced. The node replies whether it has installed the snapshot, and the reply
+/// is passed on to the sender. If the node does not install the snapshot, it must delete the file.
 #[derive(Clone, Debug, Message)]
 #[rtype(result = "bool")]
 pub struct SnapshotArrived {
     /// The id of the node that sent the snapshot.
     pub from: NodeId,
-    /// How often the sender was started on its data folder.
+    /// The number of times the sender has started with its data folder.
     pub starts: u64,
     /// The entries that the snapshot replaces, and the term of the leader that has offered it.
     pub message: InstallSnapshot,
@@ -159,7 +159,7 @@ pub struct NotTaken {
 
 impl NotTaken {
     fn new(why: WhyNotTaken, text: impl fmt::Display) -> Self {
-        let text = crate::refusal::printable(&text.to_string());
+        let text = crate::refusal::sanitize_text(&text.to_string());
         Self { why, text }
     }
 }
@@ -171,7 +171,7 @@ macro_rules! rejection_reasons {
         #[non_exhaustive]
         pub enum WhyNotTaken {
             $($(#[doc = $doc])* #[error($text)] $name,)*
-            /// A reason that this program does not know. Its number is the value.
+            /// A reason that this version does not know. The field holds the number of the reason.
             #[error("rejected for the unknown reason {0}")]
             Other(u8),
         }
@@ -208,15 +208,15 @@ macro_rules! rejection_reasons {
 rejection_reasons! {
     /// The snapshot was received, but not installed: the node has the entries already, or follows another leader.
     Unwanted = 1, "unwanted", "the node does not need it";
-    /// The receiver has reached its limit of snapshots.
+    /// The receiver has reached its limit of concurrent snapshot transfers.
     Busy = 2, "busy", "too many snapshots are being received";
     /// The receiver could not store or install the snapshot.
     Failed = 3, "failed", "it could not be stored";
-    /// No leader can offer this snapshot.
+    /// The offer is invalid: a correct leader would never send it.
     Unsound = 4, "unsound", "the offer is invalid";
     /// The snapshot exceeds the receiver's limit.
     TooLarge = 5, "too_large", "it is too large";
-    /// A chunk does not have the next number.
+    /// A chunk arrived out of order.
     OutOfOrder = 6, "out_of_order", "a chunk is out of order";
     /// A chunk does not have the length from the offer.
     WrongLength = 7, "wrong_length", "a chunk has the wrong length";

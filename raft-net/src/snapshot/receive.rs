@@ -24,9 +24,9 @@ use crate::transport::stream::Stream;
 use crate::util::lock;
 use crate::{DisconnectReason, FrameDecoder, FrameEncoder, FrameKind, Limits, Refusal};
 
-/// How much is read at once before the chunks arrive.
+/// The number of bytes per read before the first chunk arrives.
 const READ_LEN: usize = 4 << 10;
-/// How many bytes are read from a sender whose snapshot was rejected, so that it can read the reason.
+/// The maximum number of bytes to read and discard after rejecting a snapshot, so that the sender can read the reason.
 const MAX_DRAIN_LEN: usize = 8 << 20;
 
 /// Statistics of the snapshots that were offered to a node.
@@ -38,7 +38,7 @@ pub struct ReceptionStats {
     pub resumed: u64,
     /// The number of received chunks.
     pub chunks: u64,
-    /// The length of these chunks, in bytes.
+    /// The total length of the received chunks, in bytes.
     pub bytes: u64,
     /// The number of snapshots that were received and installed.
     pub arrived: u64,
@@ -125,7 +125,7 @@ impl IncomingTransfers {
                 Some(Err(error)) => DisconnectReason::Io(error),
                 None => DisconnectReason::Panicked,
             };
-            // During a stop, the future that waits for this may have been dropped.
+            // During shutdown, the future that waits for this result may already have been dropped.
             let _ = ended.send(reason);
         };
         if let Err(error) = spawn_transfer(format!("snap-in-{from}"), work, done) {
@@ -150,7 +150,7 @@ impl ReceiveError {
         Self::NotTaken(NotTaken::new(why, text))
     }
 
-    /// Whether the transfer was interrupted without a fault of the sender.
+    /// Whether the transfer was interrupted through no fault of the sender.
     fn can_be_resumed(&self) -> bool {
         match self {
             Self::NotTaken(not) => not.why == WhyNotTaken::Slow,
@@ -223,7 +223,7 @@ impl Transfer<'_> {
     }
 
     async fn receive(&mut self) -> Result<(), ReceiveError> {
-        let offer = self.offer().await?;
+        let offer = self.read_offer().await?;
         let _permit = self.shared.permits.try_acquire().map_err(|_| {
             let max = self.shared.limits.snapshots_received_max;
             ReceiveError::rejected(WhyNotTaken::Busy, format_args!("at most {max} at once"))
@@ -233,7 +233,7 @@ impl Transfer<'_> {
             peer = %self.from, last = %offer.message.snapshot.last, bytes = offer.bytes,
             chunks = offer.chunks(), from = received.next, "receiving a snapshot"
         );
-        if let Err(failed) = self.chunks(&offer, &mut received).await {
+        if let Err(failed) = self.receive_chunks(&offer, &mut received).await {
             if failed.can_be_resumed() {
                 self.shared.interrupted.keep(self.from, offer, received);
             }
@@ -246,7 +246,7 @@ impl Transfer<'_> {
         self.install(offer).await
     }
 
-    async fn offer(&mut self) -> Result<SnapshotOffer, ReceiveError> {
+    async fn read_offer(&mut self) -> Result<SnapshotOffer, ReceiveError> {
         let SnapshotFrame::Offer(offer) = self.next_frame(READ_LEN).await? else {
             return Err(ReceiveError::rejected(
                 WhyNotTaken::Malformed,
@@ -270,7 +270,7 @@ impl Transfer<'_> {
     }
 
     /// Receives the remaining chunks.
-    async fn chunks(
+    async fn receive_chunks(
         &mut self,
         offer: &SnapshotOffer,
         received: &mut PartialSnapshot,
@@ -287,7 +287,7 @@ impl Transfer<'_> {
             stats.chunks += 1;
             stats.bytes += bytes;
         }
-        // Only data that has arrived already is noticed.
+        // This check for trailing data does not wait, so it detects only data that has already arrived.
         let more = self.stream.read(&mut [0]).now_or_never();
         if !self.decoder.buffer_mut().is_empty() || matches!(more, Some(Ok(1..))) {
             return Err(ReceiveError::rejected(

@@ -32,7 +32,7 @@ use crate::{
 pub struct SnapshotSent {
     /// The id of the node to which the snapshot was sent.
     pub to: NodeId,
-    /// Whether the receiver has installed the snapshot. After an error, it may have done so nevertheless.
+    /// `Ok` if the receiver has installed the snapshot. An error does not prove that the snapshot was not installed.
     pub arrived: Result<(), TransferError>,
 }
 
@@ -48,7 +48,7 @@ pub enum TransferError {
     /// The receiver has rejected the snapshot.
     #[error("rejected by the receiver: {0}")]
     NotTaken(NotTaken),
-    /// The connection was lost. The next transfer of the same file continues at this point.
+    /// The connection was lost. The next transfer of the same file resumes where this one stopped.
     #[error("the transfer was interrupted: {0}")]
     Lost(DisconnectReason),
     /// The snapshot cannot be read.
@@ -57,7 +57,7 @@ pub enum TransferError {
     /// The offer is invalid.
     #[error(transparent)]
     Offer(EncodeError),
-    /// The operating system does not allow a new thread.
+    /// The thread for the transfer could not be started.
     #[error("cannot start a thread for the transfer: {0}")]
     Thread(io::Error),
     /// The transfer was stopped.
@@ -97,7 +97,7 @@ pub struct SnapshotProgress {
     pub chunks: u64,
     /// The first chunk that the receiver needs. 0 until the receiver has answered.
     pub from: u64,
-    /// The number of chunks that were sent since then.
+    /// The number of chunks sent so far, starting at chunk `from`.
     pub sent: u64,
 }
 
@@ -182,13 +182,13 @@ impl SnapshotSender {
         transfer
     }
 
-    /// Stops all transfers, also those that are started later.
+    /// Stops all transfers, including those that are started later.
     pub fn stop(&self) {
         self.stop.cancel();
     }
 
-    /// Waits until all transfers have ended and were reported, after [`stop`](Self::stop). This does not wait for
-    /// peers, but for sources that are being read.
+    /// Waits until all transfers have ended and been reported after [`stop`](Self::stop). This does not wait for peers,
+    /// but it does wait for running reads from a [`ChunkSource`].
     pub async fn stopped(&self) {
         self.transfers.close();
         self.transfers.wait().await;
@@ -227,7 +227,7 @@ struct Progress {
     sent: AtomicU64,
 }
 
-/// Reports the end of a transfer when it is dropped, so that this happens in all cases.
+/// Reports the end of a transfer when dropped, so that the report is sent even after a panic or an early return.
 struct ReportOnDrop {
     to: NodeId,
     recipient: Recipient<SnapshotSent>,
@@ -237,7 +237,7 @@ struct ReportOnDrop {
 
 impl ReportOnDrop {
     fn set(&self, arrived: Result<(), TransferError>) {
-        // Only the first result counts.
+        // If a result is already set, the first result wins.
         let _ = self.arrived.set(arrived);
     }
 }
@@ -290,17 +290,17 @@ impl OutgoingSnapshot {
         let (mut decoder, _registration) = (connection.decoder, connection.registration);
         let (mut read, mut write) = tokio::io::split(connection.stream);
 
-        let answer = self.offer(offer, &mut read, &mut write, &mut decoder);
+        let answer = self.send_offer(offer, &mut read, &mut write, &mut decoder);
         let from = self.closer.run(answer).await??;
         self.progress.from.store(from, Ordering::Relaxed);
         tracing::debug!(address = %self.address, last = %self.offer.message.snapshot.last, bytes = self.offer.bytes, from, "sending a snapshot");
         for number in from..self.offer.chunks() {
-            let frame = self.chunk(&mut *source, number)?;
+            let frame = self.read_chunk(&mut *source, number)?;
             let write = self.write(frame, &mut write);
             let work = async {
                 tokio::select! {
                     biased;
-                    // Before the last chunk was sent, the receiver only sends a reason to stop.
+                    // Until the last chunk has been sent, the only valid answer from the receiver is a rejection.
                     answer = read_answer(&mut read, &mut decoder) => Ok(answer.and_then(out_of_place)),
                     written = write => written.map(Ok),
                 }
@@ -326,7 +326,7 @@ impl OutgoingSnapshot {
     }
 
     /// Sends the offer, and returns the number of the first chunk that the receiver needs.
-    async fn offer(
+    async fn send_offer(
         &self,
         offer: EncodedFrame,
         read: &mut (impl AsyncRead + Unpin),
@@ -350,7 +350,7 @@ impl OutgoingSnapshot {
     }
 
     /// Reads and encodes a chunk. This blocks.
-    fn chunk(
+    fn read_chunk(
         &mut self,
         source: &mut dyn ChunkSource,
         number: u64,
@@ -375,7 +375,7 @@ impl OutgoingSnapshot {
         let mut left: Duration = self.limits.snapshot_chunk_timeout;
         for piece in frame.as_bytes().chunks(self.throttle.piece_len()) {
             self.throttle.wait(piece.len()).await;
-            // Waiting for the throttle does not count for the timeout.
+            // Time spent waiting for the throttle does not count toward the timeout.
             let began = std::time::Instant::now();
             timeout(left, write_both(write, piece, &[], stall))
                 .await

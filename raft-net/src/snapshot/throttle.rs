@@ -3,8 +3,8 @@
 //! Timers wake a task about a millisecond late. Without correction, this would limit the rate to one piece per
 //! millisecond. So the throttle catches up on the lost time, up to [`MAX_CATCH_UP`].
 //!
-//! Invariant: over any time, all transfers together exceed the rate by at most one piece for each transfer and what it
-//! allows in [`MAX_CATCH_UP`].
+//! Invariant: in any interval, all transfers together exceed the rate by at most one piece per transfer, plus the bytes
+//! that the rate allows in [`MAX_CATCH_UP`].
 
 use std::sync::Mutex;
 use std::time::Duration;
@@ -13,19 +13,19 @@ use tokio::time::{Instant, sleep_until};
 
 use crate::util::lock;
 
-/// The lowest rate. With a lower one, two transfers could exceed the receiver's timeout for a chunk.
+/// The minimum rate. At a lower rate, two concurrent transfers could exceed the receiver's timeout for a chunk.
 const MIN_BYTES_PER_S: u64 = 128 << 10;
 /// How many bytes are sent at once.
 pub(super) const PIECE_LEN: usize = 16 << 10;
 
-/// The most lost time on which the throttle catches up.
+/// The maximum delay that the throttle makes up for by sending faster.
 const MAX_CATCH_UP: Duration = Duration::from_millis(10);
 
 /// Limits the rate of all transfers of a node.
 #[derive(Debug)]
 pub(super) struct Throttle {
     bytes_per_s: Option<u64>,
-    /// When everything that was allowed will have been sent at the limited rate.
+    /// The time at which all bytes reserved so far will have been sent at the limited rate.
     free_at: Mutex<Option<Instant>>,
 }
 
@@ -55,7 +55,7 @@ impl Throttle {
         }
     }
 
-    /// Returns when `bytes` can be sent, and reserves the time for them.
+    /// Reserves a time slot for sending `bytes`, and returns the time at which they can be sent.
     fn reserve(&self, rate: u64, bytes: usize, now: Instant) -> Instant {
         let takes = Duration::from_secs_f64(bytes as f64 / rate as f64);
         let mut free_at = lock(&self.free_at);
@@ -70,7 +70,7 @@ impl Throttle {
 mod tests {
     use super::*;
 
-    /// What transfers send in a second if each timer is a millisecond late.
+    /// Returns the number of bytes sent in one second if each timer fires a millisecond late.
     fn bytes_sent_per_second(rate: u64) -> u64 {
         let throttle = Throttle::new(Some(rate));
         let start = Instant::now();

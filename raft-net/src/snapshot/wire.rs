@@ -52,7 +52,7 @@ impl Field for Arc<Configuration> {
     }
 }
 
-/// A number, which is 0 for `Ok`, and a text.
+/// The result is encoded as a reason number (0 for `Ok`), followed by a text.
 impl Field for Result<(), NotTaken> {
     const LEN: usize = 2;
 
@@ -95,7 +95,7 @@ impl SnapshotFrame {
         }
     }
 
-    /// Decodes a frame. Whether an offer is acceptable, and a chunk the next one, is checked later.
+    /// Decodes a frame. The caller checks whether an offer is acceptable, and whether a chunk is in order.
     pub(crate) fn decode(frame: &RawFrame) -> Result<Self, DecodeError> {
         let (kind, body) = (frame.kind, &frame.body);
         Ok(match kind {

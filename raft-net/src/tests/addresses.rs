@@ -28,7 +28,7 @@ async fn a_peer_is_found_after_it_has_changed_its_port() {
     let to_two = one.dial(TWO, two.address);
     one.connected(TWO).await;
     two.listener.send(StopListener).await.unwrap();
-    // Its next process listens at another address, and advertises it in its hello.
+    // The peer restarts at another address, and advertises that address in its hello.
     let again = LocalNode::new(
         TWO,
         folder(TWO),
@@ -45,7 +45,7 @@ async fn a_peer_is_found_after_it_has_changed_its_port() {
     assert_eq!(to_two.address(), moved.address.to_string());
     to_two.try_send(encode(&long_frame(7))).unwrap();
     assert_eq!(moved.batch().await.frames, [long_frame(7)]);
-    // Then it returns to the listed address, without connecting itself.
+    // Then the peer moves back to the listed address, but does not connect to this node.
     to_one.stop();
     moved.listener.send(StopListener).await.unwrap();
     two.local = LocalNode::new(
@@ -61,9 +61,9 @@ async fn a_peer_is_found_after_it_has_changed_its_port() {
     assert_eq!(to_two.address(), two.address.to_string());
 }
 
-/// A lost link resets the connection. If another host then refuses to connect, the process may still be running.
+/// A network failure resets the connection. A refusal at another address does not prove that the process has exited.
 #[actix_rt::test]
-async fn only_a_refusal_at_the_last_address_means_that_the_process_is_gone() {
+async fn only_a_refusal_at_the_last_address_indicates_a_dead_process() {
     let (mut one, two) = (Node::new(local(ONE)), Node::new(local(TWO)));
     let nobodys = "127.0.0.1:1";
     two.local.advertise(nobodys);
@@ -133,7 +133,7 @@ fn addresses_are_tried_in_the_documented_order() {
     let says = |address: &str| {
         two.advertise(address);
         let closer = Closer::child_of(&CancellationToken::new());
-        let theirs = two.introduction(ONE);
+        let theirs = two.handshake_info(ONE);
         drop(one.register(Side::Accepted, Purpose::Main, &theirs, None, &closer));
     };
     says("said:1");
@@ -146,7 +146,7 @@ fn addresses_are_tried_in_the_documented_order() {
     one.list(TWO, "");
     assert_eq!(one.addresses(TWO), ["known:1"]);
     assert!(one.addresses(THREE).is_empty());
-    // The advertised address is forgotten with the membership.
+    // The advertised address is forgotten when the node is removed from the members.
     one.set_members(with_folders([ONE]), THREE);
     assert!(one.addresses(TWO).is_empty());
 }
@@ -204,7 +204,7 @@ fn only_valid_addresses_are_sent_and_accepted() {
         assert!(!is_address(bad), "{bad}");
         let node = local(ONE);
         node.advertise(bad);
-        let hello = node.introduction(TWO).encode(FrameKind::Hello, &limits());
+        let hello = node.handshake_info(TWO).encode(FrameKind::Hello, &limits());
         assert!(matches!(hello, Err(EncodeError::Address { .. })), "{bad}");
     }
 }
@@ -254,7 +254,7 @@ fn unresponsive_address() -> (SocketAddr, (Socket, TcpStream)) {
 }
 
 #[actix_rt::test]
-async fn a_name_whose_first_address_does_not_respond_is_reached() {
+async fn dialling_skips_an_unresponsive_address() {
     let (mut one, two) = (Node::new(local(ONE)), Node::new(local(TWO)));
     let (silent, _kept) = unresponsive_address();
     let addresses = [silent, two.address];
@@ -265,9 +265,9 @@ async fn a_name_whose_first_address_does_not_respond_is_reached() {
     assert_eq!(to_two.stats().dials, 1);
 }
 
-/// Another program listens at the first address, and accepts a connection.
+/// An unrelated server listens at the first address, and accepts a connection.
 #[actix_rt::test]
-async fn a_name_with_another_program_at_its_first_address_is_reached() {
+async fn dialling_skips_an_address_with_an_unrelated_server() {
     let (mut one, two) = (Node::new(local(ONE)), Node::new(local(TWO)));
     let other = TcpListener::bind("127.0.0.1:0").unwrap();
     let addresses = [other.local_addr().unwrap(), two.address];

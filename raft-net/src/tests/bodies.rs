@@ -33,7 +33,7 @@ fn array(fields: &impl Serialize) -> Vec<u8> {
     rmp_serde::to_vec(fields).unwrap()
 }
 
-/// The message with `n` in all of its fields, and its body.
+/// Returns example messages with `n` in all numeric fields, each with its expected body.
 fn messages(n: u64, flag: bool) -> Vec<(Frame, Vec<u8>)> {
     let (term, index, round) = (Term(n), LogIndex(n), Round(n));
     let (last, transfer, granted) = (LogId::new(term, index), flag, flag);

@@ -14,7 +14,7 @@ use super::fixtures::frames;
 use super::{encode, heartbeat, long_frame};
 use crate::frame::field::MAX_NUMBER;
 use crate::frame::header::{HEADER_LEN, Header};
-use crate::handshake::Introduction;
+use crate::handshake::HandshakeInfo;
 use crate::limits::MAX_COPIED_LEN;
 use crate::{
     Answer, DecodeError, EncodeError, ForwardOutcome, Forwarded, Frame, FrameDecoder, FrameEncoder,
@@ -64,7 +64,7 @@ fn decode(bytes: &[u8]) -> Result<Option<Frame>, DecodeError> {
 }
 
 #[test]
-fn an_entry_of_256_bytes_costs_less_than_300() {
+fn a_256_byte_entry_encodes_to_under_300_bytes() {
     let frame = |count, term, prev| encode(&append(run(term, prev, count, 256))).len();
     assert!(frame(1, 7, id(7, 65_000)) < 300, "a frame of one entry");
     let highest = id(MAX_NUMBER, MAX_NUMBER - 2);
@@ -432,7 +432,7 @@ fn entries_must_be_consecutive_with_valid_terms_and_kinds() {
     ));
 }
 
-/// Decodes the frames in `pieces` up to the first error, and returns its text.
+/// Decodes the frames in `pieces` up to the first error. Returns the frames and the error message.
 fn take(pieces: &[&[u8]]) -> (Vec<Frame>, Option<String>) {
     let mut decoder = FrameDecoder::new(&Limits::default());
     let mut frames = Vec::new();
@@ -459,7 +459,7 @@ fn split_into_pieces<'a>(bytes: &'a [u8], cuts: &[prop::sample::Index]) -> Vec<&
 
 proptest! {
     #[test]
-    fn the_pieces_in_which_frames_arrive_make_no_difference(
+    fn decoding_does_not_depend_on_read_boundaries(
         picks in prop::collection::vec(any::<prop::sample::Index>(), 1..8),
         cuts in prop::collection::vec(any::<prop::sample::Index>(), 0..20),
     ) {
@@ -473,7 +473,7 @@ proptest! {
     }
 
     #[test]
-    fn a_flipped_byte_causes_the_same_error_in_any_pieces(
+    fn corruption_errors_do_not_depend_on_read_boundaries(
         pick in any::<prop::sample::Index>(),
         at in any::<prop::sample::Index>(),
         flip in 1..=u8::MAX,
@@ -500,7 +500,7 @@ proptest! {
         let mut decoder = FrameDecoder::new(&Limits::default());
         decoder.feed(&frame);
         if let Ok(Some(raw)) = decoder.next_raw() {
-            let _ = Introduction::decode(&raw);
+            let _ = HandshakeInfo::decode(&raw);
             let _ = Refusal::decode(&raw);
         }
     }

@@ -90,12 +90,12 @@ async fn a_batch_is_delivered_after_the_previous_one_was_handled() {
     let mut one = Node::new(local(ONE));
     let to_two = one.dial(TWO, two.address);
     one.connected(TWO).await;
-    let held = two.hold().await;
+    let held = two.block_batches().await;
     for term in 1..=7 {
         to_two.try_send(encode(&commit(term))).unwrap();
     }
     let mut received = two.batch().await.frames;
-    // Lets all tasks run. A second batch would have been delivered.
+    // Let all tasks run, so that a second batch would be delivered if it were not held back.
     for _ in 0..100 {
         tokio::task::yield_now().await;
     }
@@ -129,7 +129,7 @@ async fn a_connection_is_restored_when_the_listener_restarts() {
         to_two.try_send(full.clone()),
         Err(SendError::NotConnected { peer: TWO })
     );
-    // Nothing listens there, so the process is gone, and not only the connection.
+    // The connection is refused, which shows that the process has exited and not just disconnected.
     one.event(|event| {
         matches!(
             event,
@@ -162,7 +162,7 @@ async fn a_peer_that_does_not_read_fills_only_the_queue() {
     let mut two = Node::new(local(TWO));
     let to_two = one.dial(TWO, two.address);
     one.connected(TWO).await;
-    let held = two.hold().await;
+    let held = two.block_batches().await;
     let too_large = to_two.try_send(encode(&long_frame(300 << 10)));
     assert!(matches!(
         too_large,
@@ -186,7 +186,7 @@ async fn a_peer_that_does_not_read_fills_only_the_queue() {
     };
     assert!(full <= 256 << 10);
     assert!(to_two.stats().dropped_full > 0);
-    // After they were read, the limit for the number of frames applies, too.
+    // Once the peer has read the queued frames, check the limit on the number of frames, too.
     drop(held);
     let mut received = 0;
     while received < sent {
@@ -205,7 +205,7 @@ async fn frames_that_wait_for_a_lost_connection_are_dropped_and_counted() {
     let (mut one, two) = (Node::new(local(ONE)), Node::new(local(TWO)));
     let to_two = one.dial(TWO, two.address);
     one.connected(TWO).await;
-    let _held = two.hold().await;
+    let _held = two.block_batches().await;
     let frame = encode(&long_frame(1 << 20));
     while to_two.try_send(frame.clone()).is_ok() {
         tokio::task::yield_now().await;
@@ -255,7 +255,7 @@ async fn a_newer_connection_replaces_a_half_open_one() {
     let mut two = Node::new(local(TWO));
     let mut one = Node::new(local(ONE));
     // The first connection of node 1 stays open. One batch on it is being handled, and more are waiting.
-    let held = two.hold().await;
+    let held = two.block_batches().await;
     let old = one.dial(TWO, two.address);
     one.connected(TWO).await;
     old.try_send(encode(&commit(1))).unwrap();

@@ -17,7 +17,7 @@ use raft_core::{
 };
 
 use crate::frame::field::{MAX_NUMBER, take_body};
-use crate::handshake::{Address, Extra, Introduction};
+use crate::handshake::{Address, Extra, HandshakeInfo};
 use crate::snapshot::wire::SnapshotFrame;
 use crate::{
     Abilities, Answer, CertificateProblem, DiskState, EncodedFrame, ForwardOutcome, Forwarded,
@@ -27,7 +27,7 @@ use crate::{
 
 pub(super) use refusals::refusals;
 
-/// The text of refusals in this file. Real texts can change, because they are not part of the format.
+/// The text used for all refusals in the fixtures. Real texts can change, because they are not part of the format.
 const TEXT: &str = "why";
 
 const FROZEN_FRAMES: &str = include_str!("../../fixtures/frames.hex");
@@ -326,9 +326,9 @@ fn snapshot_frames() -> Vec<(&'static str, SnapshotFrame)> {
     all
 }
 
-/// Examples of introductions.
-fn introductions() -> [(&'static str, FrameKind, Introduction); 6] {
-    let members_without_folders = Introduction {
+/// Examples of hello and `Welcome` frames.
+fn handshakes() -> [(&'static str, FrameKind, HandshakeInfo); 6] {
+    let members_without_folders = HandshakeInfo {
         version_min: 1,
         version_max: 1,
         cluster: None,
@@ -346,7 +346,7 @@ fn introductions() -> [(&'static str, FrameKind, Introduction); 6] {
         address: Address::default(),
         extra: Extra::default(),
     };
-    let members_with_folders = Introduction {
+    let members_with_folders = HandshakeInfo {
         cluster: Some(ClusterId(u128::MAX)),
         known: Some(Incarnation(1)),
         held: DiskState {
@@ -379,7 +379,7 @@ fn introductions() -> [(&'static str, FrameKind, Introduction); 6] {
         (
             "hello_with_abilities",
             FrameKind::Hello,
-            Introduction {
+            HandshakeInfo {
                 extra: Extra {
                     nonce: 0,
                     abilities,
@@ -390,7 +390,7 @@ fn introductions() -> [(&'static str, FrameKind, Introduction); 6] {
         (
             "welcome_with_nonce_and_abilities",
             FrameKind::Welcome,
-            Introduction {
+            HandshakeInfo {
                 extra: Extra {
                     nonce: 0xfeed_0000_0000_beef,
                     abilities,
@@ -443,7 +443,7 @@ fn encoded() -> Vec<(&'static str, EncodedFrame)> {
     let limits = Limits::default();
     let mut encoder = FrameEncoder::new(&limits);
     let mut all = Vec::new();
-    for (name, kind, introduction) in introductions() {
+    for (name, kind, introduction) in handshakes() {
         all.push((name, introduction.encode(kind, &limits).unwrap()));
     }
     for (name, kind, number) in pings() {
@@ -493,10 +493,10 @@ fn every_frozen_frame_decodes_to_its_value() {
         assert!(decoder.buffer_mut().is_empty());
         frame
     };
-    for (name, kind, introduction) in introductions() {
+    for (name, kind, introduction) in handshakes() {
         let frame = read(name);
         assert_eq!(frame.kind, kind);
-        assert_eq!(Introduction::decode(&frame).unwrap(), introduction);
+        assert_eq!(HandshakeInfo::decode(&frame).unwrap(), introduction);
     }
     for (name, kind, number) in pings() {
         let frame = read(name);

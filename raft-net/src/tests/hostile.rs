@@ -9,7 +9,7 @@ use tokio::net::TcpStream;
 use super::codec::encode_unchecked;
 use super::snapshots::SharedFolder;
 use super::{Node, ONE, TWO, commit, encode, limits, local, recipients};
-use crate::handshake::{Introduction, confirm, read_frame};
+use crate::handshake::{HandshakeInfo, confirm, read_frame};
 use crate::{
     DisconnectReason, FrameDecoder, FrameKind, GetListenerStats, Inbound, Limits, Listener,
     LocalNode, PeerEvent, Recipients, Refusal,
@@ -23,19 +23,19 @@ pub(super) async fn established(node: &Node) -> TcpStream {
 /// A connection from `from` to `node` after its handshake, which began with `hello`.
 pub(super) async fn connect_as(node: &Node, from: &LocalNode, hello: FrameKind) -> TcpStream {
     let mut stream = TcpStream::connect(node.address).await.unwrap();
-    let introduction = from.introduction(node.local.node());
+    let introduction = from.handshake_info(node.local.node());
     let hello = introduction.encode(hello, &limits()).unwrap();
     stream.write_all(hello.as_bytes()).await.unwrap();
     let mut decoder = FrameDecoder::new(&Limits::default());
     let frame = read_frame(&mut stream, &mut decoder).await.unwrap();
     assert_eq!(frame.kind, FrameKind::Welcome);
-    let nonce = Introduction::decode(&frame).unwrap().extra.nonce;
+    let nonce = HandshakeInfo::decode(&frame).unwrap().extra.nonce;
     assert_ne!(nonce, 0);
     confirm(&mut stream, nonce, &limits()).await.unwrap();
     stream
 }
 
-/// A recorded session, which returned the right nonce then, is sent again.
+/// Replays a recorded session, whose nonce was valid only at the time of the recording.
 #[actix_rt::test]
 async fn a_replayed_handshake_is_refused() {
     let mut two = Node::new(local(TWO));
@@ -49,7 +49,7 @@ async fn a_replayed_handshake_is_refused() {
         FrameKind::SnapshotHello,
     ] {
         let mut recorded = TcpStream::connect(two.address).await.unwrap();
-        let hello = one.introduction(TWO).encode(kind, &limits());
+        let hello = one.handshake_info(TWO).encode(kind, &limits());
         recorded.write_all(hello.unwrap().as_bytes()).await.unwrap();
         confirm(&mut recorded, 7, &limits()).await.unwrap();
         // The node may have closed the connection already.
@@ -69,7 +69,7 @@ async fn a_replayed_handshake_is_refused() {
     assert_eq!((stats.accepted, stats.frames), (1, 2));
 }
 
-/// Otherwise, the other side could choose what is logged and counted.
+/// If a refusal were accepted as the first frame, the other side could choose what this node logs and counts.
 #[actix_rt::test]
 async fn a_refusal_instead_of_a_hello_is_invalid() {
     let mut two = Node::new(local(TWO));
@@ -142,7 +142,7 @@ async fn unknown_hosts_cannot_block_a_peer() {
     for _ in 0..20 {
         others.push(TcpStream::connect(two.address).await.unwrap());
     }
-    // The connections replace each other. The first one received the reason.
+    // Newer connections evict older ones. The first connection was told why it was closed.
     let mut decoder = FrameDecoder::new(&Limits::default());
     let frame = read_frame(&mut others[0], &mut decoder).await.unwrap();
     assert_eq!(
@@ -155,7 +155,7 @@ async fn unknown_hosts_cannot_block_a_peer() {
 }
 
 #[actix_rt::test]
-async fn unknown_programs_at_the_address_of_a_peer_cannot_block_it() {
+async fn other_processes_on_a_peers_host_cannot_block_the_peer() {
     let narrow = Limits {
         connections_per_address_max: 2,
         ..limits()
@@ -176,7 +176,7 @@ async fn unknown_programs_at_the_address_of_a_peer_cannot_block_it() {
     for other in &mut others {
         assert_eq!(refusal(other).await, Refusal::TooManyConnections);
     }
-    // The address has both of its connections established now, so there is no room for another one.
+    // Both connections allowed for this address are now established, so there is no room for another one.
     let mut other = TcpStream::connect(two.address).await.unwrap();
     assert_eq!(refusal(&mut other).await, Refusal::TooManyConnections);
     main.write_all(encode(&commit(1)).as_bytes()).await.unwrap();
@@ -191,7 +191,7 @@ async fn the_accepting_side_sends_only_pongs_and_refusals() {
     let (mut stream, _) = socket.accept().await.unwrap();
     let mut decoder = FrameDecoder::new(&Limits::default());
     read_frame(&mut stream, &mut decoder).await.unwrap();
-    let welcome = local(TWO).introduction(ONE);
+    let welcome = local(TWO).handshake_info(ONE);
     let welcome = welcome.encode(FrameKind::Welcome, &limits()).unwrap();
     stream.write_all(welcome.as_bytes()).await.unwrap();
     one.connected(TWO).await;

@@ -1,4 +1,4 @@
-//! Sending frames at once, from other threads than that of the connection.
+//! Tests for writing frames directly from a sender's thread, bypassing the connection's task.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -6,11 +6,11 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use super::snapshots::until;
-use super::tls::{Pki, secured};
+use super::tls::{Pki, tls_node};
 use super::{Node, ONE, TEST_TIMEOUT, TWO, commit, encode, local, long_frame};
 use crate::{Frame, PeerSender, SendError};
 
-/// Two nodes. The first one has connected to the second one.
+/// Starts two nodes, and connects the first to the second.
 async fn two_nodes() -> (Node, Node, PeerSender) {
     let mut one = Node::new(local(ONE));
     let two = Node::new(local(TWO));
@@ -33,7 +33,7 @@ async fn commits(node: &mut Node, count: usize) -> Vec<Frame> {
 async fn the_frame_is_written_when_the_call_returns() {
     let (_one, mut two, to_two) = two_nodes().await;
     to_two.try_send_now(encode(&commit(1))).unwrap();
-    // The task of the connection had no time to run.
+    // The connection's task has had no chance to run yet.
     let stats = to_two.stats();
     assert_eq!((stats.frames, stats.writes), (1, 1));
     assert_eq!((stats.queued_frames, stats.queued_bytes), (0, 0));
@@ -65,7 +65,7 @@ async fn a_partly_written_frame_is_completed_first() {
     let block = async { thread::sleep(one.limits.ping_interval) };
     tokio::join!(tokio::time::sleep(Duration::from_millis(50)), block);
     // While a batch is not handled, the buffers of the sockets fill up.
-    let held = two.hold().await;
+    let held = two.block_batches().await;
     let (mut sent, since) = (0, Instant::now());
     while to_two.stats().queued_frames < 4 {
         assert!(since.elapsed() < TEST_TIMEOUT);
@@ -158,10 +158,10 @@ async fn sending_continues_while_connections_are_lost() {
 }
 
 #[actix_rt::test]
-async fn with_tls_the_task_of_the_connection_sends_the_frame() {
+async fn tls_connections_do_not_use_direct_writes() {
     let pki = Pki::new();
-    let mut one = secured(ONE, &pki.tls(ONE));
-    let mut two = secured(TWO, &pki.tls(TWO));
+    let mut one = tls_node(ONE, &pki.tls(ONE));
+    let mut two = tls_node(TWO, &pki.tls(TWO));
     let to_two = one.dial(TWO, two.address);
     one.connected(TWO).await;
     to_two.try_send_now(encode(&commit(1))).unwrap();

@@ -5,7 +5,7 @@ use bytes::Bytes;
 use tokio::sync::mpsc::channel;
 
 use super::snapshots::content;
-use super::tls::{Pki, secured};
+use super::tls::{Pki, tls_node};
 use super::{Node, ONE, TWO, encode, heartbeat, limits, local, long_frame};
 use crate::{
     DialError, DisconnectReason, FrameEncoder, InquiryError, ListenError, Listener, LocalNode,
@@ -67,7 +67,7 @@ async fn a_snapshot_arrives_unchanged() {
     const BYTES: u64 = (4 << 20) + 17;
     let (mut one, two) = (Node::new(local(ONE)), at(local(TWO), ADDRESS));
     let sender = one.snapshots();
-    let _handed = one.offers(&sender, TWO, ADDRESS, BYTES);
+    let _handed = one.offer_snapshot(&sender, TWO, ADDRESS, BYTES);
     one.ended().await.unwrap();
     assert!(two.folder.finished.lock().unwrap()[..] == [content(0..BYTES)]);
 }
@@ -99,7 +99,7 @@ async fn a_joining_node_receives_inquiries_and_then_listens() {
 }
 
 #[actix_rt::test]
-async fn nodes_with_tls_cannot_use_addresses_within_the_process() {
+async fn tls_rejects_in_process_addresses() {
     const ADDRESS: &str = "memory/tls:2";
     let pki = Pki::new();
     let tls = pki.tls(ONE);
@@ -109,7 +109,7 @@ async fn nodes_with_tls_cannot_use_addresses_within_the_process() {
         panic!("not refused: {answer:?}");
     };
     assert!(matches!(source, DisconnectReason::NotTls));
-    let mut one = secured(ONE, &tls);
+    let mut one = tls_node(ONE, &tls);
     one.local.list(TWO, ADDRESS);
     let _to_two = one.connect(TWO);
     let why = one.event(|event| match event {

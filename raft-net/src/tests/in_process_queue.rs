@@ -16,7 +16,7 @@ use crate::{
     REASON_LEN_MAX, SendError,
 };
 
-/// Two nodes. The first one has both connections to the second one.
+/// Starts two nodes, and opens the main and the urgent connection from the first to the second.
 async fn two_nodes(address: &str, of_one: Limits) -> (Node, Node, PeerSender) {
     let mut one = Node::with(local(ONE), of_one);
     let bound = Listener::bind(address).unwrap();
@@ -43,14 +43,14 @@ fn send(to: &PeerSender, frame: Frame) -> Result<(), SendError> {
 
 /// Sends a frame that is received but not handled, so that further frames wait.
 async fn block_receiver(to: &PeerSender, two: &mut Node) -> tokio::sync::OwnedSemaphorePermit {
-    let held = two.hold().await;
+    let held = two.block_batches().await;
     send(to, commit(1)).unwrap();
     assert_eq!(two.batch().await.frames, [commit(1)]);
     held
 }
 
 #[actix_rt::test]
-async fn frames_count_in_the_queue_until_they_are_received() {
+async fn frames_count_as_queued_until_received() {
     const FRAMES: usize = 8;
     let narrow = Limits {
         queue_frames_max: FRAMES,
@@ -105,7 +105,7 @@ async fn frames_count_in_the_queue_until_they_are_received() {
 }
 
 #[actix_rt::test]
-async fn bytes_count_in_the_queue_until_they_are_received() {
+async fn bytes_count_as_queued_until_received() {
     const BYTES: usize = 1 << 20;
     let narrow = Limits {
         queue_bytes_max: BYTES,

@@ -9,7 +9,7 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinHandle;
 
 use super::codec::encode_unchecked;
-use super::tls::{CertificateSpec, Pki, secured};
+use super::tls::{CertificateSpec, Pki, tls_node};
 use super::{Node, ONE, TEST_TIMEOUT, TWO, commit, encode, limits, local, set_address_of};
 use crate::handshake::read_frame;
 use crate::inquiry::MAX_INQUIRIES;
@@ -38,7 +38,7 @@ fn ask(address: SocketAddr, data: Vec<u8>, tls: Option<&Tls>) -> InquiryTask {
 
 type InquiryTask = JoinHandle<Result<Bytes, InquiryError>>;
 
-async fn asks(asked: InquiryTask) -> Result<Bytes, InquiryError> {
+async fn wait_for_answer(asked: InquiryTask) -> Result<Bytes, InquiryError> {
     let answer = tokio::time::timeout(TEST_TIMEOUT, asked).await;
     answer.expect("every wait ends").unwrap()
 }
@@ -71,7 +71,7 @@ async fn an_inquiry_is_answered_and_creates_no_peer() {
             (two.address.ip(), None)
         );
         inquiry.reply.send(Ok(vec![8; answer].into())).unwrap();
-        assert_eq!(asks(asked).await.unwrap(), vec![8; answer]);
+        assert_eq!(wait_for_answer(asked).await.unwrap(), vec![8; answer]);
     }
     let stats = two.listener.send(GetListenerStats).await.unwrap();
     let counts = (stats.visits, stats.accepted, stats.refused.len());
@@ -98,7 +98,7 @@ async fn both_sides_learn_why_an_inquiry_was_refused() {
         .reply
         .send(Err(Refusal::NoJoins))
         .unwrap();
-    assert_eq!(refusal(asks(asked).await), Refusal::NoJoins);
+    assert_eq!(refusal(wait_for_answer(asked).await), Refusal::NoJoins);
     let sent = two.refused_connection().await;
     assert_eq!(sent, (None, Refusal::NoJoins));
 }
@@ -108,7 +108,7 @@ async fn an_inquiry_without_a_reply_is_closed() {
     let mut two = Node::new(local(TWO));
     let asked = ask(two.address, vec![], None);
     drop(two.next_inquiry().await);
-    let ended = asks(asked).await;
+    let ended = wait_for_answer(asked).await;
     let closed = |error: &InquiryError| {
         matches!(
             error,
@@ -121,7 +121,7 @@ async fn an_inquiry_without_a_reply_is_closed() {
 #[actix_rt::test]
 async fn inquiries_that_are_too_long_are_neither_sent_nor_accepted() {
     let mut two = Node::new(local(TWO));
-    let unsaid = asks(ask(two.address, vec![7; INQUIRY_LEN_MAX + 1], None)).await;
+    let unsaid = wait_for_answer(ask(two.address, vec![7; INQUIRY_LEN_MAX + 1], None)).await;
     assert!(matches!(
         unsaid,
         Err(InquiryError::Question(EncodeError::Payload { .. }))
@@ -178,14 +178,14 @@ async fn the_number_of_inquiries_is_limited_and_does_not_affect_peers() {
         let stream = send_beginning(two.address).await;
         under_way.push((two.next_inquiry().await, stream));
     }
-    let further = asks(ask(two.address, vec![], None)).await;
+    let further = wait_for_answer(ask(two.address, vec![], None)).await;
     assert_eq!(refusal(further), Refusal::TooManyConnections);
     let mut one = Node::new(local(ONE));
     let to_two = one.dial(TWO, two.address);
     one.connected(TWO).await;
     to_two.try_send(encode(&commit(1))).unwrap();
     assert_eq!(two.batch().await.frames, [commit(1)]);
-    // When one was answered, another one is accepted.
+    // Once one inquiry has been answered, another one is accepted.
     let (inquiry, mut stream) = under_way.remove(0);
     inquiry.reply.send(Ok(Bytes::new())).unwrap();
     stream.read_to_end(&mut Vec::new()).await.unwrap();
@@ -201,7 +201,7 @@ async fn the_number_of_inquiries_is_limited_and_does_not_affect_peers() {
     };
     let (inquiry, asked) = tokio::time::timeout(TEST_TIMEOUT, next).await.unwrap();
     inquiry.reply.send(Ok(Bytes::new())).unwrap();
-    asks(asked).await.unwrap();
+    wait_for_answer(asked).await.unwrap();
 }
 
 #[actix_rt::test]
@@ -223,7 +223,7 @@ async fn an_inquiry_that_is_not_answered_in_time_is_closed() {
         .reply
         .send(Ok(Bytes::new()))
         .unwrap();
-    asks(asked).await.unwrap();
+    wait_for_answer(asked).await.unwrap();
     // The answer is too late.
     let (late, _) = under_way.remove(0);
     assert!(late.reply.send(Ok(Bytes::new())).is_err());
@@ -252,7 +252,7 @@ async fn a_sender_that_does_not_read_the_answer_is_closed() {
 }
 
 #[actix_rt::test]
-async fn unknown_hosts_can_replace_an_inquiry_but_no_peer() {
+async fn unknown_hosts_can_evict_an_inquiry_but_not_a_peer() {
     let narrow = Limits {
         handshakes_max: 2,
         connections_max: 3,
@@ -291,13 +291,13 @@ async fn fake_node(answer: Vec<u8>, closes: bool) -> SocketAddr {
 }
 
 #[actix_rt::test]
-async fn programs_that_do_not_know_inquiries_are_recognised() {
+async fn servers_without_inquiry_support_are_detected() {
     let refusal = Refusal::Malformed {
         what: "unknown kind of frame 7".into(),
     };
     let frame = refusal.encode(&limits()).unwrap();
     let address = fake_node(frame.as_bytes().to_vec(), true).await;
-    let answer = asks(ask(address, vec![], None)).await;
+    let answer = wait_for_answer(ask(address, vec![], None)).await;
     assert!(
         matches!(&answer, Err(InquiryError::NotUnderstood { address: at }) if *at == address.to_string()),
         "{answer:?}"
@@ -310,7 +310,7 @@ async fn invalid_answers_are_rejected_and_need_no_memory() {
     let too_long = encode_unchecked(FrameKind::VisitAnswer, &[serde_bytes::Bytes::new(&data)]);
     let mut claims = too_long.clone();
     claims[16..20].copy_from_slice(&u32::MAX.to_be_bytes());
-    let welcome = local(TWO).introduction(ONE);
+    let welcome = local(TWO).handshake_info(ONE);
     let welcome = welcome.encode(FrameKind::Welcome, &limits()).unwrap();
     for (bytes, name) in [
         (too_long, "payload"),
@@ -319,7 +319,7 @@ async fn invalid_answers_are_rejected_and_need_no_memory() {
         (b"HTTP/1.1 400 Bad Request\r\n\r\n".to_vec(), "magic"),
         (encode_unchecked(FrameKind::VisitAnswer, &(1, 2)), "body"),
     ] {
-        let answer = asks(ask(fake_node(bytes, false).await, vec![], None)).await;
+        let answer = wait_for_answer(ask(fake_node(bytes, false).await, vec![], None)).await;
         match answer {
             Err(InquiryError::Unreachable(DialError::Handshake {
                 source: DisconnectReason::Malformed(error),
@@ -352,7 +352,7 @@ async fn waiting_for_an_answer_has_a_timeout() {
         let socket = TcpListener::bind("127.0.0.1:0").await.unwrap();
         socket.local_addr().unwrap()
     };
-    let unreachable = asks(ask(gone, vec![], None)).await;
+    let unreachable = wait_for_answer(ask(gone, vec![], None)).await;
     assert!(matches!(
         unreachable,
         Err(InquiryError::Unreachable(DialError::Connect { .. }))
@@ -363,7 +363,7 @@ async fn waiting_for_an_answer_has_a_timeout() {
 async fn the_names_in_the_certificate_of_a_sender_can_be_checked() {
     let pki = Pki::new();
     // The name of the receiver does not matter.
-    let mut two = secured(TWO, &pki.tls(TWO));
+    let mut two = tls_node(TWO, &pki.tls(TWO));
     let files = pki.write_files(
         ONE,
         &CertificateSpec::of(&["new.example", "*.shop.example"]),
@@ -379,26 +379,29 @@ async fn the_names_in_the_certificate_of_a_sender_can_be_checked() {
         .reply
         .send(Ok(vec![8; INQUIRY_ANSWER_LEN_MAX].into()))
         .unwrap();
-    assert_eq!(asks(asked).await.unwrap().len(), INQUIRY_ANSWER_LEN_MAX);
+    assert_eq!(
+        wait_for_answer(asked).await.unwrap().len(),
+        INQUIRY_ANSWER_LEN_MAX
+    );
 }
 
 #[actix_rt::test]
 async fn inquiries_need_a_certificate_from_the_ca() {
     let pki = Pki::new();
-    let mut two = secured(TWO, &pki.tls(TWO));
+    let mut two = tls_node(TWO, &pki.tls(TWO));
     let foreign = Pki::new().tls(ONE);
     let certificate = |ours| Refusal::Certificate {
         ours,
         problem: CertificateProblem::Chain,
     };
     // The sender refuses the certificate of the receiver first.
-    let answer = asks(ask(two.address, vec![], Some(&foreign))).await;
+    let answer = wait_for_answer(ask(two.address, vec![], Some(&foreign))).await;
     assert_eq!(refusal(answer), certificate(false));
     assert_eq!(two.refused_connection().await, (None, certificate(true)));
-    let answer = asks(ask(two.address, vec![], None)).await;
+    let answer = wait_for_answer(ask(two.address, vec![], None)).await;
     assert_eq!(refusal(answer), Refusal::TlsWanted);
     let plain = Node::new(local(ONE));
-    let answer = asks(ask(plain.address, vec![], Some(&foreign))).await;
+    let answer = wait_for_answer(ask(plain.address, vec![], Some(&foreign))).await;
     assert_eq!(refusal(answer), Refusal::NoTls);
     assert!(two.inquiries.try_recv().is_err());
 }

@@ -8,7 +8,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::sync::mpsc::{Receiver, channel};
 
-use super::tls::{CertificateSpec, Pki, secured};
+use super::tls::{CertificateSpec, Pki, tls_node};
 use super::{CLUSTER, Node, ONE, TEST_TIMEOUT, THREE, TWO, commit, encode, folder, limits, local};
 use crate::handshake::read_frame;
 use crate::{
@@ -48,7 +48,7 @@ impl Joiner {
     }
 
     /// Answers the next inquiry.
-    async fn answers(&mut self, tls: Option<&Tls>) -> Result<Bytes, InquiryError> {
+    async fn answer_inquiry(&mut self, tls: Option<&Tls>) -> Result<Bytes, InquiryError> {
         let address = self.address.to_string();
         let limits = limits();
         let asked = inquire(&address, b"you?".as_slice().into(), tls, &limits);
@@ -75,7 +75,10 @@ async fn refused(node: &mut Node) -> Refusal {
 #[actix_rt::test]
 async fn a_joining_node_receives_inquiries_and_learns_its_expected_id() {
     let mut joiner = Joiner::new(None, limits());
-    assert_eq!(joiner.answers(None).await.unwrap(), b"yes".as_slice());
+    assert_eq!(
+        joiner.answer_inquiry(None).await.unwrap(),
+        b"yes".as_slice()
+    );
     let mut one = Node::new(local(ONE));
     let _to_three = one.dial(THREE, joiner.address);
     assert_eq!(refused(&mut one).await, Refusal::Joining);
@@ -92,8 +95,8 @@ async fn a_joining_node_receives_inquiries_and_learns_its_expected_id() {
     assert_eq!(dialled.remote.ip(), joiner.address.ip());
 }
 
-/// A joining node learns that it is node 3, and listens as this node at the same address. Members that have tried to
-/// connect before find it.
+/// A joining node learns that its id is 3, and keeps listening at the same address. Members that tried to connect
+/// earlier can now reach it.
 #[actix_rt::test]
 async fn the_socket_stays_open_after_joining() {
     let mut joiner = Joiner::new(None, limits());
@@ -123,7 +126,7 @@ async fn the_socket_stays_open_after_joining() {
 }
 
 #[actix_rt::test]
-async fn nothing_is_left_when_the_listener_is_dropped() {
+async fn dropping_the_listener_releases_all_resources() {
     let joiner = Joiner::new(None, limits());
     let mut other = TcpStream::connect(joiner.address).await.unwrap();
     drop(joiner.listener);
@@ -161,7 +164,7 @@ async fn unknown_hosts_cannot_overload_a_joining_node() {
     assert_eq!(refusal(0).await, Refusal::TooManyConnections);
     assert_eq!(refusal(19).await, Refusal::Slow { limit_ms: 500 });
     // More nodes connect than the channel can hold, and the channel is not read.
-    let hello = local(ONE).introduction(THREE);
+    let hello = local(ONE).handshake_info(THREE);
     let hello = hello.encode(crate::FrameKind::Hello, &limits()).unwrap();
     for _ in 0..20 {
         let mut stream = TcpStream::connect(joiner.address).await.unwrap();
@@ -171,7 +174,7 @@ async fn unknown_hosts_cannot_overload_a_joining_node() {
         assert_eq!(Refusal::decode(&frame).unwrap(), Refusal::Joining);
     }
     assert_eq!(joiner.dialled.len(), 8);
-    joiner.answers(None).await.unwrap();
+    joiner.answer_inquiry(None).await.unwrap();
 }
 
 #[actix_rt::test]
@@ -183,7 +186,7 @@ async fn with_tls_unencrypted_connections_are_refused() {
     let mut joiner = Joiner::new(Some(own), limits());
     let leader = pki.tls(ONE);
     assert_eq!(
-        joiner.answers(Some(&leader)).await.unwrap(),
+        joiner.answer_inquiry(Some(&leader)).await.unwrap(),
         b"yes".as_slice()
     );
     for tls in [None, Some(&Pki::new().tls(TWO))] {
@@ -195,7 +198,7 @@ async fn with_tls_unencrypted_connections_are_refused() {
         );
     }
     // This member knows the name in the certificate of the joining node.
-    let mut one = secured(ONE, &leader);
+    let mut one = tls_node(ONE, &leader);
     let mut members = super::members_with_folders();
     members.get_mut(&THREE).unwrap().tls_name = Some(TlsName::new("new.example").unwrap());
     one.local.set_members(members, THREE);

@@ -15,12 +15,12 @@ use crate::{
     Limits, Refusal,
 };
 
-/// The most bytes of memory for each byte of a frame.
+/// The memory that decoding may allocate per byte of the frame, in bytes.
 const MAX_MEMORY_PER_BYTE: u64 = 48;
-/// The most additional bytes of memory for any frame.
+/// The fixed amount of memory, in bytes, that decoding any frame may allocate on top of the per-byte allowance.
 const MAX_FIXED_MEMORY: u64 = 32 << 10;
 
-/// Returns the most memory that `work` needed at a time.
+/// Runs `work`, and returns its peak memory use in bytes along with its result.
 fn peak<T>(work: impl FnOnce() -> T) -> (u64, T) {
     let mut result = None;
     let cost = measure(|| result = Some(work()));
@@ -154,7 +154,7 @@ fn invalid_frames_need_little_memory() {
 }
 
 #[test]
-fn the_text_of_a_refusal_is_cut() {
+fn long_refusal_texts_are_truncated() {
     let frame = encode_unchecked(
         FrameKind::Refuse,
         &(200_u8, "x".repeat(1 << 20), serde_bytes::Bytes::new(b"")),

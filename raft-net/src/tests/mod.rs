@@ -49,8 +49,8 @@ use snapshots::{Folder, SharedFolder};
 /// The timeout for everything that a test waits for.
 const TEST_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// Locked while a test runs a child process. A starting child holds copies of the sockets of all tests, so their
-/// addresses cannot be bound again.
+/// Locked while a test runs a child process. While the child starts, it holds copies of all tests' sockets, so other
+/// tests cannot bind those addresses again.
 pub(crate) static CHILD_PROCESS: Mutex<()> = Mutex::new(());
 
 pub(super) const ONE: NodeId = NodeId(1);
@@ -140,9 +140,9 @@ pub(super) fn request_panic(panic: Panic) {
 }
 
 thread_local! {
-    /// The addresses of names in this test.
+    /// The fake DNS table of the current test, which maps host names to addresses.
     static NAMES: RefCell<BTreeMap<String, String>> = const { RefCell::new(BTreeMap::new()) };
-    /// The sockets that were configured, by their own address and that of the other side.
+    /// The local and remote addresses of all sockets that have been configured.
     static CONFIGURED: RefCell<BTreeSet<(SocketAddr, SocketAddr)>> = const { RefCell::new(BTreeSet::new()) };
 }
 
@@ -155,8 +155,8 @@ pub(super) fn set_address_of(name: &str, to: SocketAddr) {
     NAMES.with_borrow_mut(|names| names.insert(name.to_owned(), to.to_string()));
 }
 
-/// A socket was configured.
-pub(crate) fn configured(stream: &TcpStream) {
+/// Records that `stream` has been configured.
+pub(crate) fn record_configured(stream: &TcpStream) {
     let ends = (stream.local_addr().unwrap(), stream.peer_addr().unwrap());
     CONFIGURED.with_borrow_mut(|all| all.insert(ends));
 }
@@ -169,7 +169,7 @@ pub(super) struct Sink {
     sent: UnboundedSender<SnapshotSent>,
     inquiries: UnboundedSender<Inquiry>,
     folder: Arc<Folder>,
-    /// A batch counts as handled when there is a permit.
+    /// The sink needs a permit to finish handling a batch, so a test can block it by holding the permit.
     gate: Arc<Semaphore>,
 }
 
@@ -358,8 +358,8 @@ impl Node {
         batches.flat_map(|batch| batch.frames).collect()
     }
 
-    /// Handles no batches until the permit is dropped.
-    pub(super) async fn hold(&self) -> OwnedSemaphorePermit {
+    /// Blocks the handling of batches until the returned permit is dropped.
+    pub(super) async fn block_batches(&self) -> OwnedSemaphorePermit {
         Arc::clone(&self.gate).acquire_owned().await.unwrap()
     }
 }

@@ -54,7 +54,7 @@ impl Node {
     }
 
     /// Waits for the connection from `from`.
-    async fn accepted(&mut self, from: NodeId) -> PeerHello {
+    async fn wait_for_accept(&mut self, from: NodeId) -> PeerHello {
         self.event(|event| match event {
             PeerEvent::Accepted { peer, hello } if *peer == from => Some(hello.clone()),
             _ => None,
@@ -90,7 +90,7 @@ async fn a_new_member_that_is_not_known_yet_is_accepted() {
     four.local.advertise(four.address.to_string());
     let to_two = four.dial(TWO, two.address);
     four.connected(TWO).await;
-    let hello = two.accepted(FOUR).await;
+    let hello = two.wait_for_accept(FOUR).await;
     assert_eq!(hello.address, four.address.to_string());
     to_two.try_send(encode(&commit(7))).unwrap();
     let batch = two.batch().await;
@@ -100,12 +100,12 @@ async fn a_new_member_that_is_not_known_yet_is_accepted() {
         through: LogIndex(1),
     };
     assert!(two.local.witness(FOUR, 1, Some(claim)));
-    // Frames are sent only on the connection that a node has opened itself, so it connects to the advertised address.
+    // A node sends frames only on connections that it has opened, so node 2 connects to the advertised address.
     let to_four = two.connect(FOUR);
     two.connected(FOUR).await;
     to_four.try_send(encode(&commit(8))).unwrap();
     assert_eq!(four.batch().await.frames, [commit(8)]);
-    // When it has disconnected, nothing about it is remembered.
+    // Once node 4 has disconnected, node 2 forgets it.
     to_four.stop();
     to_two.stop();
     wait_until_forgotten(&two.local).await;
@@ -116,24 +116,24 @@ async fn the_connection_of_a_provisional_peer_stays_when_it_becomes_a_member() {
     let (mut two, mut four) = (Node::new(lagging_node()), Node::new(four()));
     let to_two = four.dial(TWO, two.address);
     four.connected(TWO).await;
-    two.accepted(FOUR).await;
+    two.wait_for_accept(FOUR).await;
     two.local
         .set_members(with_folders([ONE, TWO, THREE, FOUR]), FOUR);
     to_two.try_send(encode(&commit(7))).unwrap();
     assert_eq!(two.batch().await.frames, [commit(7)]);
     assert_eq!(to_two.stats().connects, 1);
-    // As a member, it is remembered.
+    // Node 4 is now a member, so it is remembered after it disconnects.
     to_two.stop();
     to_two.stopped().await;
     assert!(two.local.witness(FOUR, 1, None));
 }
 
 #[actix_rt::test]
-async fn a_provisional_peer_that_differs_from_the_member_is_closed() {
+async fn a_provisional_peer_is_disconnected_if_it_does_not_match_the_member() {
     let (mut two, mut four) = (Node::new(lagging_node()), Node::new(four()));
     let _to_two = four.dial(TWO, two.address);
     four.connected(TWO).await;
-    two.accepted(FOUR).await;
+    two.wait_for_accept(FOUR).await;
     let mut members = members_with_folders();
     members.insert(FOUR, known(FOUR, Some(Incarnation(7))));
     two.local.set_members(members, FOUR);
@@ -150,11 +150,11 @@ async fn a_provisional_peer_that_differs_from_the_member_is_closed() {
 }
 
 #[actix_rt::test]
-async fn a_provisional_peer_whose_id_was_removed_is_closed() {
+async fn a_removed_provisional_peer_is_disconnected() {
     let (mut two, mut four) = (Node::new(lagging_node()), Node::new(four()));
     let _to_two = four.dial(TWO, two.address);
     four.connected(TWO).await;
-    two.accepted(FOUR).await;
+    two.wait_for_accept(FOUR).await;
     two.local.set_members(members_with_folders(), FOUR);
     assert!(!two.local.witness(FOUR, 1, None));
     assert_eq!(two.closed(FOUR).await, Refusal::Removed { node: FOUR });
@@ -169,7 +169,7 @@ async fn an_id_has_only_one_provisional_peer() {
     let mut second = Node::new(new_member(FOUR, Incarnation(7)));
     let to_two = first.dial(TWO, two.address);
     first.connected(TWO).await;
-    two.accepted(FOUR).await;
+    two.wait_for_accept(FOUR).await;
     let _seconds = second.dial(TWO, two.address);
     assert_eq!(
         second.refusal().await,
@@ -216,25 +216,25 @@ async fn the_number_of_provisional_peers_is_limited() {
     let mut last = Node::new(new_member(last, folder(last)));
     let _to_two = last.dial(TWO, two.address);
     assert_eq!(last.refusal().await, Refusal::TooManyConnections);
-    // Existing provisional peers can open more connections, and members do not count.
+    // Existing provisional peers can open more connections, and members do not count toward the limit.
     let _to_four = two.dial(FOUR, guests[0].0.address);
     two.connected(FOUR).await;
     let mut one = Node::new(local(ONE));
     let _ones = one.dial(TWO, two.address);
     one.connected(TWO).await;
-    // When one disconnects, another one can connect.
+    // When one provisional peer disconnects, another one can connect.
     guests[1].1.stop();
     last.connected(TWO).await;
 }
 
-/// Otherwise, any host could fill the memory with invented ids.
+/// If disconnected provisional peers were remembered, any host could exhaust memory with made-up ids.
 #[test]
 fn provisional_peers_are_remembered_only_while_they_are_connected() {
     let two = lagging_node();
-    let process = four().introduction(TWO);
+    let process = four().handshake_info(TWO);
     two.validate(Side::Accepted, &process, None).unwrap();
-    // If it was remembered, another process of the same start would be refused as a copy.
-    let other = four().introduction(TWO);
+    // If node 4 had been remembered, another process with the same start count would be refused as a copy.
+    let other = four().handshake_info(TWO);
     assert_ne!(process.run, other.run);
     two.validate(Side::Accepted, &other, None).unwrap();
     let closer = Closer::child_of(&CancellationToken::new());
@@ -261,10 +261,10 @@ async fn a_provisional_peer_can_use_any_certificate_from_the_ca() {
     let mut four = node_with_tls_name(&pki, four(), "fourth.example");
     four.local.advertise(four.address.to_string());
     let to_two = four.dial(TWO, two.address);
-    two.accepted(FOUR).await;
+    two.wait_for_accept(FOUR).await;
     let to_four = two.connect(FOUR);
     two.connected(FOUR).await;
-    // The entry with the new member was appended, but can still be removed. So its name does not count yet.
+    // The entry that adds the member is appended but not committed, so the member's TLS name is not enforced yet.
     let local = two.local.clone();
     let set_members = |tls_name: Option<&str>| {
         let mut members = with_folders([ONE, TWO, THREE, FOUR]);
@@ -279,7 +279,7 @@ async fn a_provisional_peer_can_use_any_certificate_from_the_ca() {
     to_four.try_send(encode(&commit(8))).unwrap();
     assert_eq!(four.batch().await.frames, [commit(8)]);
     assert_eq!((to_two.stats().connects, to_four.stats().connects), (1, 1));
-    // With another name, it is another node.
+    // If the member has a different TLS name, the connected peer cannot be that member.
     set_members(Some("another.example"));
     let certificate = |ours| Refusal::Certificate {
         ours,
@@ -307,13 +307,13 @@ async fn a_provisional_peer_needs_a_certificate_from_the_ca() {
     assert_eq!(two.refusal().await, chain(false));
 }
 
-/// The name can become known during the handshake.
+/// A peer's TLS name can become known while its handshake is in progress.
 #[test]
 fn a_peer_that_becomes_a_member_during_the_handshake_needs_its_name() {
     let pki = Pki::new();
     let two = local(TWO).with_tls(pki.tls(TWO));
     let closer = Closer::child_of(&CancellationToken::new());
-    let theirs = local(ONE).introduction(TWO);
+    let theirs = local(ONE).handshake_info(TWO);
     for side in [Side::Accepted, Side::Dialled(ONE)] {
         let refused = two.register(side, Purpose::Main, &theirs, None, &closer);
         let expected = Refusal::Certificate {

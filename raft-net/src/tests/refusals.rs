@@ -14,7 +14,7 @@ use super::{
     members_without_folders,
 };
 use crate::frame::header::Header;
-use crate::handshake::{Introduction, confirm, read_frame};
+use crate::handshake::{HandshakeInfo, confirm, read_frame};
 use crate::{
     Claim, DisconnectReason, DiskState, EncodeError, FrameDecoder, FrameKind, GetListenerStats,
     Limits, LocalNode, PeerEvent, PeerSender, Refusal,
@@ -119,7 +119,7 @@ async fn a_removed_node_is_refused_in_both_directions() {
     let node = NodeId(4);
     let expected = Refusal::Removed { node };
     let four = |cluster| without_folders(node, cluster, [1, 2, 3, 4]);
-    // A node with the folder of the cluster, and one with an empty folder.
+    // Test both a node whose data folder belongs to the cluster and a node with an empty folder.
     for cluster in [Some(CLUSTER), None] {
         let both = exchange_refusals(four(cluster), TWO, without_four()).await;
         assert_eq!(both, (expected.clone(), expected.clone()));
@@ -138,7 +138,7 @@ async fn a_removed_node_is_refused_in_both_directions() {
 }
 
 #[actix_rt::test]
-async fn a_node_that_is_removed_while_it_is_connected_learns_it() {
+async fn a_connected_node_is_told_of_its_removal() {
     let four = NodeId(4);
     let all = || super::with_folders([ONE, TWO, THREE, four]);
     let local = |node| {
@@ -208,8 +208,7 @@ async fn nodes_with_different_lists_do_not_form_a_cluster() {
     }
 }
 
-/// The node has taken part in forming the cluster, and was stopped before it had recorded that. Others have joined
-/// since.
+/// The node helped to form the cluster, but stopped before it recorded the result. Other nodes have joined since.
 #[actix_rt::test]
 async fn lists_are_not_compared_with_a_node_whose_folder_is_known() {
     let members_with_folders = || super::with_folders([ONE, TWO, THREE, NodeId(4)]);
@@ -271,15 +270,15 @@ fn a_refusal_of_long_lists_fits_a_handshake() {
 }
 
 #[test]
-fn an_introduction_lists_no_more_than_a_handshake_holds() {
-    let listing = |ids: std::ops::Range<u64>| Introduction {
+fn the_member_list_in_a_handshake_is_limited() {
+    let listing = |ids: std::ops::Range<u64>| HandshakeInfo {
         members: ids.map(NodeId).collect(),
-        ..local(ONE).introduction(TWO)
+        ..local(ONE).handshake_info(TWO)
     };
     let decoded = |frame: &crate::EncodedFrame| {
         let mut decoder = FrameDecoder::for_handshake(&limits());
         decoder.feed(frame.as_bytes());
-        Introduction::decode(&decoder.next_raw().unwrap().unwrap())
+        HandshakeInfo::decode(&decoder.next_raw().unwrap().unwrap())
     };
     let full = listing(u64::MAX - 256..u64::MAX);
     let frame = full.encode(FrameKind::Hello, &limits()).unwrap();
@@ -296,7 +295,7 @@ fn an_introduction_lists_no_more_than_a_handshake_holds() {
         full.encode(FrameKind::Hello, &small),
         Err(EncodeError::IntroductionTooLong { members: 256, .. })
     ));
-    // One member too many, from a program that does not check the limit.
+    // Simulate a sender that does not check the limit and lists one member too many.
     let mut bytes = listing(0..256)
         .encode(FrameKind::Hello, &limits())
         .unwrap()
@@ -311,6 +310,6 @@ fn an_introduction_lists_no_more_than_a_handshake_holds() {
     Header::write(&mut bytes, FrameKind::Hello);
     let mut decoder = FrameDecoder::for_handshake(&limits());
     decoder.feed(&bytes);
-    let error = Introduction::decode(&decoder.next_raw().unwrap().unwrap()).unwrap_err();
+    let error = HandshakeInfo::decode(&decoder.next_raw().unwrap().unwrap()).unwrap_err();
     assert!(error.to_string().contains("at most 256"), "{error}");
 }

@@ -1,4 +1,4 @@
-//! Sending snapshots: the nodes, files and chunks of the tests.
+//! Fixtures for snapshot tests: nodes, fake files and chunks.
 
 mod transfers;
 
@@ -39,7 +39,7 @@ pub(super) struct Folder {
     pub(super) write_ms: AtomicU64,
     refuses: AtomicBool,
     unwanted: AtomicBool,
-    fails_at: AtomicU64,
+    fail_at_chunk: AtomicU64,
     panics: AtomicBool,
 }
 
@@ -78,7 +78,7 @@ impl ChunkSink for MemorySink {
         let folder = &self.folder;
         assert!(!folder.panics.load(Ordering::SeqCst), "on purpose");
         let chunks = folder.chunks.fetch_add(1, Ordering::SeqCst) + 1;
-        if chunks == folder.fails_at.load(Ordering::SeqCst) {
+        if chunks == folder.fail_at_chunk.load(Ordering::SeqCst) {
             return Err("the disk is full".to_owned());
         }
         std::thread::sleep(Duration::from_millis(
@@ -108,22 +108,22 @@ impl Drop for MemorySink {
 #[derive(Default)]
 pub(super) struct ReturnedChunks {
     chunks: AtomicU64,
-    /// The number of returned bytes that are in memory, and its maximum.
+    /// The number of returned bytes that are still in memory. `peak` is the highest value so far.
     live: AtomicI64,
     peak: AtomicI64,
     dropped: AtomicBool,
 }
 
-/// Bytes that count as long as they are in memory.
-struct Counted(Vec<u8>, Arc<ReturnedChunks>);
+/// A chunk that is counted in `ReturnedChunks::live` until it is dropped.
+struct CountedChunk(Vec<u8>, Arc<ReturnedChunks>);
 
-impl AsRef<[u8]> for Counted {
+impl AsRef<[u8]> for CountedChunk {
     fn as_ref(&self) -> &[u8] {
         &self.0
     }
 }
 
-impl Drop for Counted {
+impl Drop for CountedChunk {
     fn drop(&mut self) {
         self.1.live.fetch_sub(self.0.len() as i64, Ordering::SeqCst);
     }
@@ -132,7 +132,7 @@ impl Drop for Counted {
 pub(super) struct TestSource {
     bytes: u64,
     returned: Arc<ReturnedChunks>,
-    panics_at: Option<u64>,
+    panic_at_chunk: Option<u64>,
 }
 
 impl Drop for TestSource {
@@ -141,7 +141,7 @@ impl Drop for TestSource {
     }
 }
 
-/// The content of a snapshot. All parts of it differ.
+/// Generates a range of a snapshot's content. The content depends on the offset, so misplaced chunks are detected.
 pub(super) fn content(range: Range<u64>) -> Vec<u8> {
     range
         .map(|at| (at.wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 56) as u8)
@@ -150,14 +150,14 @@ pub(super) fn content(range: Range<u64>) -> Vec<u8> {
 
 impl ChunkSource for TestSource {
     fn chunk(&mut self, number: u64) -> Result<Bytes, String> {
-        assert_ne!(self.panics_at, Some(number), "on purpose");
+        assert_ne!(self.panic_at_chunk, Some(number), "on purpose");
         let start = number * CHUNK as u64;
         let chunk = content(start..(start + CHUNK as u64).min(self.bytes));
         self.returned.chunks.fetch_add(1, Ordering::SeqCst);
         let len = chunk.len() as i64;
         let live = self.returned.live.fetch_add(len, Ordering::SeqCst) + len;
         self.returned.peak.fetch_max(live, Ordering::SeqCst);
-        let counted = Counted(chunk, Arc::clone(&self.returned));
+        let counted = CountedChunk(chunk, Arc::clone(&self.returned));
         Ok(Bytes::from_owner(counted))
     }
 }
@@ -181,7 +181,7 @@ pub(super) fn offer(bytes: u64) -> SnapshotOffer {
 
 impl Node {
     /// Starts a transfer to `peer`, and counts the chunks in memory.
-    pub(super) fn offers(
+    pub(super) fn offer_snapshot(
         &self,
         sender: &SnapshotSender,
         peer: NodeId,
@@ -192,7 +192,7 @@ impl Node {
         let source = TestSource {
             bytes,
             returned: Arc::clone(&returned),
-            panics_at: None,
+            panic_at_chunk: None,
         };
         let received = self.sink.clone().recipient();
         sender.send(
@@ -263,14 +263,14 @@ async fn proxy(to: SocketAddr, lens: Vec<usize>) -> SocketAddr {
 /// A snapshot connection from `from` to `node` after its handshake.
 pub(super) async fn connect_as(from: &LocalNode, node: &Node) -> TcpStream {
     let mut stream = TcpStream::connect(node.address).await.unwrap();
-    let hello = from.introduction(node.local.node());
+    let hello = from.handshake_info(node.local.node());
     let hello = hello.encode(crate::FrameKind::SnapshotHello, &limits());
     stream.write_all(hello.unwrap().as_bytes()).await.unwrap();
     let mut decoder = crate::FrameDecoder::for_handshake(&limits());
     let frame = crate::handshake::read_frame(&mut stream, &mut decoder).await;
     let frame = frame.unwrap();
     assert_eq!(frame.kind, crate::FrameKind::Welcome);
-    let nonce = crate::handshake::Introduction::decode(&frame)
+    let nonce = crate::handshake::HandshakeInfo::decode(&frame)
         .unwrap()
         .extra
         .nonce;

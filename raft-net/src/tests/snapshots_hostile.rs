@@ -194,7 +194,7 @@ async fn invalid_transfers_are_rejected_with_the_reason() {
         );
     }
     assert!(two.folder.finished.lock().unwrap().is_empty());
-    // A valid snapshot is received nevertheless.
+    // The node still accepts a valid snapshot afterwards.
     let mut stream = connect_as(&one, &two).await;
     let good = both(offered(10), chunk(0, 10));
     stream.write_all(&good).await.unwrap();
@@ -240,7 +240,7 @@ async fn a_slow_sender_is_rejected_and_can_resume() {
         "{stats:?}"
     );
     let sender = one.snapshots();
-    one.offers(&sender, TWO, two.address, 10 * CHUNK as u64);
+    one.offer_snapshot(&sender, TWO, two.address, 10 * CHUNK as u64);
     one.ended().await.unwrap();
     let stats = two.incoming_transfers().await;
     assert_eq!((stats.resumed, stats.chunks), (2, 10));
@@ -252,7 +252,7 @@ async fn accept_as_receiver(socket: &TcpListener, local: &LocalNode, wanted: u64
     let mut decoder = FrameDecoder::new(&limits());
     let hello = read_frame(&mut stream, &mut decoder).await.unwrap();
     assert_eq!(hello.kind, FrameKind::SnapshotHello);
-    let welcome = local.introduction(ONE);
+    let welcome = local.handshake_info(ONE);
     let welcome = welcome.encode(FrameKind::Welcome, &limits()).unwrap();
     stream.write_all(welcome.as_bytes()).await.unwrap();
     let confirm = read_frame(&mut stream, &mut decoder).await.unwrap();
@@ -271,7 +271,7 @@ async fn a_receiver_that_does_not_respond_ends_the_transfer() {
     let address = socket.local_addr().unwrap();
     let sender = one.snapshots();
 
-    one.offers(&sender, TWO, address, 64 << 20);
+    one.offer_snapshot(&sender, TWO, address, 64 << 20);
     let _reads_nothing = accept_as_receiver(&socket, &two, 0).await;
     let stalled = one.ended().await;
     assert!(
@@ -279,7 +279,7 @@ async fn a_receiver_that_does_not_respond_ends_the_transfer() {
         "{stalled:?}"
     );
 
-    one.offers(&sender, TWO, address, 10);
+    one.offer_snapshot(&sender, TWO, address, 10);
     let _answers_nothing = accept_as_receiver(&socket, &two, 0).await;
     let silent = one.ended().await;
     assert!(
@@ -291,7 +291,7 @@ async fn a_receiver_that_does_not_respond_ends_the_transfer() {
     );
 
     // The receiver sends nothing.
-    one.offers(&sender, TWO, address, 10);
+    one.offer_snapshot(&sender, TWO, address, 10);
     let (_mute, _) = socket.accept().await.unwrap();
     let limit = Duration::from_millis(100);
     assert!(timeout(limit, one.sent.recv()).await.is_err());
@@ -305,7 +305,7 @@ async fn an_invalid_answer_ends_the_transfer() {
     let (two, socket) = (local(TWO), TcpListener::bind("127.0.0.1:0").await.unwrap());
     let address = socket.local_addr().unwrap();
     let sender = one.snapshots();
-    one.offers(&sender, TWO, address, 10);
+    one.offer_snapshot(&sender, TWO, address, 10);
     let _beyond = accept_as_receiver(&socket, &two, 2).await;
     let beyond = one.ended().await;
     assert!(
@@ -316,7 +316,7 @@ async fn an_invalid_answer_ends_the_transfer() {
         "{beyond:?}"
     );
     // The receiver confirms the snapshot before it was sent.
-    one.offers(&sender, TWO, address, 64 << 20);
+    one.offer_snapshot(&sender, TWO, address, 64 << 20);
     let mut early = accept_as_receiver(&socket, &two, 0).await;
     let arrived = bytes_of(&SnapshotFrame::Done(Ok(())));
     early.write_all(&arrived).await.unwrap();
@@ -395,7 +395,7 @@ async fn snapshot_connections_are_validated_like_others() {
     };
     let mut nine = Node::new(other);
     let strange = nine.snapshots();
-    nine.offers(&strange, TWO, two.address, 10);
+    nine.offer_snapshot(&strange, TWO, two.address, 10);
     assert!(matches!(nine.ended().await, Err(TransferError::Refused(_))));
     let sent = two.event(|event| match event {
         PeerEvent::Turned { peer, .. } => Some(*peer),
@@ -404,9 +404,9 @@ async fn snapshot_connections_are_validated_like_others() {
     assert_eq!(sent.await, Some(NodeId(9)));
 
     let sender = one.snapshots();
-    one.offers(&sender, TWO, two.address, 8 << 20);
+    one.offer_snapshot(&sender, TWO, two.address, 8 << 20);
     until("it runs", || two.folder.chunks.load(Ordering::SeqCst) > 1).await;
-    // A later start of node 1 ends the transfers of the earlier one.
+    // A connection from the restarted node 1 ends the transfers of its previous process.
     let later = LocalNode::new(
         ONE,
         super::folder(ONE),

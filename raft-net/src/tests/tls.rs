@@ -39,7 +39,7 @@ pub(super) struct Pki {
 /// The properties of a certificate.
 pub(super) struct CertificateSpec<'a> {
     pub(super) names: &'a [&'a str],
-    /// In seconds from now.
+    /// The start of the validity period, in seconds from now.
     pub(super) from: i64,
     pub(super) to: i64,
 }
@@ -65,7 +65,7 @@ fn in_seconds(seconds: i64) -> SystemTime {
 }
 
 /// Sets the validity of a certificate, in seconds from now.
-fn limit(params: &mut CertificateParams, from: i64, to: i64) {
+fn set_validity(params: &mut CertificateParams, from: i64, to: i64) {
     let date = |seconds| {
         let since = in_seconds(seconds).duration_since(SystemTime::UNIX_EPOCH);
         date_time_ymd(1970, 1, 1) + since.unwrap()
@@ -85,7 +85,7 @@ fn intermediate_params() -> CertificateParams {
 }
 
 impl Pki {
-    /// Creates a CA. All of them have the same name.
+    /// Creates a CA. All test CAs have the same name.
     pub(super) fn new() -> Self {
         let dir = TempDir::new().unwrap();
         let key = KeyPair::generate().unwrap();
@@ -112,7 +112,7 @@ impl Pki {
     /// Issues a certificate for an intermediate CA, as PEM. The times are in seconds from now.
     fn certify(&self, intermediate: &Self, from: i64, to: i64) -> String {
         let mut params = intermediate_params();
-        limit(&mut params, from, to);
+        set_validity(&mut params, from, to);
         let cert = params.signed_by(intermediate.issuer.key(), &self.issuer);
         cert.unwrap().pem()
     }
@@ -127,10 +127,10 @@ impl Pki {
     }
 
     /// Creates a certificate and its key, as PEM.
-    pub(super) fn make(&self, wanted: &CertificateSpec<'_>) -> (String, String) {
+    pub(super) fn issue_certificate(&self, wanted: &CertificateSpec<'_>) -> (String, String) {
         let names: Vec<String> = wanted.names.iter().map(|name| (*name).into()).collect();
         let mut params = CertificateParams::new(names).unwrap();
-        limit(&mut params, wanted.from, wanted.to);
+        set_validity(&mut params, wanted.from, wanted.to);
         params.extended_key_usages = vec![
             ExtendedKeyUsagePurpose::ServerAuth,
             ExtendedKeyUsagePurpose::ClientAuth,
@@ -143,7 +143,7 @@ impl Pki {
     /// Writes the files of `node`, with this certificate.
     pub(super) fn write_files(&self, node: NodeId, wanted: &CertificateSpec<'_>) -> TlsFiles {
         let files = self.files(node);
-        let (cert, key) = self.make(wanted);
+        let (cert, key) = self.issue_certificate(wanted);
         fs::write(&files.cert, cert).unwrap();
         write_key(&files.key, &key);
         files
@@ -173,20 +173,20 @@ fn load(node: NodeId, files: TlsFiles) -> Result<Tls, TlsFileError> {
     Tls::load(files, Some(TlsName::of(node)))
 }
 
-pub(super) fn secured(node: NodeId, tls: &Tls) -> Node {
+pub(super) fn tls_node(node: NodeId, tls: &Tls) -> Node {
     Node::new(local(node).with_tls(tls.clone()))
 }
 
-/// As `secured`, but this node expects another name of node 1.
-fn secured_expecting_name(node: NodeId, tls: &Tls) -> Node {
+/// Like `tls_node`, but the node expects a non-default TLS name for node 1.
+fn tls_node_expecting_name(node: NodeId, tls: &Tls) -> Node {
     let mut members = members_with_folders();
-    members.get_mut(&ONE).unwrap().tls_name = Some(first());
+    members.get_mut(&ONE).unwrap().tls_name = Some(custom_name());
     let (folder, held) = (folder(node), DiskState::default());
     let local = LocalNode::new(node, folder, 1, Some(CLUSTER), members, held);
     Node::new(local.with_tls(tls.clone()))
 }
 
-fn first() -> TlsName {
+fn custom_name() -> TlsName {
     TlsName::new("first.example").unwrap()
 }
 
@@ -214,7 +214,7 @@ fn certificate(ours: bool, problem: CertificateProblem) -> Refusal {
 #[actix_rt::test]
 async fn frames_of_all_sizes_arrive_in_order() {
     let pki = Pki::new();
-    let (mut one, mut two) = (secured(ONE, &pki.tls(ONE)), secured(TWO, &pki.tls(TWO)));
+    let (mut one, mut two) = (tls_node(ONE, &pki.tls(ONE)), tls_node(TWO, &pki.tls(TWO)));
     one.limits.queue_bytes_max = 100 << 20;
     let to_two = one.dial(TWO, two.address);
     let to_one = two.dial(ONE, one.address);
@@ -242,19 +242,19 @@ async fn frames_of_all_sizes_arrive_in_order() {
     assert_eq!((stats.accepted, stats.refused.len()), (1, 0));
 }
 
-/// A snapshot and other frames, through a proxy that records everything.
+/// Sends a snapshot and other frames through a proxy that records all traffic.
 #[actix_rt::test]
 async fn a_snapshot_is_encrypted() {
     const BYTES: u64 = (3 << 20) + 17;
     let pki = Pki::new();
-    let (mut one, mut two) = (secured(ONE, &pki.tls(ONE)), secured(TWO, &pki.tls(TWO)));
+    let (mut one, mut two) = (tls_node(ONE, &pki.tls(ONE)), tls_node(TWO, &pki.tls(TWO)));
     let (address, received) = recording_proxy(two.address).await;
     let to_two = one.dial(TWO, address);
     one.connected(TWO).await;
     to_two.try_send(encode(&long_frame(100_000))).unwrap();
     assert_eq!(two.batch().await.frames, [long_frame(100_000)]);
     let sender = one.snapshots();
-    one.offers(&sender, TWO, address, BYTES);
+    one.offer_snapshot(&sender, TWO, address, BYTES);
     one.ended().await.unwrap();
     assert!(two.folder.finished.lock().unwrap()[..] == [content(0..BYTES)]);
     assert_eq!(
@@ -304,8 +304,8 @@ async fn recording_proxy(to: SocketAddr) -> (SocketAddr, Arc<Mutex<Vec<u8>>>) {
 async fn certificates_from_another_ca_are_refused_on_both_sides() {
     // Both CAs have the same name. They differ only in their keys.
     let (mut one, mut two) = (
-        secured(ONE, &Pki::new().tls(ONE)),
-        secured(TWO, &Pki::new().tls(TWO)),
+        tls_node(ONE, &Pki::new().tls(ONE)),
+        tls_node(TWO, &Pki::new().tls(TWO)),
     );
     let _to_two = one.dial(TWO, two.address);
     assert_eq!(
@@ -328,7 +328,7 @@ async fn expired_certificates_are_refused_on_both_sides() {
     };
     let tls = load(ONE, pki.write_files(ONE, &short)).unwrap();
     let not_after = tls.stats().not_after;
-    let (mut one, mut two) = (secured(ONE, &tls), secured(TWO, &pki.tls(TWO)));
+    let (mut one, mut two) = (tls_node(ONE, &tls), tls_node(TWO, &pki.tls(TWO)));
     let left = not_after.duration_since(SystemTime::now());
     tokio::time::sleep(left.unwrap_or_default() + Duration::from_secs(1)).await;
     let expired = |ours| certificate(ours, CertificateProblem::Expired { not_after });
@@ -344,19 +344,19 @@ async fn expired_certificates_are_refused_on_both_sides() {
     assert_eq!(refused_connection(&mut one).await, (None, expired(true)));
 }
 
-/// Node 2 expects another name of node 1.
+/// Node 2 expects a different name in the certificate of node 1.
 #[actix_rt::test]
 async fn the_certificate_of_another_node_is_refused_on_both_sides() {
     let pki = Pki::new();
-    let mut two = secured_expecting_name(TWO, &pki.tls(TWO));
-    let mut one = secured(ONE, &pki.tls(ONE));
+    let mut two = tls_node_expecting_name(TWO, &pki.tls(TWO));
+    let mut one = tls_node(ONE, &pki.tls(ONE));
     let name = |expected: &str| CertificateProblem::Name {
         expected: expected.into(),
     };
     let theirs = certificate(false, name("first.example, but node-1"));
 
     let _to_two = one.dial(TWO, two.address);
-    // The TLS connection exists when the node is refused, so the refusal can contain everything.
+    // The TLS connection is already established when the node is refused, so the refusal can include all details.
     let ours = certificate(true, name("first.example, but node-1"));
     assert_eq!(refused(&mut one).await, ours);
     assert_eq!(
@@ -381,9 +381,9 @@ async fn a_configured_name_replaces_the_default_one() {
     let pki = Pki::new();
     let ones = pki.write_files(ONE, &CertificateSpec::of(&["first.example"]));
     let twos = pki.write_files(TWO, &CertificateSpec::of(&["also.example", "node-2"]));
-    let ones = Tls::load(ones, Some(first())).unwrap();
-    let mut one = secured_expecting_name(ONE, &ones);
-    let mut two = secured_expecting_name(TWO, &load(TWO, twos).unwrap());
+    let ones = Tls::load(ones, Some(custom_name())).unwrap();
+    let mut one = tls_node_expecting_name(ONE, &ones);
+    let mut two = tls_node_expecting_name(TWO, &load(TWO, twos).unwrap());
     let (_to_two, _to_one) = (one.dial(TWO, two.address), two.dial(ONE, one.address));
     one.connected(TWO).await;
     two.connected(ONE).await;
@@ -395,7 +395,7 @@ async fn a_configured_name_replaces_the_default_one() {
 #[actix_rt::test]
 async fn nodes_with_and_without_tls_report_the_difference() {
     let pki = Pki::new();
-    let (mut plain, mut tls) = (Node::new(local(ONE)), secured(TWO, &pki.tls(TWO)));
+    let (mut plain, mut tls) = (Node::new(local(ONE)), tls_node(TWO, &pki.tls(TWO)));
     let _dials = plain.dial(TWO, tls.address);
     assert_eq!(refused(&mut plain).await, Refusal::TlsWanted);
     assert_eq!(

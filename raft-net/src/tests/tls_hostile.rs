@@ -14,7 +14,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio_rustls::{TlsAcceptor, TlsConnector};
 
-use super::tls::{CertificateSpec, Pki, secured};
+use super::tls::{CertificateSpec, Pki, tls_node};
 use super::{Node, ONE, TWO, limits, local};
 use crate::handshake::read_frame;
 use crate::tls::files::crypto_provider;
@@ -74,26 +74,31 @@ fn certificate_with_key((cert, key): &(String, String)) -> Arc<SingleCertAndKey>
     Arc::new(SingleCertAndKey::from(CertifiedKey::new(chain, key)))
 }
 
-fn client(shows: Option<&(String, String)>) -> TlsConnector {
+fn client(certificate_and_key: Option<&(String, String)>) -> TlsConnector {
     let config = ClientConfig::builder_with_provider(Arc::new(crypto_provider()))
         .with_safe_default_protocol_versions()
         .unwrap()
         .dangerous()
         .with_custom_certificate_verifier(Arc::new(AcceptAnyCertificate));
-    let config = match shows {
-        Some(shows) => config.with_client_cert_resolver(certificate_with_key(shows)),
+    let config = match certificate_and_key {
+        Some(certificate_and_key) => {
+            config.with_client_cert_resolver(certificate_with_key(certificate_and_key))
+        }
         None => config.with_no_client_auth(),
     };
     TlsConnector::from(Arc::new(config))
 }
 
 /// Connects to `node` as a TLS client with this certificate, and returns the alert that it receives.
-async fn alert(node: &Node, shows: Option<&(String, String)>) -> AlertDescription {
+async fn alert(node: &Node, certificate_and_key: Option<&(String, String)>) -> AlertDescription {
     let socket = TcpStream::connect(node.address).await.unwrap();
     let name = ServerName::try_from("node-2").unwrap();
-    let mut stream = client(shows).connect(name, socket).await.unwrap();
+    let mut stream = client(certificate_and_key)
+        .connect(name, socket)
+        .await
+        .unwrap();
     // The client sends its hello at once, like a node.
-    let hello = local(ONE).introduction(TWO);
+    let hello = local(ONE).handshake_info(TWO);
     let hello = hello.encode(FrameKind::Hello, &limits()).unwrap();
     stream.write_all(hello.as_bytes()).await.unwrap();
     let error = stream.read(&mut [0; 64]).await.unwrap_err();
@@ -121,8 +126,8 @@ async fn stats(node: &Node) -> ListenerStats {
 #[actix_rt::test]
 async fn a_client_without_a_valid_certificate_is_refused_with_the_reason() {
     let pki = Pki::new();
-    let mut two = secured(TWO, &pki.tls(TWO));
-    let good = pki.make(&CertificateSpec::of(&["node-1"]));
+    let mut two = tls_node(TWO, &pki.tls(TWO));
+    let good = pki.issue_certificate(&CertificateSpec::of(&["node-1"]));
     let early = CertificateSpec {
         from: 3600,
         ..CertificateSpec::of(&["node-1"])
@@ -133,28 +138,28 @@ async fn a_client_without_a_valid_certificate_is_refused_with_the_reason() {
     };
     let stolen = (
         good.0.clone(),
-        pki.make(&CertificateSpec::of(&["node-1"])).1,
+        pki.issue_certificate(&CertificateSpec::of(&["node-1"])).1,
     );
-    for (shows, alerted, number) in [
+    for (certificate_and_key, alerted, number) in [
         (
-            Some(pki.make(&expired)),
+            Some(pki.issue_certificate(&expired)),
             AlertDescription::CertificateExpired,
             16,
         ),
         (
-            Some(pki.make(&early)),
+            Some(pki.issue_certificate(&early)),
             AlertDescription::CertificateExpired,
             17,
         ),
         (
-            Some(Pki::new().make(&CertificateSpec::of(&["node-1"]))),
+            Some(Pki::new().issue_certificate(&CertificateSpec::of(&["node-1"]))),
             AlertDescription::UnknownCA,
             19,
         ),
         (Some(stolen), AlertDescription::DecryptError, 20),
         (None, AlertDescription::CertificateRequired, 21),
     ] {
-        assert_eq!(alert(&two, shows.as_ref()).await, alerted);
+        assert_eq!(alert(&two, certificate_and_key.as_ref()).await, alerted);
         let refusal = refused_connection(&mut two).await;
         assert!(
             matches!(refusal, Refusal::Certificate { ours: false, .. }),
@@ -170,20 +175,23 @@ async fn a_client_without_a_valid_certificate_is_refused_with_the_reason() {
 #[actix_rt::test]
 async fn a_server_without_a_valid_certificate_is_refused_with_the_reason() {
     let pki = Pki::new();
-    let mut one = secured(ONE, &pki.tls(ONE));
-    let good = pki.make(&CertificateSpec::of(&["node-2"]));
+    let mut one = tls_node(ONE, &pki.tls(ONE));
+    let good = pki.issue_certificate(&CertificateSpec::of(&["node-2"]));
     let early = CertificateSpec {
         from: 3600,
         ..CertificateSpec::of(&["node-2"])
     };
-    let stolen = (good.0, pki.make(&CertificateSpec::of(&["node-2"])).1);
-    for (shows, number) in [(pki.make(&early), 17), (stolen, 20)] {
+    let stolen = (
+        good.0,
+        pki.issue_certificate(&CertificateSpec::of(&["node-2"])).1,
+    );
+    for (certificate_and_key, number) in [(pki.issue_certificate(&early), 17), (stolen, 20)] {
         let socket = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let config = ServerConfig::builder_with_provider(Arc::new(crypto_provider()))
             .with_safe_default_protocol_versions()
             .unwrap()
             .with_no_client_auth()
-            .with_cert_resolver(certificate_with_key(&shows));
+            .with_cert_resolver(certificate_with_key(&certificate_and_key));
         let sender = one.dial(TWO, socket.local_addr().unwrap());
         let (stream, _) = socket.accept().await.unwrap();
         let error = TlsAcceptor::from(Arc::new(config)).accept(stream).await;
@@ -206,7 +214,7 @@ async fn a_server_without_a_valid_certificate_is_refused_with_the_reason() {
 #[actix_rt::test]
 async fn a_forged_unencrypted_refusal_is_ignored() {
     let pki = Pki::new();
-    let mut one = secured(ONE, &pki.tls(ONE));
+    let mut one = tls_node(ONE, &pki.tls(ONE));
     for (said, believed) in [
         (Refusal::DuplicateNode { node: ONE }, false),
         (Refusal::UnknownNode { node: ONE }, false),
@@ -237,7 +245,7 @@ async fn a_forged_unencrypted_refusal_is_ignored() {
 #[actix_rt::test]
 async fn invalid_data_does_not_affect_the_listener() {
     let pki = Pki::new();
-    let mut two = secured(TWO, &pki.tls(TWO));
+    let mut two = tls_node(TWO, &pki.tls(TWO));
     for (bytes, expected) in [
         (&b"GET / HTTP/1.1\r\n\r\n"[..], 14),
         (&[0; 100][..], 14),
@@ -251,7 +259,7 @@ async fn invalid_data_does_not_affect_the_listener() {
         let refusal = refused_connection(&mut two).await;
         assert_eq!(refusal.number(), expected, "{refusal}");
     }
-    let mut one = secured(ONE, &pki.tls(ONE));
+    let mut one = tls_node(ONE, &pki.tls(ONE));
     let _to_two = one.dial(TWO, two.address);
     one.connected(TWO).await;
     assert_eq!(stats(&two).await.accepted, 1);
@@ -261,7 +269,7 @@ async fn invalid_data_does_not_affect_the_listener() {
 #[actix_rt::test]
 async fn a_long_tls_handshake_is_refused() {
     let pki = Pki::new();
-    let mut two = secured(TWO, &pki.tls(TWO));
+    let mut two = tls_node(TWO, &pki.tls(TWO));
     let mut stream = TcpStream::connect(two.address).await.unwrap();
     let len: usize = 60 << 10;
     let mut hello = vec![1, 0, (len >> 8) as u8, len as u8];
@@ -309,21 +317,21 @@ async fn an_incomplete_tls_handshake_times_out() {
     assert_eq!(stream.read(&mut [0]).await.unwrap_or(0), 0);
     assert!((300..3000).contains(&began.elapsed().as_millis()));
 
-    // Such connections replace each other, but not a peer.
+    // Incomplete handshakes evict each other, but never the connection of a peer.
     let mut others = Vec::new();
     for _ in 0..20 {
         let mut other = TcpStream::connect(two.address).await.unwrap();
         other.write_all(&hello[..hello.len() / 2]).await.unwrap();
         others.push(other);
     }
-    let mut one = secured(ONE, &pki.tls(ONE));
+    let mut one = tls_node(ONE, &pki.tls(ONE));
     let _to_two = one.dial(TWO, two.address);
     one.connected(TWO).await;
 }
 
 /// The TLS handshake is complete, but no hello follows.
 #[actix_rt::test]
-async fn a_member_that_sends_nothing_learns_that_it_was_too_slow() {
+async fn a_silent_member_is_refused_as_too_slow() {
     let pki = Pki::new();
     let quick = Limits {
         handshake_timeout: Duration::from_millis(500),
@@ -332,7 +340,7 @@ async fn a_member_that_sends_nothing_learns_that_it_was_too_slow() {
     let two = Node::with(local(TWO).with_tls(pki.tls(TWO)), quick);
     let socket = TcpStream::connect(two.address).await.unwrap();
     let name = ServerName::try_from("node-2").unwrap();
-    let good = pki.make(&CertificateSpec::of(&["node-1"]));
+    let good = pki.issue_certificate(&CertificateSpec::of(&["node-1"]));
     let mut stream = client(Some(&good)).connect(name, socket).await.unwrap();
     let mut decoder = FrameDecoder::for_handshake(&limits());
     let frame = read_frame(&mut stream, &mut decoder).await.unwrap();

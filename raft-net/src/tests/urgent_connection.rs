@@ -74,7 +74,7 @@ async fn a_heartbeat_does_not_wait_for_large_frames() {
     one.connected(TWO).await;
     wait_for_both_connections(&to_two).await;
     // While a batch is not handled, the buffers of the sockets fill up, and then the queue.
-    let _held = two.hold().await;
+    let _held = two.block_batches().await;
     let frame = encode(&long_frame(60 << 10));
     let mut stuffed_at = 0;
     loop {
@@ -117,7 +117,7 @@ async fn the_urgent_connection_has_its_own_limit() {
     for term in 1..=4 {
         to_two.try_send(encode(&heartbeat(term))).unwrap();
     }
-    // No other task had time to run.
+    // No other task has had a chance to run yet.
     let full = to_two.try_send(encode(&heartbeat(5)));
     assert!(
         matches!(full, Err(SendError::Full { frames: 4, .. })),
@@ -127,7 +127,7 @@ async fn the_urgent_connection_has_its_own_limit() {
 }
 
 #[actix_rt::test]
-async fn without_an_urgent_connection_all_frames_use_the_main_one() {
+async fn urgent_frames_fall_back_to_the_main_connection() {
     let socket = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let mut one = Node::new(local(ONE));
     let to_two = one.dial(TWO, socket.local_addr().unwrap());
@@ -144,7 +144,7 @@ async fn without_an_urgent_connection_all_frames_use_the_main_one() {
 }
 
 #[actix_rt::test]
-async fn if_the_urgent_connection_does_not_respond_all_frames_use_the_main_one() {
+async fn an_unresponsive_urgent_connection_is_bypassed() {
     let socket = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let patient = Limits {
         idle_timeout: TEST_TIMEOUT,
@@ -155,7 +155,7 @@ async fn if_the_urgent_connection_does_not_respond_all_frames_use_the_main_one()
     let two = local(TWO);
     let (mut main, mut decoder) = welcome_as(&two, &socket).await;
     one.connected(TWO).await;
-    // After the handshake, nothing is answered.
+    // After the handshake, the fake peer answers nothing.
     let (mut silent, mut silent_decoder) = welcome_as(&two, &socket).await;
     let ping = read_frame(&mut silent, &mut silent_decoder).await.unwrap();
     assert_eq!(ping.kind, FrameKind::Ping);
@@ -175,7 +175,7 @@ async fn if_the_urgent_connection_does_not_respond_all_frames_use_the_main_one()
 }
 
 #[actix_rt::test]
-async fn the_urgent_connection_is_restored_and_ends_with_the_main_one() {
+async fn the_urgent_connection_reconnects_and_closes_with_the_main_connection() {
     let mut two = Node::new(local(TWO));
     let mut one = Node::new(local(ONE));
     let to_two = one.dial(TWO, two.address);
@@ -200,7 +200,7 @@ async fn the_urgent_connection_is_restored_and_ends_with_the_main_one() {
 }
 
 #[actix_rt::test]
-async fn a_later_start_replaces_all_connections_of_the_earlier_one() {
+async fn a_restarted_peer_replaces_all_its_old_connections() {
     let mut two = Node::new(local(TWO));
     let started = |starts| {
         let cluster = Some(CLUSTER);
@@ -214,7 +214,7 @@ async fn a_later_start_replaces_all_connections_of_the_earlier_one() {
         )
     };
     let _main = connect_as(&two, &started(1), FrameKind::Hello).await;
-    // A connection from a later start closes the main connection of the earlier one.
+    // A connection from the restarted peer closes the main connection of its previous process.
     let mut urgent = connect_as(&two, &started(2), FrameKind::UrgentHello).await;
     let reason = two.lost().await;
     assert!(matches!(reason, DisconnectReason::Replaced), "{reason}");
@@ -227,7 +227,7 @@ async fn a_later_start_replaces_all_connections_of_the_earlier_one() {
 }
 
 #[actix_rt::test]
-async fn connections_to_an_earlier_start_are_closed() {
+async fn outgoing_connections_are_closed_when_the_peer_restarts() {
     let socket = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let mut one = Node::new(local(ONE));
     let started = |starts| {
@@ -251,12 +251,12 @@ async fn connections_to_an_earlier_start_are_closed() {
 }
 
 #[actix_rt::test]
-async fn the_end_is_reported_after_the_last_urgent_frame() {
+async fn a_disconnect_is_reported_after_the_last_urgent_frame() {
     let mut two = Node::new(local(TWO));
     let one = local(ONE);
     let main = connect_as(&two, &one, FrameKind::Hello).await;
     let mut urgent = connect_as(&two, &one, FrameKind::UrgentHello).await;
-    let held = two.hold().await;
+    let held = two.block_batches().await;
     let beat = encode(&heartbeat(1));
     urgent.write_all(beat.as_bytes()).await.unwrap();
     two.batch().await;
@@ -267,7 +267,7 @@ async fn the_end_is_reported_after_the_last_urgent_frame() {
     drop(held);
     let reason = two.lost().await;
     assert!(reason.is_reset(), "{reason}");
-    // There is a timeout, because the urgent connection still exists here.
+    // The urgent connection stays open this time, so the close is reported after a timeout.
     let main = connect_as(&two, &one, FrameKind::Hello).await;
     let _urgent = connect_as(&two, &one, FrameKind::UrgentHello).await;
     drop(main);
@@ -298,12 +298,12 @@ async fn welcome(socket: &TcpListener) -> (TcpStream, FrameDecoder) {
     welcome_as(&local(TWO), socket).await
 }
 
-/// As [`welcome`], but always as the same process.
+/// Like [`welcome`], but answers as `two`, so that several connections reach the same process.
 async fn welcome_as(two: &LocalNode, socket: &TcpListener) -> (TcpStream, FrameDecoder) {
     let (mut stream, _) = socket.accept().await.unwrap();
     let mut decoder = FrameDecoder::new(&Limits::default());
     read_frame(&mut stream, &mut decoder).await.unwrap();
-    let welcome = two.introduction(ONE);
+    let welcome = two.handshake_info(ONE);
     let welcome = welcome.encode(FrameKind::Welcome, &limits()).unwrap();
     stream.write_all(welcome.as_bytes()).await.unwrap();
     let confirm = read_frame(&mut stream, &mut decoder).await.unwrap();
@@ -312,7 +312,7 @@ async fn welcome_as(two: &LocalNode, socket: &TcpListener) -> (TcpStream, FrameD
 }
 
 #[actix_rt::test]
-async fn a_peer_that_does_not_answer_pings_is_lost() {
+async fn a_peer_that_does_not_answer_pings_is_disconnected() {
     let socket = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let mut one = Node::with(local(ONE), short_timeouts());
     let to_two = one.dial(TWO, socket.local_addr().unwrap());
@@ -334,7 +334,7 @@ async fn a_peer_that_does_not_answer_pings_is_lost() {
 }
 
 #[actix_rt::test]
-async fn a_peer_that_sends_nothing_is_lost() {
+async fn a_silent_peer_is_disconnected() {
     let mut two = Node::with(local(TWO), short_timeouts());
     let _stream = established(&two).await;
     let since = Instant::now();
@@ -360,7 +360,7 @@ async fn pings_keep_a_connection_alive_while_a_batch_is_handled() {
     tokio::time::sleep(Duration::from_secs(3)).await;
     // Handling the batch takes longer than the idle timeout. The time does not count, because nothing is read
     // meanwhile.
-    let held = two.hold().await;
+    let held = two.block_batches().await;
     to_two.try_send(encode(&commit(1))).unwrap();
     two.batch().await;
     tokio::time::sleep(Duration::from_secs(3)).await;
@@ -379,7 +379,7 @@ async fn an_unexpected_pong_closes_the_connection() {
     let (mut stream, mut decoder) = welcome(&socket).await;
     let ping = read_frame(&mut stream, &mut decoder).await.unwrap();
     assert_eq!(ping.kind, FrameKind::Ping);
-    // The right answer, and the same one again.
+    // Send the correct pong, and then a duplicate.
     for _ in 0..2 {
         let pong = encode_unchecked(FrameKind::Pong, &(1_u64,));
         stream.write_all(&pong).await.unwrap();
@@ -415,7 +415,7 @@ async fn the_accepting_side_sends_a_pong_for_each_ping() {
 }
 
 #[actix_rt::test]
-async fn frames_around_a_ping_arrive_although_the_connection_was_reset() {
+async fn frames_are_delivered_even_if_the_pong_cannot_be_sent() {
     let small_batches = Limits {
         batch_frames_max: 2,
         ..limits()

@@ -8,7 +8,7 @@ use tokio::net::{TcpListener, TcpStream};
 use super::codec::encode_unchecked;
 use super::{Node, ONE, TWO, commit, encode, heartbeat, limits, local};
 use crate::frame::header::{HEADER_LEN, MAX_VERSION, MIN_VERSION};
-use crate::handshake::{Introduction, confirm, read_frame};
+use crate::handshake::{HandshakeInfo, confirm, read_frame};
 use crate::{Abilities, FrameDecoder, FrameKind, Limits, PeerEvent};
 
 const ABILITIES: Abilities = Abilities {
@@ -18,9 +18,9 @@ const ABILITIES: Abilities = Abilities {
     library_version: 2,
 };
 
-/// An introduction as the first release encodes it.
+/// The handshake fields as the first release encodes them.
 #[derive(Serialize, Deserialize)]
-struct FirstReleaseIntroduction {
+struct FirstReleaseHandshake {
     version_min: u8,
     version_max: u8,
     cluster: Option<ByteArray<16>>,
@@ -30,17 +30,17 @@ struct FirstReleaseIntroduction {
     starts: u64,
     run: u64,
     known: Option<ByteArray<16>>,
-    held_term: u64,
-    held_last_term: u64,
-    held_last_index: u64,
+    disk_term: u64,
+    disk_last_term: u64,
+    disk_last_index: u64,
     members: Vec<u64>,
     address: String,
     extra: ByteBuf,
 }
 
-impl FirstReleaseIntroduction {
-    /// Encodes `introduction` with another `extra`.
-    fn encode(introduction: &Introduction, kind: FrameKind, extra: &[u8]) -> Vec<u8> {
+impl FirstReleaseHandshake {
+    /// Encodes `introduction`, replacing its `extra` field with the given bytes.
+    fn encode(introduction: &HandshakeInfo, kind: FrameKind, extra: &[u8]) -> Vec<u8> {
         let frame = introduction.encode(kind, &limits()).unwrap();
         let mut body = Self::decode(&frame.as_bytes()[HEADER_LEN..]);
         body.extra = ByteBuf::from(extra);
@@ -93,7 +93,7 @@ async fn nodes_exchange_their_abilities() {
 }
 
 #[actix_rt::test]
-async fn what_a_node_supports_is_forgotten_with_its_membership() {
+async fn abilities_of_a_removed_member_are_forgotten() {
     let (mut one, two) = (Node::new(local(ONE)), Node::new(local(TWO)));
     let _sender = one.dial(TWO, two.address);
     one.connected(TWO).await;
@@ -105,19 +105,19 @@ async fn what_a_node_supports_is_forgotten_with_its_membership() {
 #[actix_rt::test]
 async fn a_node_of_a_later_version_is_accepted() {
     let mut two = Node::new(local(TWO));
-    let future = Introduction {
+    let future = HandshakeInfo {
         version_max: MAX_VERSION + 5,
-        ..local(ONE).introduction(TWO)
+        ..local(ONE).handshake_info(TWO)
     };
     let mut extra = vec![0; 8];
     ABILITIES.encode(&mut extra);
     extra.extend([0xff; 100]);
     let mut stream = TcpStream::connect(two.address).await.unwrap();
-    let hello = FirstReleaseIntroduction::encode(&future, FrameKind::Hello, &extra);
+    let hello = FirstReleaseHandshake::encode(&future, FrameKind::Hello, &extra);
     stream.write_all(&hello).await.unwrap();
     let mut decoder = FrameDecoder::new(&Limits::default());
     let welcome = read_frame(&mut stream, &mut decoder).await.unwrap();
-    let welcome = Introduction::decode(&welcome).unwrap();
+    let welcome = HandshakeInfo::decode(&welcome).unwrap();
     confirm(&mut stream, welcome.extra.nonce, &limits())
         .await
         .unwrap();
@@ -141,7 +141,7 @@ async fn a_node_of_a_later_version_is_accepted() {
 }
 
 #[actix_rt::test]
-async fn a_node_connects_to_one_of_the_first_release() {
+async fn a_node_can_connect_to_a_first_release_peer() {
     const NONCE: u64 = 0x0102_0304_0506_0708;
     let mut one = Node::new(local(ONE));
     one.local.set_abilities(ABILITIES);
@@ -150,16 +150,15 @@ async fn a_node_connects_to_one_of_the_first_release() {
     let (mut stream, _) = released.accept().await.unwrap();
     let (kind, body) = read_as_first_release(&mut stream).await;
     assert_eq!(kind, FrameKind::Hello as u8);
-    let hello = FirstReleaseIntroduction::decode(&body);
+    let hello = FirstReleaseHandshake::decode(&body);
     assert_eq!(hello.version_min, 1, "the only version that it has");
     assert_eq!(hello.nonce(), 0);
-    let welcome = Introduction {
+    let welcome = HandshakeInfo {
         version_min: 1,
         version_max: 1,
-        ..local(TWO).introduction(ONE)
+        ..local(TWO).handshake_info(ONE)
     };
-    let welcome =
-        FirstReleaseIntroduction::encode(&welcome, FrameKind::Welcome, &NONCE.to_be_bytes());
+    let welcome = FirstReleaseHandshake::encode(&welcome, FrameKind::Welcome, &NONCE.to_be_bytes());
     stream.write_all(&welcome).await.unwrap();
     let (kind, body) = read_as_first_release(&mut stream).await;
     assert_eq!(kind, FrameKind::Confirm as u8);
@@ -180,20 +179,20 @@ async fn a_node_connects_to_one_of_the_first_release() {
 }
 
 #[actix_rt::test]
-async fn a_node_accepts_one_of_the_first_release() {
+async fn a_node_accepts_a_first_release_peer() {
     let mut two = Node::new(local(TWO));
     two.local.set_abilities(ABILITIES);
-    let released = Introduction {
+    let released = HandshakeInfo {
         version_min: 1,
         version_max: 1,
-        ..local(ONE).introduction(TWO)
+        ..local(ONE).handshake_info(TWO)
     };
     let mut stream = TcpStream::connect(two.address).await.unwrap();
-    let hello = FirstReleaseIntroduction::encode(&released, FrameKind::Hello, b"");
+    let hello = FirstReleaseHandshake::encode(&released, FrameKind::Hello, b"");
     stream.write_all(&hello).await.unwrap();
     let (kind, body) = read_as_first_release(&mut stream).await;
     assert_eq!(kind, FrameKind::Welcome as u8);
-    let welcome = FirstReleaseIntroduction::decode(&body);
+    let welcome = FirstReleaseHandshake::decode(&body);
     assert_eq!(welcome.version_min, 1, "the only version that it has");
     confirm(&mut stream, welcome.nonce(), &limits())
         .await

@@ -1,6 +1,6 @@
 //! Loads and checks the three TLS files.
 //!
-//! Invariant: other nodes with the same CA file accept the loaded certificate. It fits the private key, was issued by a
+//! Invariant: other nodes with the same CA file accept the loaded certificate. It matches the key, was issued by a
 //! trusted CA, is currently valid, contains the name of this node if that is known, and can be used for both sides of a
 //! connection.
 
@@ -25,7 +25,7 @@ use super::validity::Validity;
 use super::verify::{ClientVerifier, ServerVerifier};
 use super::{CertificateProblem, TlsName};
 
-/// The longest file, in bytes.
+/// The maximum size of a TLS file, in bytes.
 const MAX_FILE_LEN: u64 = 1 << 20;
 
 /// The paths of the TLS files of a node. All three files have the PEM format.
@@ -57,11 +57,11 @@ pub enum TlsFile {
 #[derive(Debug, thiserror::Error)]
 #[error("TLS: {file} {}: {problem}", .path.display())]
 pub struct TlsFileError {
-    /// Which of the three files it is.
+    /// The file that is unreadable or invalid.
     pub file: TlsFile,
     /// The path that was configured for this file.
     pub path: PathBuf,
-    /// Why it cannot be used.
+    /// Why the file cannot be used.
     pub problem: TlsFileProblem,
 }
 
@@ -129,14 +129,14 @@ impl FileContents {
 /// Valid files, ready for use.
 pub(crate) struct LoadedFiles {
     pub(super) content: FileContents,
-    /// For connecting to a node with a certain name.
+    /// The configuration for connecting to a node whose certificate must contain a specific name.
     pub(super) client: Arc<ClientConfig>,
-    /// For connecting to any node with a certificate from the CA.
+    /// The configuration for connecting to any node with a certificate from the CA.
     pub(super) client_for_any_name: Arc<ClientConfig>,
     pub(super) server: Arc<ServerConfig>,
     /// Checks whether a certificate is from a trusted CA.
     pub(super) verifier: Arc<dyn ClientCertVerifier>,
-    /// When the certificates of the node are valid.
+    /// The validity period of the node's certificate chain.
     pub(super) validity: Validity,
 }
 
@@ -290,7 +290,7 @@ fn read_file(path: &Path, file: TlsFile) -> Result<Vec<u8>, TlsFileProblem> {
         io::ErrorKind::NotFound => TlsFileProblem::Missing,
         _ => TlsFileProblem::Unreadable(error),
     };
-    // Opening something else, such as a pipe, could block forever.
+    // Opening anything other than a regular file, such as a pipe, could block forever.
     let metadata = std::fs::metadata(path).map_err(unreadable)?;
     if !metadata.is_file() {
         let error = io::Error::new(io::ErrorKind::InvalidInput, "it is not a file");
@@ -319,8 +319,8 @@ fn read_file(path: &Path, file: TlsFile) -> Result<Vec<u8>, TlsFileProblem> {
     Ok(bytes)
 }
 
-/// The cryptography for all connections. `rustls` has deprecated it because it has no key exchange that resists quantum
-/// computers. The alternative takes much longer to compile.
+/// Returns the crypto provider for all connections. `rustls` has deprecated this provider because it has no
+/// post-quantum key exchange. The alternative provider takes much longer to compile.
 #[allow(deprecated)]
 pub(crate) fn crypto_provider() -> rustls::crypto::CryptoProvider {
     rustls::crypto::ring::default_provider()

@@ -7,7 +7,7 @@
 //! Invariants:
 //! - Only TLS 1.3 is used, without resumption and early data.
 //! - Before the other side has sent a certificate from the CA, it can make this node use less than 64 KiB of memory.
-//!   What is read is limited ([`HandshakeSocket`](crate::transport::stream::HandshakeSocket)).
+//!   [`HandshakeSocket`](crate::transport::stream::HandshakeSocket) limits how many bytes are read.
 //! - Changed files are used only if they are valid. An existing connection transfers nothing more once the CA of the
 //!   other side is no longer trusted ([`TrustCheck`]). Other changes affect only new connections.
 //! - Both sides learn what is wrong with a certificate ([`CertificateProblem`]), as far as a TLS alert can express it.
@@ -35,7 +35,7 @@ pub use problem::CertificateProblem;
 pub(crate) use problem::{attach_refusal, from_unix_seconds, unix_seconds};
 
 use crate::handshake::{HandshakeError, read_frame};
-use crate::refusal::printable;
+use crate::refusal::sanitize_text;
 use crate::transport::socket::close_gracefully;
 use crate::transport::stream::{HandshakeSocket, HandshakeTooLong, NotTls, Stream};
 use crate::util::{lock, unpoisoned};
@@ -70,8 +70,8 @@ impl Tls {
     /// Loads the files, and checks that other nodes will accept the certificate: for `name`, or for any name if it is
     /// not known yet.
     ///
-    /// While a [`Listener`](crate::Listener) uses this, the files are checked every few seconds, and loaded when they
-    /// have changed.
+    /// While a [`Listener`](crate::Listener) uses the returned value, the files are checked every few seconds, and
+    /// reloaded when they have changed.
     ///
     /// # Errors
     /// A file is invalid.
@@ -149,7 +149,7 @@ impl Tls {
         }
     }
 
-    /// Returns why a TLS handshake has failed, after the other side had time to read the reason.
+    /// Gives the other side time to read the reason for a failed TLS handshake, and then returns the error.
     async fn handshake_error(
         &self,
         error: io::Error,
@@ -164,7 +164,7 @@ impl Tls {
             .is_some_and(|inner| inner.is::<rustls::Error>() || inner.is::<HandshakeTooLong>());
         if is_tls {
             let malformed = Refusal::Malformed {
-                what: printable(&format!("TLS: {error}")),
+                what: sanitize_text(&format!("TLS: {error}")),
             };
             let error = HandshakeError::from(attach_refusal(error, own));
             close_gracefully(&mut socket).await;
@@ -213,7 +213,7 @@ pub(crate) struct TrustCheck {
     tls: Tls,
     /// The latest files with which the other side was accepted.
     pub(crate) files: Arc<LoadedFiles>,
-    /// Later checks use this time, too, so that the expiry of a certificate does not end the connection.
+    /// When the connection was established. Later checks use this time, so an expired certificate does not close it.
     connected_at: UnixTime,
 }
 
@@ -271,7 +271,7 @@ impl TlsName {
         }
     }
 
-    /// A placeholder where the library needs a name that is not checked.
+    /// Returns a placeholder name, for calls where rustls requires a name that is never checked.
     fn any() -> Self {
         Self::of(NodeId(0))
     }
@@ -291,7 +291,7 @@ impl TlsName {
 
 /// Why there is no TLS connection.
 pub(crate) enum TlsHandshakeError {
-    /// The other side does not use TLS. Its data was not read.
+    /// The other side does not use TLS. None of its data has been read from the socket.
     Plaintext(TcpStream),
     /// The handshake has failed for another reason.
     Failed(HandshakeError),

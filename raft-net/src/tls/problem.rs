@@ -10,11 +10,11 @@ use rustls::{AlertDescription, CertificateError, Error};
 use super::files::LoadedFiles;
 use super::validity::Validity;
 use crate::Refusal;
-use crate::refusal::printable;
+use crate::refusal::sanitize_text;
 
 /// The latest time in a certificate: the end of the year 9999.
 const MAX_UNIX_SECONDS: u64 = 253_402_300_799;
-/// How many names of a certificate are shown.
+/// The maximum number of a certificate's names that an error message shows.
 const MAX_NAMES: usize = 4;
 
 /// What is wrong with a certificate. The error message is a sentence fragment, such as "has expired", that follows a
@@ -84,7 +84,7 @@ impl CertificateProblem {
                 presented,
             } => {
                 let mut names = presented.iter().take(MAX_NAMES).map(|name| {
-                    // The library returns names in the form `DnsName("node-1")`.
+                    // rustls formats names as `DnsName("node-1")`.
                     name.split('"').nth(1).unwrap_or(name).to_owned()
                 });
                 let names = names.by_ref().collect::<Vec<_>>().join(", ");
@@ -95,7 +95,7 @@ impl CertificateProblem {
                     len => format!("{expected}, but {names} and {} more", len - MAX_NAMES),
                 };
                 Self::Name {
-                    expected: printable(&text),
+                    expected: sanitize_text(&text),
                 }
             }
             E::UnknownIssuer => Self::Chain,
@@ -108,8 +108,8 @@ impl CertificateProblem {
     fn from_alert(alert: AlertDescription, own: &LoadedFiles) -> Option<Self> {
         use AlertDescription as A;
         Some(match alert {
-            // This alert has two meanings. If the certificate is valid by this node's clock, the clocks differ, and the
-            // alert refers to the nearer end of the validity period.
+            // This alert means "expired" or "not yet valid". If the certificate is valid by this node's clock, the
+            // clocks differ, and the alert refers to the nearer end of the validity period.
             A::CertificateExpired => {
                 let now = SystemTime::now();
                 let Validity {
@@ -125,7 +125,7 @@ impl CertificateProblem {
                     Self::Expired { not_after }
                 }
             }
-            // The other meanings of this alert were excluded when the certificate was loaded.
+            // The other causes of this alert were ruled out when the certificate was loaded.
             A::BadCertificate => Self::Name {
                 expected: "that the other node expects".into(),
             },
@@ -144,12 +144,12 @@ impl CertificateProblem {
 
     fn unfit(what: impl ToString) -> Self {
         Self::Unfit {
-            what: printable(&what.to_string()),
+            what: sanitize_text(&what.to_string()),
         }
     }
 }
 
-/// Replaces an error of a TLS connection by the [`Refusal`] that it means, if any.
+/// Converts a TLS connection error to the corresponding [`Refusal`], if there is one.
 pub(crate) fn attach_refusal(error: io::Error, own: &LoadedFiles) -> io::Error {
     let tls = error
         .get_ref()

@@ -1,4 +1,4 @@
-//! When a certificate chain is valid.
+//! Determines the validity period of a certificate chain.
 //!
 //! A file can contain several versions of an intermediate certificate, and one valid version is enough. The chain is
 //! verified just outside the dates of each certificate. The library does not return these dates, but names them in its
@@ -17,10 +17,10 @@ use super::problem::{from_unix_seconds, now};
 pub(super) struct Validity {
     /// When the period began.
     pub(super) not_before: SystemTime,
-    /// When it ends.
+    /// When the period ends.
     pub(super) not_after: SystemTime,
     /// Whether an intermediate certificate expires first, and not the node's own.
-    pub(super) ends_with_issuer: bool,
+    pub(super) issuer_expires_first: bool,
 }
 
 impl Validity {
@@ -57,7 +57,7 @@ impl Validity {
         Self {
             not_before: from_unix_seconds(begin.unwrap_or(0)),
             not_after: from_unix_seconds(end.unwrap_or(now)),
-            ends_with_issuer: end < end_of(own),
+            issuer_expires_first: end < end_of(own),
         }
     }
 }

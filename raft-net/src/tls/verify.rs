@@ -1,9 +1,9 @@
 //! Verifies the certificate of the other side like rustls, with two differences.
 //!
-//! - The library returns the same error for an invalid signature under the certificate and for one with the wrong
-//!   private key. Here, the first one is an unknown issuer.
-//! - A connecting node can accept any name. The library checks the name last, so an error about it means that
-//!   everything else is valid.
+//! - rustls returns the same error for a certificate with an invalid signature and for a handshake signed with the
+//!   wrong private key. This module reports the first case as an unknown issuer.
+//! - A connecting node can accept any name. rustls checks the name last, so a name error means that everything else is
+//!   valid.
 
 use std::sync::Arc;
 
@@ -22,7 +22,7 @@ use rustls::{
 #[derive(Debug)]
 pub(super) struct ServerVerifier {
     verifier: Arc<WebPkiServerVerifier>,
-    /// Whether the name is not checked.
+    /// If `true`, the name in the certificate is not checked.
     accepting_any_name: bool,
 }
 
@@ -122,7 +122,7 @@ impl ServerCertVerifier for ServerVerifier {
 }
 
 impl ClientCertVerifier for ClientVerifier {
-    /// Nodes have a single certificate, so they need no hints. Unknown hosts need not learn the names of the CAs.
+    /// Sends no CA hints. A node has only one certificate to choose from, and unknown hosts need not learn CA names.
     fn root_hint_subjects(&self) -> &[DistinguishedName] {
         &[]
     }

@@ -22,7 +22,7 @@ use crate::util::unpoisoned;
 /// How often the files are checked.
 const CHECK_INTERVAL: Duration = Duration::from_secs(3);
 const DAY: Duration = Duration::from_secs(24 * 60 * 60);
-/// How long before its expiry a certificate causes a daily warning.
+/// A warning is logged daily once the certificate expires within this period.
 const EXPIRY_WARNING_PERIOD: Duration = Duration::from_secs(30 * 24 * 60 * 60);
 
 /// The results of the periodic checks of the TLS files.
@@ -119,7 +119,7 @@ impl Tls {
     pub(super) fn warn_about_expiry(&self) {
         let Validity {
             not_after,
-            ends_with_issuer,
+            issuer_expires_first,
             ..
         } = self.loaded().validity;
         let left = not_after
@@ -135,7 +135,7 @@ impl Tls {
         }
         watch_state.warned_at = Some(Instant::now());
         let until = format_rfc3339_seconds(not_after);
-        let which = match ends_with_issuer {
+        let which = match issuer_expires_first {
             true => "an intermediate certificate in this node's certificate file",
             false => "this node's certificate",
         };

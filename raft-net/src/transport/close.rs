@@ -30,13 +30,13 @@ impl Closer {
         }
     }
 
-    /// Closes the connection. Only the first reason counts.
+    /// Closes the connection. If this is called more than once, the first reason wins.
     pub(crate) fn close(&self, reason: CloseReason) {
         let _ = self.reason.set(reason);
         self.token.cancel();
     }
 
-    /// Waits until the connection is to be closed.
+    /// Waits until the connection is asked to close, and returns the reason.
     pub(crate) async fn closed(&self) -> DisconnectReason {
         self.token.cancelled().await;
         match self.reason.get() {

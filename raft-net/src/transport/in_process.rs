@@ -32,7 +32,7 @@ const MAX_PIPE_LEN: usize = 256 << 10;
 /// How many connections can wait to be accepted. When the limit is reached, connecting waits, until it times out.
 const BACKLOG: usize = 128;
 
-/// The address that stands for this process in limits and log lines, where a network address is needed.
+/// The placeholder network address of in-process connections, used for connection limits and log lines.
 pub(crate) const IN_PROCESS_ADDRESS: SocketAddr =
     SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), 0);
 
@@ -60,7 +60,7 @@ pub(crate) struct Pipe {
 enum Frames {
     Send(InProcessSender),
     Receive(InProcessReceiver),
-    /// The receiver was taken.
+    /// The receiver has been removed by `take_receiver`.
     None,
 }
 
@@ -77,7 +77,7 @@ impl Pipe {
         }
     }
 
-    /// Returns the channel from which the accepting side receives frames, the first time.
+    /// Takes the channel from which the accepting side receives frames. Later calls return `None`.
     pub(crate) fn take_receiver(&mut self) -> Option<InProcessReceiver> {
         match mem::replace(&mut self.frames, Frames::None) {
             Frames::Receive(receiver) => Some(receiver),

@@ -20,7 +20,7 @@ pub(crate) fn configure(stream: &Stream, limits: &Limits) -> io::Result<()> {
     };
     stream.set_nodelay(true)?;
     let socket = SockRef::from(stream);
-    // Three probes without an answer take the second half of the timeout.
+    // Three unanswered keepalive probes use up the second half of the timeout.
     let probe = (limits.stall_timeout / 6).max(Duration::from_secs(1));
     let keepalive = TcpKeepalive::new()
         .with_time((limits.stall_timeout / 2).max(Duration::from_secs(1)))
@@ -32,7 +32,7 @@ pub(crate) fn configure(stream: &Stream, limits: &Limits) -> io::Result<()> {
     #[cfg(target_vendor = "apple")]
     socket.set_nosigpipe(true)?;
     #[cfg(test)]
-    crate::tests::configured(stream);
+    crate::tests::record_configured(stream);
     Ok(())
 }
 
@@ -40,7 +40,7 @@ pub(crate) fn configure(stream: &Stream, limits: &Limits) -> io::Result<()> {
 /// unread bytes resets the connection, and the frame would be lost.
 pub(crate) const DRAIN_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// How many bytes are read from a refused connection while it stays open.
+/// The maximum number of bytes to read and discard from a refused connection before closing it.
 pub(crate) const MAX_DRAIN_LEN: usize = 64 << 10;
 
 /// Closes this side of the connection, and waits until the other side has read everything.

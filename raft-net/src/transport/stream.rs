@@ -22,7 +22,7 @@ use crate::tls::{TrustCheck, attach_refusal};
 use crate::transport::in_process::Pipe;
 use crate::transport::vectored::poll_write_vectored;
 
-/// The longest TLS handshake of the other side, in bytes. A certificate with its chain has 1,000 to 6,000.
+/// The maximum size of the other side's TLS handshake, in bytes. A certificate chain takes 1,000 to 6,000 bytes.
 pub(crate) const MAX_HANDSHAKE_LEN: usize = 16 << 10;
 
 /// The first byte of a TLS connection: the type of a handshake record.
@@ -34,7 +34,7 @@ const TLS_ALERT: u8 = 0x15;
 pub(crate) enum Stream {
     Plain(TcpStream),
     Tls(Box<TlsConnection>),
-    /// Within this process, always without TLS.
+    /// A connection within this process. It never uses TLS.
     Process(Pipe),
 }
 
@@ -56,7 +56,7 @@ impl Stream {
     /// How frames can bypass the task of the connection.
     pub(crate) fn fast_path(&self) -> FastPath {
         match self {
-            // There may be too many open files. Then the task writes all frames.
+            // Cloning fails if there are too many open files. In that case, the connection's task writes all frames.
             Self::Plain(socket) => match SockRef::from(socket).try_clone() {
                 Ok(socket) => FastPath::Socket(Arc::new(socket.into())),
                 Err(_) => FastPath::None,
@@ -66,7 +66,7 @@ impl Stream {
         }
     }
 
-    /// Wraps a TLS connection after its handshake, and removes the limit of bytes.
+    /// Wraps a TLS connection after its handshake, and lifts the limit on the number of bytes read.
     pub(crate) fn tls(stream: impl Into<TlsStream<HandshakeSocket>>, trust: TrustCheck) -> Self {
         let mut stream = stream.into();
         stream.get_mut().0.remaining = None;
@@ -184,12 +184,12 @@ pub(crate) struct HandshakeSocket {
     remaining: Option<usize>,
 }
 
-/// The first byte does not begin a TLS handshake. It was not read.
+/// The first received byte does not begin a TLS handshake. The byte has not been consumed.
 #[derive(Debug, thiserror::Error)]
 #[error("the other side does not speak TLS")]
 pub(crate) struct NotTls;
 
-/// The TLS handshake exceeds the limit.
+/// The TLS handshake exceeds [`MAX_HANDSHAKE_LEN`].
 #[derive(Debug, thiserror::Error)]
 #[error("the TLS handshake is longer than {MAX_HANDSHAKE_LEN} bytes")]
 pub(crate) struct HandshakeTooLong;

@@ -1,7 +1,7 @@
 //! Writing several buffers to a socket with one system call, without raising `SIGPIPE`.
 //!
-//! The standard library and tokio write several buffers with `writev`, which has no flag against `SIGPIPE`. In a
-//! program that has set the default action for this signal, writing to a peer that has just died would end the process.
+//! The standard library and tokio write several buffers with `writev`, which has no flag to suppress `SIGPIPE`. If the
+//! application uses the default action for this signal, writing to a peer that has just died would end the process.
 
 use std::io::{self, IoSlice};
 use std::task::{Context, Poll, ready};
@@ -12,7 +12,7 @@ use tokio::net::TcpStream;
 
 #[cfg(not(target_vendor = "apple"))]
 const FLAGS: SendFlags = SendFlags::NOSIGNAL;
-/// Apple's systems have an option of the socket instead, which `socket::configure` sets.
+/// Apple systems use a socket option instead of a flag. `socket::configure` sets that option.
 #[cfg(target_vendor = "apple")]
 const FLAGS: SendFlags = SendFlags::empty();
 
@@ -49,7 +49,7 @@ mod tests {
     use crate::transport::socket::write_both;
     use crate::transport::stream::Stream;
 
-    /// Set in the process that the test starts.
+    /// The environment variable that the test sets for its child process.
     const CHILD: &str = "RAFT_NET_TEST_SIGPIPE";
 
     /// Runs in a process of its own, because signals concern the whole process. The handler counts signals that would
@@ -89,7 +89,7 @@ mod tests {
             };
             assert!(failed);
         }
-        // Signals are handled in order. When this one has arrived, an earlier `SIGPIPE` would have arrived, too.
+        // Signals are handled in order, so once this signal arrives, any earlier `SIGPIPE` has arrived too.
         let own = std::process::id().to_string();
         let sent = Command::new("kill").args(["-USR1", &own]).status().unwrap();
         assert!(sent.success());

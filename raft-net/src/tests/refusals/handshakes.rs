@@ -19,10 +19,10 @@ async fn answer_to(node: &Node, bytes: &[u8]) -> Refusal {
 #[actix_rt::test]
 async fn a_peer_without_a_common_version_is_refused() {
     let mut two = Node::new(local(TWO));
-    let from_the_future = Introduction {
+    let from_the_future = HandshakeInfo {
         version_min: 2,
         version_max: 3,
-        ..local(ONE).introduction(TWO)
+        ..local(ONE).handshake_info(TWO)
     };
     let hello = from_the_future.encode(FrameKind::Hello, &limits()).unwrap();
     let received = answer_to(&two, hello.as_bytes()).await;
@@ -45,9 +45,9 @@ async fn a_peer_without_a_common_version_is_refused() {
 #[actix_rt::test]
 async fn a_peer_that_also_supports_a_later_version_is_accepted() {
     let mut two = Node::new(local(TWO));
-    let newer = Introduction {
+    let newer = HandshakeInfo {
         version_max: 3,
-        ..local(ONE).introduction(TWO)
+        ..local(ONE).handshake_info(TWO)
     };
     let hello = newer.encode(FrameKind::Hello, &limits()).unwrap();
     let mut stream = TcpStream::connect(two.address).await.unwrap();
@@ -55,12 +55,12 @@ async fn a_peer_that_also_supports_a_later_version_is_accepted() {
     let mut decoder = FrameDecoder::new(&Limits::default());
     let frame = read_frame(&mut stream, &mut decoder).await.unwrap();
     assert_eq!(frame.kind, FrameKind::Welcome);
-    let ours = Introduction::decode(&frame).unwrap();
+    let ours = HandshakeInfo::decode(&frame).unwrap();
     assert_eq!((ours.version_min, ours.version_max), (1, 1));
     confirm(&mut stream, ours.extra.nonce, &limits())
         .await
         .unwrap();
-    // Both use the latest version that both support.
+    // The nodes use the newest protocol version that they both support.
     let commit = crate::tests::commit(1);
     let mut bytes = crate::tests::encode(&commit).as_bytes().to_vec();
     assert_eq!(bytes[4], 1);
@@ -92,7 +92,7 @@ async fn invalid_handshakes_are_refused() {
     assert_eq!(two.refused_connection().await, (None, received));
     // A valid frame that is too long for a handshake.
     let mut long = local(ONE)
-        .introduction(TWO)
+        .handshake_info(TWO)
         .encode(FrameKind::Hello, &limits())
         .unwrap();
     let mut bytes = long.as_bytes().to_vec();
@@ -105,7 +105,7 @@ async fn invalid_handshakes_are_refused() {
     // An invalid address.
     let hello = local(ONE);
     hello.advertise("host:7001");
-    let hello = hello.introduction(TWO);
+    let hello = hello.handshake_info(TWO);
     let hello = hello.encode(FrameKind::Hello, &limits()).unwrap();
     let mut bytes = hello.as_bytes().to_vec();
     let at = bytes.windows(9).position(|at| at == b"host:7001");

@@ -24,7 +24,7 @@ async fn a_connecting_node_with_a_wiped_disk_is_refused() {
 }
 
 #[actix_rt::test]
-async fn an_accepting_node_with_a_wiped_disk_learns_it() {
+async fn an_accepting_node_is_told_that_its_disk_was_wiped() {
     let shown = Incarnation(7);
     let wiped = LocalNode::new(
         TWO,
@@ -90,7 +90,7 @@ async fn another_process_with_the_id_of_this_node_is_refused() {
 }
 
 #[actix_rt::test]
-async fn a_second_process_with_the_id_of_a_connected_one_is_refused() {
+async fn a_duplicate_of_a_connected_peer_is_refused() {
     let members_without_folders = |node, folder| {
         LocalNode::new(
             node,
@@ -159,7 +159,7 @@ async fn a_copy_of_a_folder_that_is_used_at_the_same_time_is_refused() {
     assert!(to_two.is_connected());
 }
 
-/// The first start of the copy has the same number as the last start of the node whose folder was copied.
+/// A node started on the copy has the same start count as the last process that ran on the original folder.
 #[actix_rt::test]
 async fn an_old_copy_with_the_same_number_of_starts_is_recognised() {
     let mut two = Node::new(local(TWO));
@@ -200,7 +200,7 @@ fn shortened_ids_are_recognisable() {
 
 #[actix_rt::test]
 async fn both_sides_validate_by_the_same_rules() {
-    // Node 1 knows a later start of node 2 than the one to which it connects.
+    // Node 1 has seen a higher start count for node 2 than that of the process to which it connects.
     let started = |starts| {
         LocalNode::new(
             TWO,
@@ -250,8 +250,8 @@ fn restarted(starts: u64, term: u64, last: (u64, u64)) -> LocalNode {
     )
 }
 
-/// Node 2 and node 1, which are connected. In its first start, node 1 has acknowledged the entries 1 to 10 in term 3 to
-/// node 2. The first 8 of them are committed.
+/// Returns node 2 and node 1, which are connected. Node 1 has never restarted, and has acknowledged entries 1 to 10 in
+/// term 3 to node 2. The first 8 entries are committed.
 async fn acknowledged() -> (Node, Node, PeerSender) {
     let two = Node::new(local(TWO));
     let mut one = Node::new(restarted(1, 0, (0, 0)));
@@ -287,7 +287,7 @@ async fn a_disk_without_acknowledged_entries_is_refused_in_both_directions() {
             (Some(ONE), expected.clone())
         );
         assert!(two.refusals().await >= 1);
-        // Messages from this start are ignored, and so are delayed ones from the previous start.
+        // Messages from the refused process are ignored, and so are delayed messages from the previous process.
         assert!(!two.local.witness(ONE, 2, None));
         assert!(!two.local.witness(ONE, 1, claim(3, 12)));
 
@@ -315,7 +315,7 @@ async fn a_disk_with_all_acknowledged_entries_is_accepted() {
         let (two, _one, to_two) = acknowledged().await;
         to_two.stop();
         to_two.stopped().await;
-        // The disk is checked at each start, and earlier claims remain valid.
+        // The disk is checked after each restart, and earlier claims remain valid.
         for starts in 2..4 {
             let mut back = Node::new(restarted(starts, term, last));
             let sender = back.dial(TWO, two.address);
@@ -343,28 +343,28 @@ async fn a_running_process_is_not_checked_again() {
 }
 
 #[actix_rt::test]
-async fn messages_of_an_earlier_start_are_ignored() {
+async fn messages_from_before_a_restart_are_ignored() {
     let (two, _one, to_two) = acknowledged().await;
     to_two.stop();
     to_two.stopped().await;
     let mut back = Node::new(restarted(2, 3, (3, 10)));
     let _sender = back.dial(TWO, two.address);
     back.connected(TWO).await;
-    // The message was delayed, and the later start was accepted without its claim.
+    // The message was delayed, so the restarted peer was not checked against its claim.
     assert!(!two.local.witness(ONE, 1, claim(3, 12)));
     assert!(two.local.witness(ONE, 2, claim(3, 10)));
     assert!(two.local.take_lost().is_empty());
 }
 
 #[actix_rt::test]
-async fn messages_of_the_start_before_a_refused_one_are_ignored() {
+async fn messages_from_before_a_refused_restart_are_ignored() {
     let (two, mut one, to_two) = acknowledged().await;
     let mut back = Node::new(restarted(2, 3, (3, 9)));
     let sender = back.dial(TWO, two.address);
     assert_eq!(back.refused().await, lost(10, 3, (3, 9)));
     assert!(two.local.take_lost().contains(&ONE));
     assert!(two.local.take_lost().is_empty());
-    // The refused process had a copy of the folder. The real one connects again, and its messages are accepted again.
+    // The refused process ran on a copy of the folder. The original process reconnects, and its messages are accepted.
     sender.stop();
     one.connected(TWO).await;
     assert!(to_two.is_connected());

@@ -13,7 +13,7 @@ async fn a_snapshot_arrives_unchanged_and_delays_no_other_frames() {
     two.event(|event| matches!(event, PeerEvent::Accepted { .. }).then_some(()))
         .await;
     let sender = one.snapshots();
-    let returned = one.offers(&sender, TWO, two.address, BYTES);
+    let returned = one.offer_snapshot(&sender, TWO, two.address, BYTES);
     let mut late = Vec::new();
     let ended = loop {
         let before = Instant::now();
@@ -73,7 +73,7 @@ async fn an_interrupted_transfer_is_resumed() {
     let sender = one.snapshots();
     let mut returned_out = 0;
     for broken in 0..=BREAKS {
-        let returned = one.offers(&sender, TWO, address, BYTES);
+        let returned = one.offer_snapshot(&sender, TWO, address, BYTES);
         let result = one.ended().await;
         returned_out += returned.chunks.load(Ordering::SeqCst);
         match result {
@@ -101,7 +101,7 @@ async fn an_interrupted_transfer_is_resumed() {
 }
 
 #[actix_rt::test]
-async fn only_the_same_file_is_resumed_and_only_for_a_while() {
+async fn resuming_requires_the_same_file_and_has_a_timeout() {
     let brief = Limits {
         snapshot_kept_timeout: Duration::from_millis(200),
         ..limits()
@@ -111,14 +111,14 @@ async fn only_the_same_file_is_resumed_and_only_for_a_while() {
     let broken = vec![300 << 10, 300 << 10];
     let address = proxy(two.address, broken).await;
     let sender = one.snapshots();
-    one.offers(&sender, TWO, address, 1 << 20);
+    one.offer_snapshot(&sender, TWO, address, 1 << 20);
     one.ended().await.unwrap_err();
     until("it is kept", || {
         two.folder.chunks.load(Ordering::SeqCst) > 0
     })
     .await;
-    // A file with another length is another file.
-    one.offers(&sender, TWO, address, (1 << 20) - 1);
+    // A file with a different length counts as a different file.
+    one.offer_snapshot(&sender, TWO, address, (1 << 20) - 1);
     one.ended().await.unwrap_err();
     until("the first is dropped for the second", || {
         two.folder.abandoned.load(Ordering::SeqCst) >= 1
@@ -128,7 +128,7 @@ async fn only_the_same_file_is_resumed_and_only_for_a_while() {
         two.folder.abandoned.load(Ordering::SeqCst) == 2
     })
     .await;
-    one.offers(&sender, TWO, address, 1 << 20);
+    one.offer_snapshot(&sender, TWO, address, 1 << 20);
     one.ended().await.unwrap();
     let stats = two.incoming_transfers().await;
     assert_eq!((stats.resumed, stats.arrived), (0, 1));
@@ -143,29 +143,29 @@ async fn the_sender_learns_why_a_snapshot_was_rejected() {
     let set = |flag: &AtomicBool, on| flag.store(on, Ordering::SeqCst);
 
     set(&folder.refuses, true);
-    one.offers(&sender, TWO, two.address, 1 << 20);
+    one.offer_snapshot(&sender, TWO, two.address, 1 << 20);
     let refused = not_taken(one.ended().await);
     assert_eq!(refused.why, WhyNotTaken::Failed);
     assert_eq!(refused.to_string(), "it could not be stored: no room");
     set(&folder.refuses, false);
 
     // The disk becomes full while many chunks are still in transit.
-    folder.fails_at.store(3, Ordering::SeqCst);
-    one.offers(&sender, TWO, two.address, 64 << 20);
+    folder.fail_at_chunk.store(3, Ordering::SeqCst);
+    one.offer_snapshot(&sender, TWO, two.address, 64 << 20);
     let full = not_taken(one.ended().await);
     assert_eq!(full.to_string(), "it could not be stored: the disk is full");
     assert_eq!(folder.abandoned.load(Ordering::SeqCst), 1);
 
     set(&folder.unwanted, true);
-    one.offers(&sender, TWO, two.address, 10);
+    one.offer_snapshot(&sender, TWO, two.address, 10);
     assert_eq!(not_taken(one.ended().await).why, WhyNotTaken::Unwanted);
     set(&folder.unwanted, false);
 
     // A snapshot can be empty.
-    one.offers(&sender, TWO, two.address, 0);
+    one.offer_snapshot(&sender, TWO, two.address, 0);
     one.ended().await.unwrap();
 
-    one.offers(&sender, THREE, two.address, 10);
+    one.offer_snapshot(&sender, THREE, two.address, 10);
     let other = one.ended().await;
     assert!(matches!(
         other,
@@ -175,7 +175,7 @@ async fn the_sender_learns_why_a_snapshot_was_rejected() {
         }))
     ));
     two.listener.send(StopListener).await.unwrap();
-    one.offers(&sender, TWO, two.address, 10);
+    one.offer_snapshot(&sender, TWO, two.address, 10);
     assert!(matches!(
         one.ended().await,
         Err(TransferError::Unreachable(_))
@@ -201,17 +201,17 @@ async fn the_number_of_simultaneous_transfers_is_limited() {
     let (mut three, mut four) = (Node::new(members(THREE)), Node::new(members(four)));
     two.folder.write_ms.store(20, Ordering::SeqCst);
     let senders = [one.snapshots(), three.snapshots(), four.snapshots()];
-    one.offers(&senders[0], TWO, two.address, 2 << 20);
-    three.offers(&senders[1], TWO, two.address, (2 << 20) - 1);
+    one.offer_snapshot(&senders[0], TWO, two.address, 2 << 20);
+    three.offer_snapshot(&senders[1], TWO, two.address, (2 << 20) - 1);
     until("both have begun", || {
         two.folder.begun.load(Ordering::SeqCst) == 2
     })
     .await;
-    four.offers(&senders[2], TWO, two.address, 10);
+    four.offer_snapshot(&senders[2], TWO, two.address, 10);
     assert_eq!(not_taken(four.ended().await).why, WhyNotTaken::Busy);
     one.ended().await.unwrap();
     three.ended().await.unwrap();
-    four.offers(&senders[2], TWO, two.address, 10);
+    four.offer_snapshot(&senders[2], TWO, two.address, 10);
     four.ended().await.unwrap();
     let mut finished = two.folder.finished.lock().unwrap().clone();
     finished.sort_by_key(Vec::len);
@@ -223,9 +223,9 @@ async fn a_new_transfer_of_the_same_file_continues_the_running_one() {
     let (mut one, two) = (Node::new(local(ONE)), Node::new(local(TWO)));
     two.folder.write_ms.store(10, Ordering::SeqCst);
     let sender = one.snapshots();
-    one.offers(&sender, TWO, two.address, 2 << 20);
+    one.offer_snapshot(&sender, TWO, two.address, 2 << 20);
     until("it runs", || two.folder.chunks.load(Ordering::SeqCst) > 3).await;
-    one.offers(&sender, TWO, two.address, 2 << 20);
+    one.offer_snapshot(&sender, TWO, two.address, 2 << 20);
     // Either transfer can report first.
     let ends = [one.ended().await, one.ended().await];
     assert_ne!(ends[0].is_ok(), ends[1].is_ok(), "{ends:?}");
@@ -239,7 +239,7 @@ async fn a_slow_disk_delays_the_sender_and_needs_no_memory() {
     let (mut one, two) = (Node::new(local(ONE)), Node::new(local(TWO)));
     two.folder.write_ms.store(300, Ordering::SeqCst);
     let sender = one.snapshots();
-    let returned = one.offers(&sender, TWO, two.address, 256 << 20);
+    let returned = one.offer_snapshot(&sender, TWO, two.address, 256 << 20);
     let mut before = u64::MAX;
     loop {
         sleep(Duration::from_millis(100)).await;
@@ -267,8 +267,8 @@ async fn all_transfers_share_the_limited_rate() {
     let (two, three) = (Node::new(local(TWO)), Node::new(local(THREE)));
     let sender = one.snapshots();
     let start = Instant::now();
-    one.offers(&sender, TWO, two.address, 1 << 20);
-    one.offers(&sender, THREE, three.address, 1 << 20);
+    one.offer_snapshot(&sender, TWO, two.address, 1 << 20);
+    one.offer_snapshot(&sender, THREE, three.address, 1 << 20);
     one.ended().await.unwrap();
     one.ended().await.unwrap();
     let took = start.elapsed();
@@ -282,7 +282,7 @@ async fn a_panic_ends_one_transfer_and_is_reported() {
     let source = TestSource {
         bytes: 1 << 20,
         returned: Arc::default(),
-        panics_at: Some(2),
+        panic_at_chunk: Some(2),
     };
     let received = one.sink.clone().recipient();
     let address = two.address.to_string();
@@ -294,10 +294,10 @@ async fn a_panic_ends_one_transfer_and_is_reported() {
     }
 
     two.folder.panics.store(true, Ordering::SeqCst);
-    one.offers(&sender, TWO, two.address, 1 << 20);
+    one.offer_snapshot(&sender, TWO, two.address, 1 << 20);
     assert!(matches!(one.ended().await, Err(TransferError::Lost(_))));
     two.folder.panics.store(false, Ordering::SeqCst);
-    one.offers(&sender, TWO, two.address, 1 << 20);
+    one.offer_snapshot(&sender, TWO, two.address, 1 << 20);
     one.ended().await.unwrap();
     let stats = two.listener.send(GetListenerStats).await.unwrap();
     assert_eq!((stats.panicked, stats.snapshots.arrived), (1, 1));
@@ -317,7 +317,7 @@ fn threads(named: &str) -> usize {
 
 #[cfg(target_os = "linux")]
 #[actix_rt::test]
-async fn nothing_is_left_after_a_stop_at_any_time() {
+async fn stopping_at_any_point_releases_all_resources() {
     // No other test uses these ids.
     let (one, two) = (NodeId(71), NodeId(72));
     let members = |of| {
@@ -338,10 +338,10 @@ async fn nothing_is_left_after_a_stop_at_any_time() {
         let (mut near, far) = (Node::new(members(71)), Node::new(members(72)));
         far.folder.write_ms.store(1, Ordering::SeqCst);
         let sender = near.snapshots();
-        let returned = near.offers(&sender, two, far.address, 4 << 20);
+        let returned = near.offer_snapshot(&sender, two, far.address, 4 << 20);
         sleep(Duration::from_micros(random_u64() % 60_000)).await;
         seen = seen.max(all());
-        // Either side is stopped first.
+        // Alternate which side is stopped first.
         if round % 2 == 0 {
             sender.stop();
             sender.stopped().await;
@@ -361,8 +361,8 @@ async fn nothing_is_left_after_a_stop_at_any_time() {
         let ended =
             folder.abandoned.load(Ordering::SeqCst) + folder.finished.lock().unwrap().len() as u64;
         assert_eq!(folder.begun.load(Ordering::SeqCst), ended);
-        // Later transfers end at once.
-        near.offers(&sender, two, far.address, 10);
+        // Transfers that start after the stop end immediately.
+        near.offer_snapshot(&sender, two, far.address, 10);
         assert!(matches!(near.ended().await, Err(TransferError::Stopped)));
     }
     assert!(seen > 0, "no thread was ever seen");

@@ -33,12 +33,12 @@ fn valid_files_are_reloaded_and_invalid_ones_are_reported_once() {
     assert!(!tls.reload().unwrap());
     tls.check_files();
     assert_eq!(reloads(), (0, 0));
-    // A certificate whose key was not replaced yet. This is reported once, if it stays so.
+    // Replace the certificate, but not yet its key. If the mismatch persists, it is reported once.
     let wanted = CertificateSpec {
         to: 7 * DAY,
         ..CertificateSpec::of(&["node-1"])
     };
-    let (cert, key) = pki.make(&wanted);
+    let (cert, key) = pki.issue_certificate(&wanted);
     let not_after = tls.stats().not_after;
     fs::write(&files.cert, &cert).unwrap();
     for failed in [0, 1, 1, 1] {
@@ -65,7 +65,7 @@ fn valid_files_are_reloaded_and_invalid_ones_are_reported_once() {
 }
 
 #[test]
-fn a_chain_expires_with_its_first_certificate() {
+fn a_chain_expires_when_any_certificate_expires() {
     let pki = Pki::new();
     let days_left = |tls: &Tls| {
         let left = tls.stats().not_after.duration_since(SystemTime::now());
@@ -88,7 +88,7 @@ fn a_chain_expires_with_its_first_certificate() {
 fn a_renewed_intermediate_extends_the_chain() {
     let pki = Pki::new();
     let (below, _) = pki.intermediate(DAY);
-    // The validity of each intermediate certificate in the file, and the whole days that are left.
+    // Each case lists the validity periods of the intermediate certificates, and the expected days until expiry.
     for (intermediates, days) in [
         ([(-9, -2), (-3, 100)], 99),
         ([(-3, 100), (-9, -2)], 99),
@@ -115,7 +115,7 @@ fn a_renewed_intermediate_extends_the_chain() {
 async fn replacing_the_ca_closes_the_connections_of_old_certificates() {
     let (old, new) = (Pki::new(), Pki::new());
     let (tls_one, tls_two) = (old.tls(ONE), old.tls(TWO));
-    let (mut one, mut two) = (secured(ONE, &tls_one), secured(TWO, &tls_two));
+    let (mut one, mut two) = (tls_node(ONE, &tls_one), tls_node(TWO, &tls_two));
     let (to_two, to_one) = (one.dial(TWO, two.address), two.dial(ONE, one.address));
     one.connected(TWO).await;
     two.connected(ONE).await;
@@ -148,9 +148,10 @@ async fn replacing_the_ca_closes_the_connections_of_old_certificates() {
     assert!(!urgent(&to_one) && !urgent(&to_two));
 }
 
-/// The certificate of node 1 expires. Then both nodes get a second CA, and node 2 a certificate from it.
+/// The certificate of node 1 expires. Then both nodes add a second CA to their CA files, and node 2 switches to a
+/// certificate issued by the new CA.
 #[actix_rt::test]
-async fn connections_stay_while_their_ca_is_trusted() {
+async fn connections_stay_open_while_their_ca_is_trusted() {
     let (old, new) = (Pki::new(), Pki::new());
     let tls_two = old.tls(TWO);
     let short = CertificateSpec {
@@ -158,7 +159,7 @@ async fn connections_stay_while_their_ca_is_trusted() {
         ..CertificateSpec::of(&["node-1"])
     };
     let tls_one = load(ONE, old.write_files(ONE, &short)).unwrap();
-    let (mut one, mut two) = (secured(ONE, &tls_one), secured(TWO, &tls_two));
+    let (mut one, mut two) = (tls_node(ONE, &tls_one), tls_node(TWO, &tls_two));
     let to_two = one.dial(TWO, two.address);
     one.connected(TWO).await;
     let left = tls_one.stats().not_after.duration_since(SystemTime::now());
@@ -167,7 +168,7 @@ async fn connections_stay_while_their_ca_is_trusted() {
     let ca = |pki: &Pki| fs::read(pki.files(ONE).ca).unwrap();
     let files = old.files(TWO);
     fs::write(&files.ca, [ca(&old), ca(&new)].concat()).unwrap();
-    let (cert, key) = new.make(&CertificateSpec::of(&["node-2"]));
+    let (cert, key) = new.issue_certificate(&CertificateSpec::of(&["node-2"]));
     write_key(&files.key, &key);
     fs::write(&files.cert, cert).unwrap();
     tls_one.reload().unwrap();
@@ -183,8 +184,8 @@ async fn connections_stay_while_their_ca_is_trusted() {
 fn errors_name_the_invalid_file_and_the_reason() {
     let pki = Pki::new();
     let (good, other) = (
-        pki.make(&CertificateSpec::of(&["node-1"])),
-        pki.make(&CertificateSpec::of(&["node-1"])),
+        pki.issue_certificate(&CertificateSpec::of(&["node-1"])),
+        pki.issue_certificate(&CertificateSpec::of(&["node-1"])),
     );
     let ca = fs::read_to_string(pki.files(ONE).ca).unwrap();
     let wrong = |ca: &str, cert: &str, key: &str| {
@@ -197,7 +198,7 @@ fn errors_name_the_invalid_file_and_the_reason() {
         assert!(error.to_string().contains(&path), "{error}");
         (error.file, error.problem.to_string())
     };
-    let cert_of = |wanted: CertificateSpec<'_>| pki.make(&wanted);
+    let cert_of = |wanted: CertificateSpec<'_>| pki.issue_certificate(&wanted);
     let expired = cert_of(CertificateSpec {
         to: -60,
         ..CertificateSpec::of(&["node-1"])
@@ -207,7 +208,7 @@ fn errors_name_the_invalid_file_and_the_reason() {
         ..CertificateSpec::of(&["node-1"])
     });
     let named = cert_of(CertificateSpec::of(&["node-2", "b.example"]));
-    let foreign = Pki::new().make(&CertificateSpec::of(&["node-1"]));
+    let foreign = Pki::new().issue_certificate(&CertificateSpec::of(&["node-1"]));
     let long = "x".repeat((1 << 20) + 1);
     for ((file, problem), (expected, text)) in [
         (
