@@ -1,9 +1,9 @@
 //! Reads that wait to be confirmed. They are linearizable on every node, and need no log entry (thesis §6.4).
 //!
-//! A read is passed to Raft repeatedly until it is confirmed or times out. Then it waits in the
-//! [`Applier`](crate::delivery::Applier) until this node has applied enough.
+//! A read is passed to Raft repeatedly until it is confirmed or times out. A confirmed read then waits in the
+//! [`Applier`](crate::delivery::Applier) until this node has applied the log up to the read index.
 //!
-//! Limit: [`MAX_READS`] reads on each node. Further ones fail with `Busy`.
+//! Limit: each node holds at most [`MAX_READS`] pending reads. Further reads fail with `Busy`.
 
 use std::any::Any;
 use std::collections::BTreeMap;
@@ -26,11 +26,11 @@ use crate::proposals::{Budget, Settled, committed, node_ended};
 use crate::view::Lifecycle;
 use crate::{Committed, ProposeError, ReadError, UnknownCause};
 
-/// The limit for the reads that wait on one node.
+/// The maximum number of pending reads on one node.
 const MAX_READS: usize = 10_000;
 
-/// The reply to a read, and the job for the node unless the read was refused at once.
-type Accepted<T, E = ReadError> = (DeferredReply<Result<T, E>>, Option<ReadJob>);
+/// The reply for the caller of a read, and the job to pass to the node. There is no job if the read was refused.
+type AcceptedRead<T, E = ReadError> = (DeferredReply<Result<T, E>>, Option<ReadJob>);
 
 /// Turns read requests into jobs, and limits their number.
 pub(crate) struct ReadLimiter {
@@ -46,7 +46,7 @@ impl ReadLimiter {
         }
     }
 
-    /// `run` computes the answer. `on_drop` is the answer if the node ends before that.
+    /// Creates a read job. `run` computes the answer. If the node ends first, the caller receives `on_drop` instead.
     fn job<T: Send + 'static, E: Send + 'static>(
         &self,
         consistency: Consistency,
@@ -54,7 +54,7 @@ impl ReadLimiter {
         since: Instant,
         on_drop: fn() -> Result<T, E>,
         run: impl FnOnce(Result<&Replica, ReadError>) -> Result<T, E> + Send + 'static,
-    ) -> Accepted<T, E> {
+    ) -> AcceptedRead<T, E> {
         let Some(permit) = self.budget.take(0) else {
             return (DeferredReply::now(run(Err(ReadError::Busy))), None);
         };
@@ -75,7 +75,7 @@ impl ReadLimiter {
         &self,
         message: Read<S, R>,
         now: Instant,
-    ) -> Accepted<ReadValue<R>> {
+    ) -> AcceptedRead<ReadValue<R>> {
         let (read, ended) = (message.read, || Err(ReadError::NodeEnded));
         self.job(
             message.consistency,
@@ -93,7 +93,7 @@ impl ReadLimiter {
         )
     }
 
-    pub(crate) fn read_index(&self, read: ReadIndex, now: Instant) -> Accepted<LogIndex> {
+    pub(crate) fn read_index(&self, read: ReadIndex, now: Instant) -> AcceptedRead<LogIndex> {
         let ended = || Err(ReadError::NodeEnded);
         self.job(read.consistency, read.timeout, now, ended, |replica| {
             Ok(replica?.applied().index)
@@ -104,7 +104,7 @@ impl ReadLimiter {
         &self,
         Resolve(id): Resolve,
         now: Instant,
-    ) -> Accepted<Option<Committed>, ProposeError> {
+    ) -> AcceptedRead<Option<Committed>, ProposeError> {
         if id.sequence == 0 {
             return (DeferredReply::now(Err(ProposeError::SequenceZero)), None);
         }
@@ -132,8 +132,8 @@ impl ReadLimiter {
 #[derive(Default)]
 pub(crate) struct PendingReads {
     /// Reads that have arrived since the last `ReadIndex` request. They are confirmed together.
-    gathered: Vec<ReadJob>,
-    /// Reads that Raft is confirming. Those that arrived together have one id.
+    queued: Vec<ReadJob>,
+    /// Reads that Raft is confirming. Reads that arrived together share one id.
     confirming: BTreeMap<ReadId, Vec<ReadJob>>,
     /// Reads that Raft could not confirm. They are retried at the next tick.
     waiting: Vec<ReadJob>,
@@ -151,7 +151,7 @@ impl PendingReads {
         read
     }
 
-    /// Removes and returns the reads with these ids, except those that have timed out.
+    /// Removes and returns the reads with the given ids. Reads that have already timed out are skipped.
     fn take_confirmed(&mut self, reads: Vec<ReadId>) -> Vec<ReadJob> {
         let confirming = &mut self.confirming;
         reads
@@ -195,7 +195,7 @@ impl PendingReads {
 
     /// Restarts the default timeouts, because the time until a new cluster has formed does not count.
     pub(crate) fn restart_timeouts(&mut self, now: Instant) {
-        let waiting = self.waiting.iter_mut().chain(&mut self.gathered);
+        let waiting = self.waiting.iter_mut().chain(&mut self.queued);
         for job in waiting.filter(|job| job.timeout_starts_after_formation) {
             let timeout = job.deadline.saturating_duration_since(job.since);
             (job.since, job.deadline) = (now, now + timeout);
@@ -206,25 +206,25 @@ impl PendingReads {
     pub(crate) fn end(&mut self, error: &ReadError) {
         let confirming = std::mem::take(&mut self.confirming).into_values().flatten();
         let waiting = std::mem::take(&mut self.waiting);
-        let gathered = std::mem::take(&mut self.gathered);
-        for job in confirming.chain(waiting).chain(gathered) {
+        let queued = std::mem::take(&mut self.queued);
+        for job in confirming.chain(waiting).chain(queued) {
             job.refuse(error.clone());
         }
     }
 }
 
 impl<P: Ports> Group<P> {
-    /// Queues a read. Reads that arrive together are confirmed together, so this is not an event of its own.
+    /// Queues a read without processing it yet, so that reads that arrive together are confirmed together.
     pub(crate) fn read(&mut self, job: ReadJob) {
-        self.pending_reads.gathered.push(job);
-        if self.pending_reads.gathered.len() == 1 {
+        self.pending_reads.queued.push(job);
+        if self.pending_reads.queued.len() == 1 {
             self.ports.wake(Wake::Reads);
         }
     }
 
     /// Asks Raft for the read index of the queued reads. They share one round of heartbeats.
     pub(crate) fn confirm_reads(&mut self) {
-        let mut jobs = std::mem::take(&mut self.pending_reads.gathered);
+        let mut jobs = std::mem::take(&mut self.pending_reads.queued);
         if self.queue.is_open() {
             let is_stale = |job: &mut ReadJob| job.consistency == Consistency::Stale;
             let stale: Vec<_> = jobs.extract_if(.., is_stale).collect();
@@ -266,7 +266,7 @@ impl<P: Ports> Group<P> {
         self.ports.deliver(ToDelivery::Reads(ready));
     }
 
-    /// Confirms reads again, because the lease on which they relied has ended.
+    /// Confirms reads again, because the lease that they relied on has expired.
     pub(crate) fn confirm_again(&mut self, jobs: Vec<ReadJob>) {
         self.pending_reads.waiting.extend(jobs);
         self.check_reads();
@@ -282,7 +282,7 @@ impl<P: Ports> Group<P> {
     }
 }
 
-/// Converts ticks to a duration, even if the node has run for years.
+/// Converts ticks to a duration, without overflowing even if the node has run for years.
 fn ticks_to_duration(ticks: u64) -> Duration {
     Duration::from_millis(ticks.saturating_mul(TICK.as_millis() as u64))
 }
@@ -316,7 +316,7 @@ mod tests {
     }
 
     #[test]
-    fn reads_are_tried_again_until_their_time_is_up() {
+    fn reads_are_retried_until_they_time_out() {
         let (mut reads, now) = (PendingReads::default(), Instant::now());
         let [waiting, failed, confirming, applying] = [now; 4].map(read);
         reads.waiting.extend(waiting.0);
@@ -343,7 +343,7 @@ mod tests {
     }
 
     #[test]
-    fn a_failure_ends_the_reads_that_wait() {
+    fn a_node_failure_fails_pending_reads() {
         let mut reads = PendingReads::default();
         let (jobs, caller) = read(Instant::now());
         reads.begin_confirming(jobs);
@@ -353,7 +353,7 @@ mod tests {
     }
 
     #[test]
-    fn leases_end_on_time_after_years() {
+    fn lease_expiry_is_correct_after_years_of_uptime() {
         let years = 20 * 365 * 24 * 60 * 60;
         assert_eq!(ticks_to_duration(years * 100), Duration::from_secs(years));
     }

@@ -1,4 +1,4 @@
-//! Collects the outcomes of one batch of entries, for local callers, for peers and for the node.
+//! Collects the outcomes of one batch of entries, and sorts them by recipient: local callers, peers or the node.
 
 use std::collections::BTreeMap;
 use std::time::Instant;
@@ -11,7 +11,7 @@ use crate::ledger::Settlement;
 use crate::proposals::{BatchClock, Proposal, ProposalOutcome, Settled};
 use crate::{ProposeError, UnknownCause};
 
-/// Answers the callers in this process, and collects the answers for peers and the proposals for the node.
+/// Answers local callers directly, and collects the answers to send to peers and the proposals to return to the node.
 ///
 /// Callers are answered one after another at the end of a turn. So a caller with several proposals finds all answers
 /// when it wakes up, and does not go to sleep between them.
@@ -19,7 +19,7 @@ pub(super) struct Answers {
     clock: BatchClock,
     /// The answers for peers that have forwarded proposals.
     pub(super) peers: BTreeMap<NodeId, Vec<Answer>>,
-    /// The proposals for the node to send again.
+    /// The proposals that are returned to the node, which may send them again.
     pub(super) returned: Vec<Returned>,
 }
 
@@ -32,7 +32,7 @@ impl Answers {
         }
     }
 
-    pub(super) fn give(&mut self, proposal: Proposal, outcome: ProposalOutcome) {
+    pub(super) fn answer(&mut self, proposal: Proposal, outcome: ProposalOutcome) {
         if let Some((peer, answer)) = proposal.answer_at(outcome, &mut self.clock) {
             self.peers.entry(peer).or_default().push(answer);
         }
@@ -47,13 +47,13 @@ impl Answers {
         if may_retry {
             self.returned.push(Returned::Settled(proposal, settled));
         } else {
-            self.give(proposal, Ok(settled));
+            self.answer(proposal, Ok(settled));
         }
     }
 
     pub(super) fn superseded(&mut self, proposal: Proposal) {
         if proposal.is_from_peer() {
-            self.give(proposal, Err(ProposeError::Superseded));
+            self.answer(proposal, Err(ProposeError::Superseded));
         } else {
             self.returned.push(Returned::Superseded(proposal));
         }
@@ -61,10 +61,10 @@ impl Answers {
 
     pub(super) fn may_be_applied(&mut self, proposal: Proposal, cause: UnknownCause) {
         if proposal.may_be_sent_again() {
-            self.returned.push(Returned::Unsure(proposal));
+            self.returned.push(Returned::MayBeApplied(proposal));
         } else {
             let error = proposal.unknown(cause);
-            self.give(proposal, Err(error));
+            self.answer(proposal, Err(error));
         }
     }
 }

@@ -1,17 +1,18 @@
 //! `Applier`: applies committed entries, answers the proposals and reads that wait for them, and compares digests.
 //!
-//! It is a value without threads and clocks, like the [`Group`](crate::group::Group), and reaches everything else
-//! through its [`ApplierPorts`].
+//! Like the [`Group`](crate::group::Group), the applier has no thread or clock of its own. It accesses the outside
+//! world only through its [`ApplierPorts`].
 //!
 //! Invariants:
-//! - It applies each committed entry once, in log order. The entries are durable on this node. Those that are not in
+//! - Each committed entry is applied once, in log order, and is already durable on this node. Entries that are not in
 //!   memory are read from the log.
-//! - A proposal gets the outcome that the ledger returns when its entry is applied. It is superseded only when an entry
-//!   of another term is applied in its place.
-//! - A program that does not support the current versions applies nothing. The node waits for a newer program.
+//! - A proposal gets the outcome that the ledger returns when its entry is applied. The proposal is superseded only
+//!   when an entry of another term is applied in its place.
+//! - If the application does not support the cluster's current versions, nothing is applied until it is upgraded.
 //! - Applying yields after [`MAX_TURN_TIME`], so other messages wait at most for that time plus one command.
 //!
-//! Limit: the node limits the memory of committed entries that wait. Beyond that, it passes only the commit index.
+//! Limit: the node limits the memory used by committed entries that are not applied yet. Above that limit, the node
+//! sends the applier only the commit index.
 
 mod applying;
 
@@ -39,40 +40,40 @@ use crate::proposals::{Proposal, Settled};
 use crate::view::NotSent;
 use crate::{NodeFailure, UnknownCause};
 
-/// The shortest pause between two announcements of a digest.
+/// The minimum interval between two digest announcements.
 const MIN_ANNOUNCE_INTERVAL: Duration = Duration::from_millis(100);
 /// How long the applier works before it yields to other messages. Such a period is a *turn*.
 pub(super) const MAX_TURN_TIME: Duration = Duration::from_millis(5);
-/// The clock is read after the first, second, fourth and eighth entry, and then after every 16th.
+/// While applying, the clock is read after the first, second, fourth and eighth entry, and then after every 16th.
 const CLOCK_CHECK_STRIDE: usize = 16;
-/// The limit for one read of log entries, in bytes.
+/// The maximum number of bytes to read from the log at a time.
 const MAX_READ_BYTES: usize = 1 << 20;
 
-/// What an [`Applier`] needs from the world outside it. No method waits or calls back.
+/// What an [`Applier`] needs from the outside world. No method blocks or calls back into the applier.
 pub(crate) trait ApplierPorts {
     /// The connection to one peer.
     type Link;
 
     fn now(&self) -> Instant;
-    /// The time on the same clock as [`Now::boot`](crate::view::Now::boot).
+    /// The current time, on the same clock as [`Now::boot`](crate::view::Now::boot).
     fn boot_time(&self) -> Duration;
     fn send(&mut self, to: &Self::Link, frame: Frame) -> Result<(), NotSent>;
     fn send_to_node(&mut self, message: FromDelivery);
     /// Reports that no more entries can be applied.
     fn fail(&mut self, failure: NodeFailure);
-    /// Reads entries of the log. [`Applier::entries_read`] receives them.
+    /// Starts reading entries from the log. The result is passed to [`Applier::entries_read`].
     fn read(&mut self, read: ReadEntries);
-    /// Calls [`Applier::resume`] after the messages that are already waiting.
+    /// Schedules a call to [`Applier::resume`] after the messages that are already in the mailbox.
     fn resume_later(&mut self);
-    /// Calls [`Applier::apply_committed`] after a moment, because the log does not have the entries yet.
+    /// Calls [`Applier::apply_committed`] after a short delay. Used when the log does not have the entries yet.
     fn retry_later(&mut self);
     /// The state that the subscriptions share: recent entries, and the start of the log.
     fn log(&self) -> &Log;
-    /// Publishes how far the log is applied.
+    /// Publishes how far the log has been applied.
     fn publish(&mut self, progress: ApplyProgress);
 }
 
-/// Drops the waiting proposals, so that their callers learn that the node has ended, even if this thread has died.
+/// Drops the waiting proposals, so their callers learn that the node has ended even if the applier's thread has died.
 impl<P: ApplierPorts> Drop for Applier<P> {
     fn drop(&mut self) {
         self.lag.proposals.lock().take(|_| true);
@@ -100,7 +101,7 @@ pub(crate) struct Applier<P: ApplierPorts> {
     is_leader: bool,
     announced_at: Instant,
     pub(super) metrics: DeliveryMetrics,
-    /// The progress that was published last.
+    /// The most recently published progress.
     published: ApplyProgress,
     /// Whether applying has failed, or the node is ending.
     pub(super) ended: bool,
@@ -159,7 +160,8 @@ impl<P: ApplierPorts> Applier<P> {
             ToDelivery::LeadershipChanged { leads } => self.set_leader(leads),
             ToDelivery::Peers { links, voters } => (self.peers, self.voters) = (links, voters),
             ToDelivery::LogBegins(log) => self.set_log_start(log.first, log.snapshot),
-            // Once the applier has ended, the rest is dropped. A dropped read fails with `ReadError::NodeEnded`.
+            // Once the applier has ended, all other messages are dropped. A dropped read fails with
+            // `ReadError::NodeEnded`.
             _ if self.ended => {}
             ToDelivery::Digest(peer) => {
                 self.digests
@@ -188,7 +190,7 @@ impl<P: ApplierPorts> Applier<P> {
             }
             Apply::Restore(meta) => self.restore(&meta),
         }
-        // A scheduled resume comes after the waiting messages, so that a series of commits does not delay them.
+        // A scheduled resume runs after the queued messages, so a series of commits does not delay those messages.
         if !self.is_resume_scheduled {
             self.apply_committed();
         }
@@ -202,7 +204,8 @@ impl<P: ApplierPorts> Applier<P> {
 
     fn set_leader(&mut self, is_leader: bool) {
         if self.is_leader && !is_leader {
-            // The next leader may or may not have these entries. The node sends them again, and they are applied once.
+            // The next leader may or may not have these entries. The node resends the proposals, and the ledger
+            // ensures that each is applied only once.
             let mut answers = self.answers();
             for proposal in self.lag.proposals.lock().take(Proposal::may_be_sent_again) {
                 answers.may_be_applied(proposal, UnknownCause::NodeEnded);
@@ -214,7 +217,7 @@ impl<P: ApplierPorts> Applier<P> {
 
     /// Captures the state for a snapshot.
     fn capture(&mut self) {
-        // A program that is too old has not restored the state machine, so the state would not match the ledger.
+        // An outdated application has not restored the state machine, so the state would not match the ledger.
         if !self.replica.borrow().has_state() {
             return self.ports.send_to_node(FromDelivery::NotCaptured);
         }
@@ -227,13 +230,13 @@ impl<P: ApplierPorts> Applier<P> {
         }
     }
 
-    /// Answers all waiting callers, because the node ends.
+    /// Answers all waiting callers when the node ends.
     pub(crate) fn finish(&mut self) {
         self.ended = true;
         let mut answers = self.answers();
         for proposal in self.lag.proposals.lock().take(|_| true) {
             let error = proposal.unknown(UnknownCause::NodeEnded);
-            answers.give(proposal, Err(error));
+            answers.answer(proposal, Err(error));
         }
         self.send_answers(answers);
         self.waiting_reads = WaitingReads::default();
@@ -262,11 +265,11 @@ impl<P: ApplierPorts> Applier<P> {
         }
     }
 
-    /// Answers the reads for which enough entries are applied.
+    /// Answers the reads whose read index has been applied.
     fn answer_reads(&mut self) {
         if self.ended {
-            // The state must not be read if applying has failed or the replica differs. Dropping the reads answers
-            // their callers with `ReadError::NodeEnded`.
+            // The state must not be read if applying has failed or the replica has diverged. Dropping the reads
+            // answers their callers with `ReadError::NodeEnded`.
             self.waiting_reads = WaitingReads::default();
             return;
         }
@@ -288,7 +291,7 @@ impl<P: ApplierPorts> Applier<P> {
         }
     }
 
-    /// Answers the proposals for these entries, and those that these entries have superseded.
+    /// Answers the proposals of the `settled` entries, and any proposals that these entries have superseded.
     fn answer(&mut self, settled: Vec<(LogId, Option<Settlement>)>) {
         if settled.is_empty() {
             return;
@@ -309,7 +312,7 @@ impl<P: ApplierPorts> Applier<P> {
         self.send_answers(answers);
     }
 
-    /// Announces a digest, and compares those of the peers. Called every 50 ms.
+    /// Announces this node's digest, and compares it with the peers' digests. Called every 50 ms.
     pub(crate) fn sweep(&mut self) {
         // An empty batch still notifies peers of earlier answers that were dropped.
         self.send_answers(self.answers());
@@ -325,7 +328,7 @@ impl<P: ApplierPorts> Applier<P> {
     }
 
     fn compare_digests(&mut self, now: Instant) {
-        for (index, digest) in self.digests.answers() {
+        for (index, digest) in self.digests.take_due_digests() {
             self.send_digest(index, digest, false);
         }
         if let Err(failure) = self.digests.check(&self.voters, now) {
@@ -340,7 +343,7 @@ impl<P: ApplierPorts> Applier<P> {
             announced,
         };
         for link in self.peers.values() {
-            // A lost digest does no harm, because the next one replaces it.
+            // A lost digest does no harm, because the next digest replaces it.
             let _ = self.ports.send(link, frame.clone());
         }
     }

@@ -1,12 +1,12 @@
-//! Limits the memory of the batches that subscribers have not handled, when there are many subscribers.
+//! Limits the memory used by unhandled batches when there are many subscribers.
 //!
 //! A batch cannot be taken back once it is sent, and any subscriber may stall. So a large batch needs a permit from a
-//! shared budget. Without one, the subscriber gets a small batch instead of waiting.
+//! shared budget. If no permit is available, the subscriber gets a small batch instead of waiting.
 //!
 //! Invariants:
-//! - Without a permit, a batch has about [`SMALL_BATCH_BYTES`], or a single command.
-//! - A batch keeps no buffers of other entries in memory: its short commands are copied.
-//! - Subscribers that read the same long command from the log share it.
+//! - Without a permit, a batch holds at most about [`SMALL_BATCH_BYTES`], or a single command.
+//! - Short commands are copied into the batch, so a batch does not keep the buffers of other entries alive.
+//! - Subscribers that read the same long command from the log share one copy of it.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
@@ -19,11 +19,11 @@ use crate::proposals::{Budget, Permit};
 
 /// With up to this many subscriptions, batches need no permit.
 pub(super) const MAX_SUBSCRIPTIONS_WITHOUT_BUDGET: usize = 16;
-/// The size of a batch that needs no permit.
+/// The maximum size of a batch that needs no permit, in bytes.
 pub(super) const SMALL_BATCH_BYTES: usize = 48 << 10;
 /// The limit for the total size of all batches that need a permit.
 const MAX_LARGE_BATCH_TOTAL_BYTES: usize = 32 << 20;
-/// Commands up to this length are copied into a batch. Longer ones are shared.
+/// Commands of up to this many bytes are copied into a batch. Longer commands are shared.
 const MAX_COPIED_BYTES: usize = 128 << 10;
 
 /// See the [module](self).
@@ -55,14 +55,15 @@ impl BatchMemory {
         self.budget.take(bytes)
     }
 
-    /// Prepares a batch for a subscriber that may stall. `last` is its last entry. Returns the permit that it needs.
+    /// Prepares a batch for a subscriber that may stall. `last` is the batch's last entry. Returns the memory permit
+    /// for the batch, if one is needed.
     pub(super) fn prepare_batch(
         &mut self,
         events: &mut Vec<Delivered>,
         last: &mut LogIndex,
         reserved: Option<Permit>,
     ) -> Option<Permit> {
-        // The entry that has reached the limit may be far longer than the limit.
+        // The last entry of a batch can exceed the batch's size limit by a large amount.
         let is_long = |event: &Delivered| event.command.len() > MAX_COPIED_BYTES;
         if reserved.is_none()
             && events.len() > 1
@@ -83,7 +84,7 @@ impl BatchMemory {
                 copies.split().freeze()
             };
         }
-        // The batch may have turned out smaller than what was reserved, or larger by its last entry.
+        // The batch may be smaller than the reservation, or exceed it by the size of the last entry.
         let reserved = reserved.filter(|_| bytes > SMALL_BATCH_BYTES)?;
         Some(reserved.resize(bytes))
     }

@@ -1,6 +1,6 @@
-//! Named cursors: the positions of subscribers, which survive restarts of the node.
+//! Named cursors: subscriber positions that survive a restart of the node.
 //!
-//! Invariant: a cursor on the disk is never ahead of what its subscriber has handled.
+//! Invariant: a saved cursor is never ahead of the entries that its subscriber has handled.
 
 use std::cell::Cell;
 use std::collections::BTreeMap;
@@ -17,7 +17,7 @@ use crate::delivery::subscription::Cursor;
 
 /// How often cursors are saved. Each save needs a disk sync.
 const SAVE_INTERVAL: Duration = Duration::from_millis(500);
-/// The storage's limits for the length of a cursor's name and for the number of cursors.
+/// The maximum length of a cursor's name. This limit and the next one are imposed by the storage.
 const MAX_NAME_BYTES: usize = 255;
 const MAX_CURSORS: usize = 1000;
 
@@ -30,7 +30,7 @@ pub(crate) struct Cursors {
 
 struct CursorState {
     at: Rc<Cell<LogIndex>>,
-    /// The position on the disk, or `None` if this cursor is not there yet.
+    /// The position that is saved on disk, or `None` if the cursor has not been saved yet.
     on_disk: Option<LogIndex>,
 }
 
@@ -105,7 +105,7 @@ impl Cursors {
         })
     }
 
-    /// The cursors that have moved since they were saved.
+    /// Returns the cursors that have moved since they were last saved.
     fn take_changes(&mut self) -> BTreeMap<String, Option<LogIndex>> {
         let mut take_changes = BTreeMap::new();
         for (name, state) in &mut self.cursors {
@@ -121,7 +121,7 @@ impl Cursors {
         take_changes
     }
 
-    fn record(&mut self) -> Option<Request<LogStorage, MetadataUpdate>> {
+    fn send_changes(&mut self) -> Option<Request<LogStorage, MetadataUpdate>> {
         let cursors = self.take_changes();
         let record = MetadataUpdate {
             cursors,
@@ -136,18 +136,18 @@ impl Cursors {
             return;
         }
         self.saved_at = now;
-        if let Some(sent) = self.record() {
-            // If this fails, the storage reports it to the node.
+        if let Some(sent) = self.send_changes() {
+            // If the write fails, the storage reports the error to the node.
             actix_rt::spawn(async move { drop(sent.await) });
         }
     }
 
     /// Saves all cursors that have moved, before the node ends.
     pub(crate) fn save_all(&mut self) -> impl Future<Output = ()> + use<> {
-        let sent = self.record();
+        let sent = self.send_changes();
         async move {
             if let Some(sent) = sent {
-                // If this fails, the storage has reported it to the node.
+                // If the write fails, the storage reports the error to the node.
                 drop(sent.await);
             }
         }

@@ -1,12 +1,12 @@
 //! Compares this node's digest with those of the other nodes.
 //!
-//! The leader announces the digest of an entry that it has applied. Every other node then sends its own digest of this
-//! entry to all. A node that differs from a majority has diverged: its state machine does not depend on the log alone,
-//! or its memory is damaged. If no majority agrees, all nodes report it.
+//! The leader announces its digest at an entry that it has applied. Every other node then broadcasts its own digest at
+//! that entry. A node that differs from a majority has diverged: either its state machine is not deterministic, or its
+//! memory is corrupted. If no majority agrees, every node reports the disagreement.
 //!
-//! Limits: the digests of the last [`MAX_OWN_DIGESTS`] entries, and those that others have sent for the last
-//! [`MAX_COMPARED_ENTRIES`] announced entries. The digests of the entries that are furthest ahead are dropped first, so
-//! a node cannot prevent the comparison by sending digests of entries that never come.
+//! Limits: a node keeps its own digests for the last [`MAX_OWN_DIGESTS`] entries, and its peers' digests for the last
+//! [`MAX_COMPARED_ENTRIES`] announced entries. The digests with the highest indexes are dropped first, so a node cannot
+//! prevent the comparison by sending digests for entries that will never exist.
 
 mod disagreement;
 
@@ -19,22 +19,22 @@ use raft_core::{LogIndex, NodeId};
 use crate::metrics::Registry;
 use crate::{HealthWarning, NodeFailure};
 
-/// The number of entries whose digests are kept. Announcements of older entries are not answered.
+/// The number of entries for which this node keeps its own digest. Announcements of older entries are not answered.
 const MAX_OWN_DIGESTS: usize = 65_536;
-/// The number of entries for which the digests of others are kept.
+/// The number of entries for which the digests of peers are kept.
 const MAX_COMPARED_ENTRIES: usize = 64;
 
 /// See the [module](self).
 pub(crate) struct Digests {
     own: NodeId,
-    /// The digests of the last entries, up to `last`.
+    /// This node's digests for the most recent entries, up to and including `last`.
     own_digests: VecDeque<u128>,
     last: LogIndex,
     /// The digests that each node has reported, by log index.
     reported: BTreeMap<LogIndex, BTreeMap<NodeId, u128>>,
     /// The announced entries that this node has not applied yet.
     unanswered: Vec<LogIndex>,
-    /// The highest entry for which this node has sent its digest. It goes to all nodes, so once is enough.
+    /// The highest index for which this node has sent its digest. Digests go to all nodes, so each is sent only once.
     answered: LogIndex,
     announced: LogIndex,
     disagreement: Disagreement,
@@ -66,15 +66,17 @@ impl Digests {
         }
     }
 
-    fn at(&self, index: LogIndex) -> Option<u128> {
+    fn digest_at(&self, index: LogIndex) -> Option<u128> {
         let returned = usize::try_from(self.last.0.checked_sub(index.0)?).ok()?;
         let at = self.own_digests.len().checked_sub(returned + 1)?;
         self.own_digests.get(at).copied()
     }
 
-    /// The digest that the leader announces next, if it has applied anything since the last announcement.
+    /// Returns the next digest for the leader to announce, or `None` if nothing was applied since the last one.
     pub(crate) fn announce(&mut self) -> Option<(LogIndex, u128)> {
-        let digest = self.at(self.last).filter(|_| self.last > self.announced)?;
+        let digest = self
+            .digest_at(self.last)
+            .filter(|_| self.last > self.announced)?;
         self.announced = self.last;
         self.record(self.own, self.last, digest);
         Some((self.last, digest))
@@ -119,8 +121,8 @@ impl Digests {
         }
     }
 
-    /// The digests that this node must send now, because their entries were announced and are applied.
-    pub(crate) fn answers(&mut self) -> Vec<(LogIndex, u128)> {
+    /// Returns the digests that this node must send now: those of announced entries that it has applied.
+    pub(crate) fn take_due_digests(&mut self) -> Vec<(LogIndex, u128)> {
         let unanswered = std::mem::take(&mut self.unanswered);
         let mut answers = Vec::new();
         for index in unanswered {
@@ -129,7 +131,7 @@ impl Digests {
                 continue;
             }
             self.answered = self.answered.max(index);
-            if let Some(digest) = self.at(index) {
+            if let Some(digest) = self.digest_at(index) {
                 self.record(self.own, index, digest);
                 answers.push((index, digest));
             }
@@ -137,16 +139,16 @@ impl Digests {
         answers
     }
 
-    /// Compares the digests of `voters`. If no majority agrees, this is only reported, and the node continues.
+    /// Compares the digests of `voters`. If no majority agrees, the node reports the disagreement but keeps running.
     ///
     /// # Errors
-    /// This node differs from the majority.
+    /// Fails if this node's digest differs from the majority's.
     pub(crate) fn check(
         &mut self,
         voters: &BTreeSet<NodeId>,
         now: Instant,
     ) -> Result<(), NodeFailure> {
-        // When all agree, earlier entries do not matter any more, because each digest includes them.
+        // Once all nodes agree on an entry, earlier entries no longer matter, because each digest covers them.
         let agree = |reported: &BTreeMap<NodeId, u128>| {
             let mut digests = reported.values();
             let first = digests.next();
@@ -182,7 +184,7 @@ impl Digests {
         Ok(())
     }
 
-    /// The warning that the replicas differ and no majority agrees, if this is the case.
+    /// Returns a warning if the replicas differ and no majority agrees.
     pub(crate) fn warning(&self) -> Option<HealthWarning> {
         self.disagreement.warning()
     }
@@ -190,13 +192,13 @@ impl Digests {
 
 /// The result of comparing the digests for one entry.
 enum Comparison {
-    /// The digest of this node is missing, or too few others are known, and none of them differs.
+    /// This node's digest is missing, or the known digests all match but are too few to form a majority.
     Inconclusive,
     Majority {
         own: u128,
         majority: u128,
     },
-    /// No majority agrees. If this is not `decided`, the missing voters can still complete one.
+    /// No majority agrees. If `decided` is false, the voters that have not reported can still form a majority.
     Differ {
         decided: bool,
     },
@@ -257,7 +259,7 @@ mod tests {
         while let Some((from, index, digest, announced)) = sent.pop() {
             for node in nodes.iter_mut().filter(|node| node.own != from) {
                 node.record_peer_digest(from, index, digest, announced);
-                let answers = node.answers();
+                let answers = node.take_due_digests();
                 sent.extend(answers.into_iter().map(|(i, d)| (node.own, i, d, false)));
             }
         }
@@ -280,7 +282,7 @@ mod tests {
         }
     }
 
-    /// One node sends digests of entries that never come, which must not hide that another node has diverged.
+    /// One node sends digests for entries that will never exist. That must not hide the divergence of another node.
     #[test]
     fn a_node_cannot_prevent_the_comparison_of_others() {
         let bad = |index: u64| u128::from(index) + 1;
@@ -305,12 +307,12 @@ mod tests {
             digests.record_peer_digest(NodeId(2), LogIndex(9), 9, true);
             digests.record_peer_digest(NodeId(2), LogIndex(8), 8, true);
         }
-        let mut answers = digests.answers();
+        let mut answers = digests.take_due_digests();
         answers.sort_unstable();
         assert_eq!(answers, [(LogIndex(8), 8), (LogIndex(9), 9)]);
         digests.record_peer_digest(NodeId(2), LogIndex(9), 9, true);
         digests.record_peer_digest(NodeId(2), LogIndex(7), 7, true);
-        assert_eq!(digests.answers(), []);
+        assert_eq!(digests.take_due_digests(), []);
     }
 
     fn warning(agreed: u64, index: u64) -> Option<HealthWarning> {
@@ -319,7 +321,7 @@ mod tests {
     }
 
     #[test]
-    fn without_a_majority_all_warn_until_one_agrees_again() {
+    fn all_nodes_warn_until_a_majority_agrees_again() {
         let differ =
             |node: u64| move |i: u64| u128::from(i) + u128::from(i >= 7) * u128::from(node);
         let mut nodes = [1, 2, 3].map(|id| digests(id, 6, differ(id)));
@@ -329,11 +331,11 @@ mod tests {
             for (node, id) in nodes.iter_mut().zip(1..) {
                 node.push(LogIndex(through), differ(id)(through));
             }
-            // The entries on which they agreed are compared again each time, which must not end a node.
+            // The entries on which the nodes agreed are compared again each time. That must not make any node fail.
             assert!(exchange(&mut nodes).iter().all(Result::is_ok));
             assert!(nodes.iter().all(|node| node.warning() == warning(6, 7)));
         }
-        // The third node gets the state of the first one.
+        // Node 3 takes over the state of node 1.
         for (node, id) in nodes.iter_mut().zip([1, 2, 1]) {
             node.push(LogIndex(10), differ(id)(10));
         }
@@ -346,7 +348,7 @@ mod tests {
         let mut digests = digests(1, 9, u128::from);
         let voters = [1, 2, 3].map(NodeId).into();
         digests.record_peer_digest(NodeId(2), LogIndex(8), 1000, true);
-        digests.answers();
+        digests.take_due_digests();
         assert_eq!(digests.check(&voters, Instant::now()), Ok(()));
         assert!(digests.disagreement.differ_since.is_some());
         digests.announce();
@@ -371,15 +373,15 @@ mod tests {
     fn a_node_that_is_behind_answers_when_it_has_caught_up() {
         let mut late = digests(2, 5, u128::from);
         late.record_peer_digest(NodeId(1), LogIndex(7), 7, true);
-        assert_eq!(late.answers(), []);
+        assert_eq!(late.take_due_digests(), []);
         late.push(LogIndex(6), 6);
         late.push(LogIndex(7), 7);
-        assert_eq!(late.answers(), [(LogIndex(7), 7)]);
-        assert_eq!(late.answers(), []);
+        assert_eq!(late.take_due_digests(), [(LogIndex(7), 7)]);
+        assert_eq!(late.take_due_digests(), []);
         // A restored snapshot leaves a gap, and the digests before the gap are no longer known.
         late.push(LogIndex(70_000), 1);
         late.record_peer_digest(NodeId(1), LogIndex(69_000), 7, true);
-        assert_eq!(late.answers(), []);
+        assert_eq!(late.take_due_digests(), []);
         let own_digests = late.reported.len();
         for index in 0..1000 {
             late.record_peer_digest(NodeId(3), LogIndex(80_000 + index), 0, index % 2 == 0);

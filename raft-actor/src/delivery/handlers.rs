@@ -87,7 +87,7 @@ impl Handler<Subscribe> for Delivery {
         self.subscriptions.retain(|task| !task.is_finished());
         self.subscriptions.push(actix_rt::spawn(async move {
             if let Err(error) = subscription.run().await {
-                // This ends the node. If `Delivery` has stopped, the node is already ending.
+                // The failure ends the node. If `Delivery` has already stopped, the node is ending anyway.
                 delivery.do_send(LogReadFailed(error));
             }
         }));

@@ -1,4 +1,4 @@
-//! What waits to be applied: the bytes of committed entries in memory, and the proposals in the log.
+//! Tracks the apply backlog: the size of the committed entries in memory, and the proposals that are in the log.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
@@ -8,12 +8,12 @@ use raft_core::{Commit, Entry, LogIndex};
 use super::waiting::SharedProposals;
 use crate::snapshots::sizes::{LogSizes, MIB};
 
-/// Shared by the node, which hands over entries, and the [`Applier`](crate::delivery::Applier), which applies them.
+/// The backlog counters. The node adds entries, and the [`Applier`](crate::delivery::Applier) removes applied ones.
 pub(crate) struct Lag {
     pub(super) proposals: SharedProposals,
     bytes: AtomicUsize,
-    bytes_max: usize,
-    /// The bytes of entries that were applied since the start.
+    max_bytes: usize,
+    /// The total size of the entries applied since the node started, in bytes.
     applied: AtomicU64,
     pub(crate) sizes: LogSizes,
 }
@@ -23,19 +23,19 @@ fn bytes(entries: &[Entry]) -> usize {
 }
 
 impl Lag {
-    pub(crate) fn new(bytes_max: usize) -> Self {
+    pub(crate) fn new(max_bytes: usize) -> Self {
         Self {
             proposals: SharedProposals::default(),
             bytes: AtomicUsize::new(0),
-            bytes_max,
+            max_bytes,
             applied: AtomicU64::new(0),
             sizes: LogSizes::default(),
         }
     }
 
-    /// Whether the limit is reached, so that further entries must be read from the log when they are applied.
+    /// Whether the memory limit is reached. If so, further entries must be read from the log when they are applied.
     pub(crate) fn is_full(&self) -> bool {
-        self.bytes.load(Ordering::Acquire) >= self.bytes_max
+        self.bytes.load(Ordering::Acquire) >= self.max_bytes
     }
 
     pub(crate) fn add_pending(&self, entries: &[Entry]) {
@@ -52,25 +52,28 @@ impl Lag {
     }
 }
 
-/// Decides for the group which committed entries wait in memory, and which are read from the log when they are applied
-/// because too many wait.
+/// Decides which committed entries are kept in memory until they are applied. When the backlog is too large, further
+/// entries are read back from the log instead.
 pub(crate) struct Backlog {
     lag: Arc<Lag>,
     /// Committed entries up to this index were not kept in memory, and must be read from the log.
-    from_log: LogIndex,
+    on_disk_through: LogIndex,
 }
 
 impl Backlog {
     pub(crate) fn new(lag: Arc<Lag>) -> Self {
-        let from_log = LogIndex::ZERO;
-        Self { lag, from_log }
+        let on_disk_through = LogIndex::ZERO;
+        Self {
+            lag,
+            on_disk_through,
+        }
     }
 
-    /// Counts committed entries. If the memory limit is reached, removes them from `commit` instead.
+    /// Adds the entries of `commit` to the backlog. If the memory limit is reached, removes them from `commit` instead.
     pub(crate) fn add(&mut self, commit: &mut Commit) {
         if self.lag.is_full() {
             commit.entries = [].into();
-            self.from_log = commit.through;
+            self.on_disk_through = commit.through;
         } else {
             self.lag.add_pending(&commit.entries);
         }
@@ -82,19 +85,19 @@ impl Backlog {
 
     /// Whether too many committed entries wait to be applied.
     pub(crate) fn is_full(&self, applied: LogIndex) -> bool {
-        self.lag.is_full() || self.from_log > applied
+        self.lag.is_full() || self.on_disk_through > applied
     }
 
     pub(crate) fn sizes(&self) -> &LogSizes {
         &self.lag.sizes
     }
 
-    /// The bytes of the committed entries that wait in memory.
+    /// The total size of the unapplied committed entries in memory, in bytes.
     pub(crate) fn bytes(&self) -> usize {
         self.lag.bytes.load(Ordering::Acquire)
     }
 
-    /// The bytes of entries that were applied since the start.
+    /// The total size of the entries applied since the node started, in bytes.
     pub(crate) fn applied_bytes(&self) -> u64 {
         self.lag.applied.load(Ordering::Acquire)
     }

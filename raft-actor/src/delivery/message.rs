@@ -17,7 +17,7 @@ use crate::snapshots::file::Captured;
 #[rtype(result = "()")]
 pub(crate) struct PartFailed(pub(crate) NodeFailure);
 
-/// Proposals that this leader has appended, from `first` on, in `term`.
+/// Proposals that this leader has appended in `term`, at consecutive indexes starting at `first`.
 pub(crate) struct AppendedProposals {
     pub(crate) first: LogIndex,
     pub(crate) term: Term,
@@ -41,7 +41,7 @@ pub(crate) enum ToDelivery<L> {
     /// The log has been compacted.
     LogBegins(LogBegins),
     Digest(PeerDigest),
-    /// The state must be captured for a snapshot.
+    /// Asks the applier to capture the state for a snapshot.
     Capture,
     /// Confirmed reads, to be answered when enough entries are applied.
     Reads(ReadsReady),
@@ -51,7 +51,7 @@ pub(crate) enum ToDelivery<L> {
 pub(crate) enum Apply {
     /// More entries are committed.
     Commits(Vec<Commit>),
-    /// A snapshot replaces the state, and all entries that were sent to the applier before it.
+    /// A snapshot replaces the current state and all entries that were sent to the applier earlier.
     Restore(SnapshotMeta),
 }
 
@@ -65,7 +65,7 @@ pub(crate) struct PeerDigest {
     pub(crate) _permit: OwnedSemaphorePermit,
 }
 
-/// Ends the actor. It answers all callers and saves the cursors before it replies.
+/// Stops the actor. Before replying, the actor answers all callers and saves the cursors.
 #[derive(Message)]
 #[rtype(result = "()")]
 pub(crate) struct Finish;
@@ -74,21 +74,21 @@ pub(crate) struct Finish;
 #[derive(Message)]
 #[rtype(result = "()")]
 pub(crate) enum FromDelivery {
-    /// Proposals without a final outcome, for the node to send again.
+    /// Proposals that have no final outcome. The node may send them again.
     Returned(Vec<Returned>),
     /// The captured state, to be written to a snapshot.
     Captured(Box<Captured>),
-    /// The state cannot be captured, because this program does not support its version.
+    /// The state cannot be captured, because the application does not support the state's version.
     NotCaptured,
-    /// A restored snapshot has contained this cluster id.
+    /// The cluster id found in a restored snapshot.
     Cluster(ClusterId),
     /// The lease for these reads has ended, so they must be confirmed again.
     Reads(Vec<ReadJob>),
 }
 
-/// A proposal that the applier returns to the node, which answers it or sends it again.
+/// A proposal that the applier returns to the node. The node then answers the caller or resends the proposal.
 pub(crate) enum Returned {
     Superseded(Proposal),
-    Unsure(Proposal),
+    MayBeApplied(Proposal),
     Settled(Proposal, Settled),
 }

@@ -1,7 +1,7 @@
 //! `Delivery`: the actor that applies committed entries, answers callers, and serves the subscribers.
 //!
-//! It runs on its own thread if there is a state machine, whose code can take long. The [`Applier`] handles the log;
-//! the subscribers and their cursors are here.
+//! If there is a state machine, the actor runs on its own thread, because application code can be slow. The [`Applier`]
+//! applies the log, and this module manages the subscribers and their cursors.
 
 mod answers;
 mod applier;
@@ -49,11 +49,11 @@ pub(crate) use message::{
 pub(crate) use reads::{ReadJob, ReadTimeouts, ReadsReady};
 pub(crate) use replica::{RecoverError, Replica};
 
-/// The limit for the applied entries that stay in memory for subscribers, in bytes.
+/// The maximum total size of the applied entries that are kept in memory for subscribers, in bytes.
 const MAX_RECENT_BYTES: usize = 8 << 20;
-/// How many subscriptions may read the log at a time. Their reads need memory, and delay those of Raft.
+/// How many subscriptions may read the log at the same time. These reads use memory, and delay Raft's own reads.
 const MAX_LOG_READS: usize = 4;
-/// How often cursors are saved, and digests announced.
+/// How often the actor saves cursors and announces digests, if either is due.
 const SWEEP_INTERVAL: Duration = Duration::from_millis(50);
 /// `Delivery` stops when its node has been gone for this long. An orderly shutdown takes less.
 const ORPHAN_TIMEOUT: Duration = Duration::from_secs(15);
@@ -68,7 +68,7 @@ struct Resume;
 pub(crate) enum Thread {
     /// The node's thread.
     SharedWithNode,
-    /// A thread of its own, which ends with the actor.
+    /// A dedicated thread, which ends when the actor stops.
     Own,
     /// A thread that the configuration specifies.
     Configured,
@@ -120,7 +120,7 @@ struct ActorPorts {
     deferred: DeferredActions,
 }
 
-/// Actions that need the actor's context. They are carried out after the applier has handled a message.
+/// Actions that need the actor's context, and are therefore run after the applier has handled a message.
 #[derive(Default)]
 struct DeferredActions {
     resume: bool,

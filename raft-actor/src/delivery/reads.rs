@@ -19,12 +19,12 @@ pub(crate) type RunRead = Box<dyn FnOnce(Result<&Replica, ReadError>) + Send>;
 
 /// One read. If it is dropped, its caller receives `ReadError::NodeEnded`.
 pub(crate) struct ReadJob {
-    /// Whether the timeout starts only once a new cluster has formed. This applies if the caller has not set one.
+    /// Whether the timeout starts only once a new cluster has formed. True if the caller has not set a timeout.
     pub(crate) timeout_starts_after_formation: bool,
     pub(crate) consistency: Consistency,
     pub(crate) since: Instant,
     pub(crate) deadline: Instant,
-    /// What the read waits for. The timeout error contains it.
+    /// What the read is currently waiting for, reported in the timeout error.
     pub(crate) timeout_reason: ReadTimeoutReason,
     pub(crate) run: RunRead,
     pub(crate) _permit: Permit,
@@ -46,12 +46,12 @@ impl ReadJob {
 /// Reads that can run once the entry at `index` is applied.
 pub(crate) struct ReadsReady {
     pub(crate) index: LogIndex,
-    /// When the lease on which the reads rely ends, on the clock of [`Now::boot`](crate::view::Now::boot).
+    /// When the lease that the reads rely on expires, measured on the [`Now::boot`](crate::view::Now::boot) clock.
     pub(crate) until: Option<Duration>,
     jobs: Arc<Mutex<VecDeque<ReadJob>>>,
 }
 
-/// The reads of a [`ReadsReady`] that have not run yet. The node times them out, because the applier may be blocked.
+/// A handle to the pending reads of a [`ReadsReady`]. The node uses it to time them out even if the applier is blocked.
 pub(crate) struct ReadTimeouts(Weak<Mutex<VecDeque<ReadJob>>>);
 
 impl ReadsReady {
@@ -70,7 +70,7 @@ impl ReadsReady {
 }
 
 impl ReadTimeouts {
-    /// Fails the reads whose deadline has passed. Returns whether any are left.
+    /// Fails the reads whose deadline has passed. Returns whether any reads remain.
     pub(crate) fn expire(&self, now: Instant) -> bool {
         let Some(jobs) = self.0.upgrade() else {
             return false;
@@ -97,15 +97,15 @@ impl WaitingReads {
         self.0.push(ready);
     }
 
-    /// Runs the reads for which `replica` has applied enough, for at most [`MAX_TURN_TIME`]. Returns the reads whose
-    /// lease has ended, and whether runnable reads are left.
+    /// Runs the reads whose index `replica` has applied, for at most [`MAX_TURN_TIME`]. Returns the reads whose lease
+    /// has expired, and whether any runnable reads remain.
     pub(crate) fn answer(
         &mut self,
         replica: &Replica,
         boot_time: impl Fn() -> Duration,
     ) -> (Vec<ReadJob>, bool) {
         self.0.retain(|ready| !lock(&ready.jobs).is_empty());
-        // If the program is too old to restore the state, reads wait until they time out.
+        // If the application is too old to restore the stored state, there is nothing to read, so the reads time out.
         if self.0.is_empty() || !replica.has_state() {
             return (Vec::new(), false);
         }
@@ -142,7 +142,7 @@ mod tests {
     use crate::proposals::Budget;
 
     #[test]
-    fn a_program_that_is_too_old_for_its_snapshot_runs_no_reads() {
+    fn reads_do_not_run_if_the_snapshot_version_is_unsupported() {
         let mut newer = Replica::new(None);
         let (library, machine) = (0, 1);
         let switch = Versions { library, machine }.switch(0);

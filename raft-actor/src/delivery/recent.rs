@@ -1,9 +1,10 @@
-//! The last committed entries, kept in memory for subscribers that keep up.
+//! The most recently committed entries, kept in memory for subscribers that are not lagging.
 //!
 //! Invariants:
 //! - The entries have no gaps and end at the applied index. Older ones are read from the log.
-//! - They are kept in the runs in which they were committed, and shared with the other parts of the node, so that
-//!   entries are neither copied nor counted one by one. The last run always stays; the others are limited in bytes.
+//! - Entries that were committed together are stored together, as a *run*. Runs are shared with the rest of the node,
+//!   so entries are neither copied nor counted one by one. The newest run is always kept; older runs are dropped when
+//!   the size limit is exceeded.
 
 use std::collections::VecDeque;
 use std::ops::Range;
@@ -13,20 +14,20 @@ use raft_core::{Entry, LogIndex};
 
 #[derive(Debug)]
 pub(crate) struct Recent {
-    runs: VecDeque<Run>,
+    runs: VecDeque<EntryRun>,
     bytes: usize,
-    bytes_max: usize,
+    max_bytes: usize,
 }
 
 /// A non-empty range of entries that were committed together.
 #[derive(Debug)]
-struct Run {
+struct EntryRun {
     entries: Arc<[Entry]>,
     part: Range<usize>,
     bytes: usize,
 }
 
-impl Run {
+impl EntryRun {
     fn entries(&self) -> &[Entry] {
         &self.entries[self.part.clone()]
     }
@@ -41,17 +42,17 @@ impl Run {
 }
 
 impl Recent {
-    pub(crate) fn new(bytes_max: usize) -> Self {
+    pub(crate) fn new(max_bytes: usize) -> Self {
         Self {
             runs: VecDeque::new(),
             bytes: 0,
-            bytes_max,
+            max_bytes,
         }
     }
 
-    /// The first entry that is in memory.
+    /// The index of the first entry in memory.
     pub(crate) fn first(&self) -> Option<LogIndex> {
-        self.runs.front().map(Run::first)
+        self.runs.front().map(EntryRun::first)
     }
 
     /// Removes all entries.
@@ -60,13 +61,13 @@ impl Recent {
         self.bytes = 0;
     }
 
-    /// Adds `part` of a run, which ends at the applied index.
+    /// Adds `entries[part]`, which must end at the applied index.
     pub(crate) fn extend(&mut self, entries: &Arc<[Entry]>, part: Range<usize>) {
         if part.is_empty() {
             return;
         }
         let bytes = entries[part.clone()].iter().map(Entry::size_bytes).sum();
-        let run = Run {
+        let run = EntryRun {
             entries: Arc::clone(entries),
             part,
             bytes,
@@ -78,7 +79,7 @@ impl Recent {
         }
         self.bytes += bytes;
         self.runs.push_back(run);
-        while self.bytes > self.bytes_max
+        while self.bytes > self.max_bytes
             && self.runs.len() > 1
             && let Some(run) = self.runs.pop_front()
         {
@@ -86,17 +87,17 @@ impl Recent {
         }
     }
 
-    /// Passes the entries from `from` to `through` to `consume`, up to `count_max` and up to the one that reaches
-    /// `bytes_max`. Passes none if the entry at `from` is not in memory.
+    /// Passes the entries `from..=through` to `consume`. Stops after `max_count` entries, or after the entry that
+    /// reaches `max_bytes`. Passes nothing if the entry at `from` is not in memory.
     pub(crate) fn read(
         &self,
         from: LogIndex,
         through: LogIndex,
-        count_max: usize,
-        bytes_max: usize,
+        max_count: usize,
+        max_bytes: usize,
         mut consume: impl FnMut(&Entry),
     ) {
-        // Subscribers almost always read the last run, so check it before searching tens of thousands of runs.
+        // Subscribers almost always read the newest run of entries, so check it before searching tens of thousands.
         let at = match self.runs.back() {
             Some(last) if last.first() <= from && from <= last.last() => self.runs.len() - 1,
             _ => self.runs.partition_point(|run| run.last() < from),
@@ -104,11 +105,11 @@ impl Recent {
         if self.runs.get(at).is_none_or(|run| run.first() > from) {
             return;
         }
-        let entries = self.runs.range(at..).flat_map(Run::entries);
+        let entries = self.runs.range(at..).flat_map(EntryRun::entries);
         let entries = entries.skip_while(|entry| entry.id.index < from);
         let mut bytes = 0;
-        for entry in entries.take(count_max) {
-            if entry.id.index > through || bytes >= bytes_max {
+        for entry in entries.take(max_count) {
+            if entry.id.index > through || bytes >= max_bytes {
                 break;
             }
             bytes += entry.size_bytes();
@@ -150,7 +151,7 @@ mod tests {
         assert_eq!(read(&recent, 3, 6), [3, 4, 5, 6]);
         assert_eq!(read(&recent, 4, 5), [4, 5]);
         assert_eq!(read(&recent, 7, 9), [0u64; 0]);
-        // The last run stays, however long it is.
+        // The newest run of entries is kept even if it exceeds the limit.
         recent.extend(&run(7, 20), 0..14);
         assert_eq!(read(&recent, 6, 20), [0u64; 0]);
         assert_eq!(read(&recent, 19, 20), [19, 20]);

@@ -1,7 +1,7 @@
 //! The replicated state of this node: the state machine and the ledger, which always reflect the same entry.
 //!
-//! Invariant: the state machine receives only commands of versions that the program supports. For later ones, the node
-//! waits for a newer program, because this one would return other responses than the other nodes.
+//! Invariant: the state machine receives only commands of versions that the application supports. At a newer version,
+//! the node stops applying until the application is upgraded, because its responses would differ from other nodes'.
 
 use std::any::Any;
 
@@ -20,26 +20,26 @@ use crate::snapshots::file::{self, Captured, CapturedMachine};
 /// See the [module](self).
 pub(crate) struct Replica {
     machine: Option<Box<dyn Machine>>,
-    /// The id of the cluster to which the state belongs, if a restored snapshot has contained it.
+    /// The cluster id from the restored snapshot, if the snapshot contained one.
     pub(crate) cluster: Option<ClusterId>,
     pub(crate) ledger: Ledger,
-    /// The versions that the program supports.
+    /// The highest versions that the application supports.
     supported: Versions,
     stall: Stall,
 }
 
-/// Whether the program is too old to continue.
+/// Whether applying has stopped because the application is too old, and at which point.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Stall {
     No,
-    /// The next entry switches to versions that the program does not support.
+    /// The next entry switches to versions that the application does not support.
     BeforeSwitch,
-    /// The stored state has such versions, so it was not restored into the state machine.
+    /// The stored state has unsupported versions, so it was not restored into the state machine.
     WithoutState,
 }
 
 impl Replica {
-    /// A replica that has applied nothing. Without a state machine, commands are only delivered to subscribers.
+    /// Creates a replica that has applied nothing. Without a state machine, commands only go to subscribers.
     pub(crate) fn new(machine: Option<Box<dyn Machine>>) -> Self {
         Self {
             supported: Versions {
@@ -53,11 +53,11 @@ impl Replica {
         }
     }
 
-    /// Restores the state: from the storage of the state machine if that is at least as new as the snapshot, and
-    /// otherwise from the snapshot.
+    /// Restores the state from the state machine's own storage if that is at least as new as the snapshot. Otherwise
+    /// restores the snapshot.
     ///
     /// # Errors
-    /// The snapshot or the state machine's own storage is damaged, or belongs to another program.
+    /// The snapshot or the state machine's own storage is damaged, or belongs to another application.
     pub(crate) fn recover(
         &mut self,
         snapshots: &dyn Snapshots,
@@ -66,18 +66,20 @@ impl Replica {
         if let Some(machine) = &mut self.machine
             && machine.is_persistent()
         {
-            let persisted = guarded(|| machine.load_persisted()).map_err(RecoverError::OwnDisk)?;
-            let persisted = persisted.map_err(|error| RecoverError::OwnDisk(error.to_string()))?;
+            let persisted =
+                guarded(|| machine.load_persisted()).map_err(RecoverError::MachineStorage)?;
+            let persisted =
+                persisted.map_err(|error| RecoverError::MachineStorage(error.to_string()))?;
             if let Some(persisted) = persisted {
                 let ledger = Ledger::decode(&persisted)
-                    .map_err(|error| RecoverError::OwnDisk(error.to_string()))?;
+                    .map_err(|error| RecoverError::MachineStorage(error.to_string()))?;
                 if snapshot.is_none_or(|last| ledger.applied() >= last) {
                     self.ledger = ledger;
                     if !self.supported.supports(self.ledger.versions()) {
-                        self.wait(Stall::WithoutState, self.ledger.versions());
+                        self.stall_until_upgrade(Stall::WithoutState, self.ledger.versions());
                         return Ok(());
                     }
-                    return self.notify_version().map_err(RecoverError::OwnDisk);
+                    return self.notify_version().map_err(RecoverError::MachineStorage);
                 }
             }
         }
@@ -85,7 +87,7 @@ impl Replica {
             Some(last) => self
                 .restore(snapshots, last)
                 .map_err(|why| RecoverError::Snapshot { last, why }),
-            None => self.notify_version().map_err(RecoverError::OwnDisk),
+            None => self.notify_version().map_err(RecoverError::MachineStorage),
         }
     }
 
@@ -110,10 +112,10 @@ impl Replica {
             .transpose()
     }
 
-    /// Replaces the whole state with that of a snapshot.
+    /// Replaces the whole state with the contents of a snapshot.
     ///
     /// # Errors
-    /// The reason why the snapshot cannot be restored. The state may be incomplete then.
+    /// Returns the reason why the snapshot cannot be restored. In that case, the state may be incomplete.
     pub(crate) fn restore(&mut self, snapshots: &dyn Snapshots, last: LogId) -> Result<(), String> {
         let kept_snapshots = codec::keeps_snapshots();
         stack::large(|| match self.try_restore(snapshots, last) {
@@ -145,11 +147,11 @@ impl Replica {
         self.cluster = opened.cluster.or(self.cluster);
         let versions = self.ledger.versions();
         if !self.supported.supports(versions) {
-            self.wait(Stall::WithoutState, versions);
+            self.stall_until_upgrade(Stall::WithoutState, versions);
             return Ok(());
         }
         if let Some(mut reading) = opened.machine {
-            // The state machine may need the version to read the state, which may then replace the version.
+            // The state machine may need the version to decode the state. Restoring may then overwrite that version.
             self.notify_version()?;
             let restored = self.call(|machine| machine.restore(&mut reading))?;
             restored.transpose().map_err(|error| error.to_string())?;
@@ -175,33 +177,33 @@ impl Replica {
         }
     }
 
-    /// Whether there is a state machine, so that a snapshot can replace earlier commands.
+    /// Whether the node has a state machine. Only then can a snapshot replace earlier commands.
     pub(crate) fn has_machine(&self) -> bool {
         self.machine.is_some()
     }
 
-    /// Whether the state machine has the state that belongs to the ledger, so that it can be read.
+    /// Whether the state machine's state matches the ledger. Reads are allowed only if it does.
     pub(crate) fn has_state(&self) -> bool {
         self.stall != Stall::WithoutState
     }
 
-    /// Whether nothing is applied until a newer program is started.
+    /// Whether applying has stopped until the application is upgraded.
     pub(crate) fn waits_for_program(&self) -> bool {
         self.stall != Stall::No
     }
 
-    /// Whether `entry` switches to versions that the program does not support. If so, applying stops before it.
+    /// Whether `entry` switches to versions that the application does not support. If so, `entry` is not applied.
     pub(crate) fn stops_before(&mut self, entry: &Entry) -> bool {
-        match Versions::switched_by(entry) {
+        match Versions::from_switch_entry(entry) {
             Some((_, versions)) if !self.supported.supports(versions) => {
-                self.wait(Stall::BeforeSwitch, versions);
+                self.stall_until_upgrade(Stall::BeforeSwitch, versions);
                 true
             }
             _ => false,
         }
     }
 
-    fn wait(&mut self, stall: Stall, needed: Versions) {
+    fn stall_until_upgrade(&mut self, stall: Stall, needed: Versions) {
         if self.stall == Stall::No {
             let (index, supported) = (self.applied().index, self.supported);
             tracing::error!(
@@ -213,15 +215,15 @@ impl Replica {
         self.stall = stall;
     }
 
-    /// The state machine, for a read that downcasts it to its type.
+    /// Returns the state machine as `Any`, so that a read can downcast it to its concrete type.
     pub(crate) fn machine(&self) -> Option<&dyn Any> {
         Some(self.machine.as_deref()?)
     }
 
-    /// Applies the next entry of the log. Returns the outcome for its proposer, if it is a proposal.
+    /// Applies the next entry of the log. If the entry is a proposal, returns the outcome for the proposer.
     ///
     /// # Errors
-    /// The machine panicked.
+    /// The state machine panicked.
     pub(crate) fn apply(&mut self, entry: &Entry) -> Result<Option<Settlement>, NodeFailure> {
         let bug =
             |error: OutOfOrder| NodeFailure::Violation(Violation::Invariant(error.to_string()));
@@ -263,7 +265,7 @@ impl Replica {
     /// Lets a state machine with its own storage save what it has applied.
     ///
     /// # Errors
-    /// The state machine could not save it.
+    /// The state machine could not save its state.
     pub(crate) fn persist(&mut self) -> Result<(), NodeFailure> {
         let index = self.applied().index;
         if !self.machine.as_ref().is_some_and(|m| m.is_persistent()) {
@@ -281,12 +283,12 @@ impl Replica {
     /// Captures the current state for a snapshot.
     ///
     /// # Errors
-    /// The machine panicked.
+    /// The state machine panicked.
     pub(crate) fn capture(&mut self) -> Result<Captured, NodeFailure> {
         let index = self.applied().index;
         let version = self.ledger.versions().machine;
         let machine = self.call(|machine| CapturedMachine {
-            // Many small commands can build a deeper state than any that was decoded.
+            // Many small commands can build a state that is nested more deeply than any decoded value.
             state: DropOnLargeStack(Some(stack::large(|| machine.snapshot()))),
             check: snapshot_check_of(machine, version),
         });
@@ -297,21 +299,21 @@ impl Replica {
         })
     }
 
-    /// The log now begins at `first`, so the ledger forgets which earlier commands were suppressed.
+    /// Records that the log now begins at `first`. The ledger forgets which earlier commands were suppressed.
     pub(crate) fn log_begins_at(&mut self, first: LogIndex) {
         self.ledger.forget_before(first);
     }
 }
 
 impl Drop for Replica {
-    /// Dropping a deeply nested state is recursive.
+    /// Drops the state machine on a large stack, because dropping a deeply nested state is recursive.
     fn drop(&mut self) {
         drop(DropOnLargeStack(self.machine.take()));
     }
 }
 
-/// Why the state could not be restored at the start.
+/// Why the state could not be restored when the node started.
 pub(crate) enum RecoverError {
-    OwnDisk(String),
+    MachineStorage(String),
     Snapshot { last: LogId, why: String },
 }

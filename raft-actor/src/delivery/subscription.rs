@@ -1,8 +1,8 @@
 //! One subscriber and its position.
 //!
-//! Each subscription is a task. It waits until its next entry is applied, takes entries from memory or from the log,
-//! passes one batch to the subscriber, and continues when that is handled. So each subscriber needs at most one batch
-//! of memory in addition to what all share, and a slow one does not delay others. [`BatchMemory`] limits the sum.
+//! Each subscription is a task. The task waits until the next entry is applied, takes entries from memory or from the
+//! log, sends the subscriber one batch, and continues once the batch is handled. So each subscriber uses at most one
+//! batch of unshared memory, and a slow subscriber does not delay others. [`BatchMemory`] limits the total.
 //!
 //! The task checks that a batch was handled only when the next one is ready, because an extra wakeup would cost as much
 //! as the batch itself. With a cursor, the task waits for the batch at once, because the position must be saved.
@@ -10,9 +10,9 @@
 //! Invariants:
 //! - Subscribers receive each applied command once, in log order. The ledger records for each entry in the log whether
 //!   its command was suppressed.
-//! - If the log no longer contains the next entry, the subscriber is notified before it receives later ones. But
-//!   entries that were committed since the subscription began can also come from memory, so a subscriber that keeps up
-//!   misses nothing, however short the log is.
+//! - If the log no longer contains the next entry, the subscriber is notified before it receives later entries.
+//!   Entries that were committed since the subscription began can also come from memory, so a subscriber that keeps
+//!   up misses nothing, however short the log is.
 
 use std::cell::{Cell, RefCell};
 use std::pin::{Pin, pin};
@@ -39,22 +39,22 @@ use crate::proposals::Permit;
 use crate::snapshots::file;
 use crate::{Delivered, DeliveredBatch, NodeFailure};
 
-/// The limit for unhandled events, if a subscriber receives them one by one.
+/// The maximum number of unhandled events for a subscriber that receives events one by one.
 const MAX_SINGLE_EVENTS: usize = 64;
-/// The limit for events in a batch. It must be large enough that a subscriber keeps up on a busy thread: if it falls
-/// behind the entries in memory, it has to read the log and becomes even slower. With a quarter of this, the
-/// subscribers of 4,096 clients in one process fell behind the beginning of the log.
+/// The maximum number of events in a batch. It must be large enough for a subscriber on a busy thread to keep up: a
+/// subscriber that falls behind the entries in memory has to read the log, and becomes even slower. With a quarter of
+/// this limit, the subscribers of 4,096 clients in one process fell behind the beginning of the log.
 const MAX_BATCH_EVENTS: usize = 16_384;
-/// The limit for events in a batch with a cursor. It is low because the last batch is delivered again after a crash.
+/// The maximum number of events in a batch with a cursor. It is low because a crash causes the last batch to be resent.
 const MAX_CURSOR_BATCH_EVENTS: usize = 512;
-/// The limit for the bytes of a batch. The entry that reaches it is still included.
+/// The maximum size of a batch, in bytes. The entry that reaches the limit is still included.
 const MAX_BATCH_BYTES: usize = 4 << 20;
-/// The limit for the bytes of a batch with a cursor, or of unhandled single events.
+/// The maximum size in bytes of a batch with a cursor, and of all unhandled events that are sent one by one.
 const MAX_SHORT_BATCH_BYTES: usize = 256 << 10;
 /// After this time without new entries, the task checks whether the last batch is handled.
 const IDLE_CHECK_INTERVAL: Duration = Duration::from_millis(5);
 
-/// What all subscriptions of a node share.
+/// The state that all subscriptions of a node share.
 pub(crate) struct Log {
     pub(crate) recent: RefCell<Recent>,
     pub(crate) replica: Rc<RefCell<Replica>>,
@@ -62,10 +62,10 @@ pub(crate) struct Log {
     pub(crate) reads: Addr<LogReads>,
     /// The first index of the log, and the last entry of the snapshot that precedes it.
     pub(crate) begins: Cell<(LogIndex, LogId)>,
-    /// The last entry of the log when the node was started. Entries up to it may have been delivered before.
+    /// The last log index when the node started. Entries up to this index may have been delivered before the restart.
     pub(crate) at_start: LogIndex,
     pub(crate) subscriptions: Cell<usize>,
-    /// The last batch that was built, for reuse by other subscribers at the same position. It has no replayed entries.
+    /// The most recently built batch, reused by other subscribers at the same position. It never contains replays.
     pub(crate) shared: RefCell<Option<Batch>>,
     pub(crate) memory: RefCell<BatchMemory>,
     pub(crate) log_reads: Semaphore,
@@ -76,9 +76,9 @@ impl Log {
         self.subscriptions.get() > MAX_SUBSCRIPTIONS_WITHOUT_BUDGET
     }
 
-    /// The log now begins at `first`, after this snapshot. Returns the first entry for which the ledger must still know
-    /// whether its command was suppressed.
-    pub(crate) fn begin_at(&self, first: LogIndex, snapshot: LogId) -> LogIndex {
+    /// Records that the log now begins at `first`, after `snapshot`. Returns the lowest index for which the ledger must
+    /// still know whether the command was suppressed.
+    pub(crate) fn set_start(&self, first: LogIndex, snapshot: LogId) -> LogIndex {
         self.begins.set((first, snapshot));
         let in_memory = self.recent.borrow().first();
         in_memory.map_or(first, |in_memory| in_memory.min(first))
@@ -108,15 +108,15 @@ pub(crate) struct Subscription {
     in_flight: Option<(BatchHandled, LogIndex)>,
     /// The memory permit of the batch in flight, if it needs one.
     permit: Option<Rc<Permit>>,
-    /// Whether the subscriber has handled a batch. Until then, it gets only small batches.
-    has_handled: bool,
+    /// Whether the subscriber has handled a batch yet. Until it has, it receives only small batches.
+    has_handled_batch: bool,
     /// See [`Subscribe::first_request`](crate::Subscribe::first_request).
     pub(crate) first_request: Option<oneshot::Receiver<()>>,
-    /// The last handled index, for the metric of how far the subscriber is behind.
+    /// The last index that the subscriber has handled, used for the subscriber lag metric.
     pub(crate) position: Rc<Cell<LogIndex>>,
 }
 
-/// The position of a named subscriber. While it exists, the name cannot be used again.
+/// The position of a named subscriber. While this value exists, no other subscription can use the name.
 #[derive(Debug)]
 pub(crate) struct Cursor(pub(crate) Rc<Cell<LogIndex>>);
 
@@ -140,12 +140,12 @@ impl Drop for Subscription {
 }
 
 /// Why a subscription cannot continue.
-enum Stop {
+enum StopReason {
     End(SubscriptionEnd),
     Failure(NodeFailure),
 }
 
-impl From<SubscriptionEnd> for Stop {
+impl From<SubscriptionEnd> for StopReason {
     fn from(end: SubscriptionEnd) -> Self {
         Self::End(end)
     }
@@ -153,14 +153,14 @@ impl From<SubscriptionEnd> for Stop {
 
 /// What to deliver next.
 enum NextBatch {
-    /// `None` if there was no entry.
+    /// The next batch, or `None` if no entry was found.
     Entries(Option<Batch>),
     /// The log begins after the position of the subscriber.
     Compacted,
 }
 
 impl Subscription {
-    /// A subscription without a cursor, whose first entry is `next`.
+    /// Creates a subscription without a cursor that starts at index `next`.
     pub(crate) fn new(
         log: &Rc<Log>,
         progress: watch::Receiver<ApplyProgress>,
@@ -180,34 +180,34 @@ impl Subscription {
             ending: Ending::default(),
             in_flight: None,
             permit: None,
-            has_handled: false,
+            has_handled_batch: false,
             first_request: None,
             position: Rc::new(Cell::new(next.prev())),
         }
     }
-    /// Serves the subscriber until it is gone, cancels the subscription, or the node ends.
+    /// Serves the subscriber until it stops or cancels the subscription, or until the node ends.
     ///
     /// # Errors
-    /// The log cannot be read, which must end the node.
+    /// The log cannot be read. The caller must then end the node.
     pub(crate) async fn run(mut self) -> Result<(), NodeFailure> {
         let cancelled = self.ending.cancelled.clone();
         let stop = tokio::select! {
             stop = self.serve() => stop,
-            () = cancelled.cancelled() => Stop::End(SubscriptionEnd::Cancelled),
+            () = cancelled.cancelled() => StopReason::End(SubscriptionEnd::Cancelled),
         };
         match stop {
-            Stop::End(end) => {
+            StopReason::End(end) => {
                 if let SubscriptionEnd::Compacted { .. } = end {
                     tracing::warn!("a subscription has ended: {end}");
                 }
                 self.ending.set(end);
                 Ok(())
             }
-            Stop::Failure(failure) => Err(failure),
+            StopReason::Failure(failure) => Err(failure),
         }
     }
 
-    async fn serve(&mut self) -> Stop {
+    async fn serve(&mut self) -> StopReason {
         // One timer serves all batches, because creating a timer each time would wake the timer thread.
         let mut idle_check = pin!(sleep(IDLE_CHECK_INTERVAL));
         loop {
@@ -217,7 +217,10 @@ impl Subscription {
         }
     }
 
-    async fn deliver_next_batch(&mut self, mut idle_check: Pin<&mut Sleep>) -> Result<(), Stop> {
+    async fn deliver_next_batch(
+        &mut self,
+        mut idle_check: Pin<&mut Sleep>,
+    ) -> Result<(), StopReason> {
         let next = self.next;
         if let Some((mut in_flight, last)) = self.in_flight.take() {
             if self.cursor.is_none() {
@@ -226,7 +229,7 @@ impl Subscription {
                         .as_mut()
                         .reset(Instant::now() + IDLE_CHECK_INTERVAL);
                 }
-                // After new entries or the timer, the task waits below until the last batch is handled.
+                // After new entries or a timeout, the code below waits until the last batch is handled.
                 tokio::select! {
                     biased;
                     _ = self.progress.wait_for(|progress| progress.index >= next) => {}
@@ -237,7 +240,7 @@ impl Subscription {
             if !matches!(Pin::new(&mut in_flight).take_output(), Some(Ok(()))) {
                 return Err(SubscriptionEnd::SubscriberGone.into());
             }
-            self.handled(last);
+            self.mark_handled(last);
         }
         let more = self.progress.wait_for(|progress| progress.index >= next);
         more.await.map_err(|_| SubscriptionEnd::NodeEnded)?;
@@ -246,9 +249,9 @@ impl Subscription {
         {
             let _ = request.await;
         }
-        // The callers of the applied proposals were just answered, and may propose again at once. The task yields,
-        // because their proposals come first. But the runtime may run dozens of other tasks before this one, and each
-        // can apply many entries. So the task also continues as soon as there are more. When the node has ended, the
+        // The callers of the applied proposals were just answered, and may propose again at once. The task yields
+        // to give those proposals priority. But the runtime may run dozens of other tasks first, and each can apply
+        // many entries, so this task also resumes as soon as more entries are applied. If the node has ended, the
         // applied entries are still delivered.
         tokio::select! {
             () = yield_now() => {}
@@ -265,7 +268,7 @@ impl Subscription {
                         self.in_flight = Some((in_flight, last));
                         self.next = last.next();
                     }
-                    None => self.handled(last),
+                    None => self.mark_handled(last),
                 }
                 Ok(())
             }
@@ -273,17 +276,17 @@ impl Subscription {
         }
     }
 
-    fn handled(&mut self, through: LogIndex) {
-        (self.next, self.permit, self.has_handled) = (through.next(), None, true);
+    fn mark_handled(&mut self, through: LogIndex) {
+        (self.next, self.permit, self.has_handled_batch) = (through.next(), None, true);
         self.position.set(through);
         if let Some(cursor) = &self.cursor {
             cursor.0.set(through);
         }
     }
 
-    /// Returns the limits for the events and bytes of the next batch, and the memory permit for it.
-    fn limits(&self) -> (usize, usize, Option<Permit>) {
-        let (count_max, bytes_max) = match self.to {
+    /// Returns the maximum number of events and bytes for the next batch, and the batch's memory permit.
+    fn batch_limits(&self) -> (usize, usize, Option<Permit>) {
+        let (max_count, bytes_max) = match self.to {
             Subscriber::Single(_) => (MAX_SINGLE_EVENTS, MAX_SHORT_BATCH_BYTES),
             Subscriber::Batched(_) if self.cursor.is_some() => {
                 (MAX_CURSOR_BATCH_EVENTS, MAX_SHORT_BATCH_BYTES)
@@ -291,19 +294,19 @@ impl Subscription {
             Subscriber::Batched(_) => (MAX_BATCH_EVENTS, MAX_BATCH_BYTES),
         };
         if !self.log.has_many_subscriptions() {
-            return (count_max, bytes_max, None);
+            return (max_count, bytes_max, None);
         }
         match self.log.memory.borrow().reserve(bytes_max) {
-            Some(reserved) if self.has_handled => (count_max, bytes_max, Some(reserved)),
-            _ => (count_max, SMALL_BATCH_BYTES, None),
+            Some(reserved) if self.has_handled_batch => (max_count, bytes_max, Some(reserved)),
+            _ => (max_count, SMALL_BATCH_BYTES, None),
         }
     }
 
     /// Reads the next batch, from memory or from the log.
-    async fn read(&self, through: LogIndex) -> Result<NextBatch, Stop> {
+    async fn read(&self, through: LogIndex) -> Result<NextBatch, StopReason> {
         let is_compacted = self.next < self.log.begins.get().0;
         if (!is_compacted || self.next > self.replays_through)
-            && let Some(batch) = self.recent(through)
+            && let Some(batch) = self.read_recent(through)
         {
             return Ok(NextBatch::Entries(Some(batch)));
         }
@@ -311,35 +314,36 @@ impl Subscription {
             return Ok(NextBatch::Compacted);
         }
         let _reading = self.log.log_reads.acquire().await;
-        let (count_max, bytes_max, reserved) = self.limits();
-        let through = through.min(LogIndex(self.next.0 + count_max as u64 - 1));
+        let (max_count, bytes_max, reserved) = self.batch_limits();
+        let through = through.min(LogIndex(self.next.0 + max_count as u64 - 1));
         let read = ReadEntries {
             from: self.next,
             through,
             bytes_max,
         };
         match self.log.reads.send(read).await {
-            // The ledger does not know the suppressed commands before the beginning of the log, which may have moved
-            // meanwhile.
+            // The log may have been compacted during the read. The ledger does not know which commands before the
+            // new start of the log were suppressed.
             Ok(Ok(_)) if self.next < self.log.begins.get().0 => Ok(NextBatch::Compacted),
             Ok(Ok(entries)) => {
                 let count = entries.len() as u64;
-                let batch = self.batch(count, reserved, |consume| entries.iter().for_each(consume));
+                let batch =
+                    self.build_batch(count, reserved, |consume| entries.iter().for_each(consume));
                 Ok(NextBatch::Entries(batch))
             }
             Ok(Err(StorageError::Compacted { first })) => {
-                // `LogReads` can notice the new beginning of the log a moment before this actor.
+                // `LogReads` can learn about a compaction slightly earlier than this actor does.
                 let (begins, snapshot) = self.log.begins.get();
                 self.log.begins.set((begins.max(first), snapshot));
                 Ok(NextBatch::Compacted)
             }
             Ok(Err(StorageError::Closed)) | Err(_) => Err(SubscriptionEnd::NodeEnded.into()),
-            Ok(Err(error)) => Err(Stop::Failure(error.into())),
+            Ok(Err(error)) => Err(StopReason::Failure(error.into())),
         }
     }
 
-    /// The next entries, if they are still in memory.
-    fn recent(&self, through: LogIndex) -> Option<Batch> {
+    /// Returns the next batch if its entries are still in memory.
+    fn read_recent(&self, through: LogIndex) -> Option<Batch> {
         let shares = matches!(self.to, Subscriber::Batched(_))
             && self.cursor.is_none()
             && self.next > self.replays_through
@@ -348,15 +352,15 @@ impl Subscription {
         if let Some(ready) = shared.as_ref().filter(|ready| ready.from == self.next)
             && shares
         {
-            // The shared batch starts at the same index, and was built earlier, so it cannot be ahead.
+            // The shared batch starts at the same index and was built earlier, so it cannot end after `through`.
             debug_assert!(ready.last <= through);
             return Some(ready.clone());
         }
-        let (count_max, bytes_max, reserved) = self.limits();
-        let count = (through.0 + 1 - self.next.0).min(count_max as u64);
-        let batch = self.batch(count, reserved, |consume| {
+        let (max_count, bytes_max, reserved) = self.batch_limits();
+        let count = (through.0 + 1 - self.next.0).min(max_count as u64);
+        let batch = self.build_batch(count, reserved, |consume| {
             let recent = self.log.recent.borrow();
-            recent.read(self.next, through, count_max, bytes_max, consume);
+            recent.read(self.next, through, max_count, bytes_max, consume);
         })?;
         if shares {
             *shared = Some(batch.clone());
@@ -364,8 +368,9 @@ impl Subscription {
         Some(batch)
     }
 
-    /// Builds a batch from the applied commands among the entries that `each` yields. `count` estimates their number.
-    fn batch(
+    /// Builds a batch from the applied commands in the entries that `each` yields. `count` is an estimate of how many
+    /// there are.
+    fn build_batch(
         &self,
         count: u64,
         reserved: Option<Permit>,
@@ -416,7 +421,7 @@ impl Subscription {
     }
 
     /// Delivers the snapshot that replaces the removed entries, or reports the gap if there is no state machine.
-    async fn skip_compacted(&mut self) -> Result<(), Stop> {
+    async fn skip_compacted(&mut self) -> Result<(), StopReason> {
         let (first, last) = self.log.begins.get();
         let Some(to) = &self.compacted else {
             return Err(SubscriptionEnd::Compacted { first }.into());
@@ -426,7 +431,7 @@ impl Subscription {
             let gap = Compacted::Gap { from, first };
             let sent = to.send(gap).await;
             sent.map_err(|_| SubscriptionEnd::SubscriberGone)?;
-            self.handled(first.prev());
+            self.mark_handled(first.prev());
             return Ok(());
         }
         if last.index.next() < first || last.index < from {
@@ -435,10 +440,10 @@ impl Subscription {
             sleep(Duration::from_millis(10)).await;
             return Ok(());
         }
-        // Opening a file is quick. The subscriber reads it on its own thread.
+        // Opening the file is quick. The subscriber then reads the file on its own thread.
         let reading = match file::open(self.log.snapshots.as_ref(), last) {
             Ok(opened) => opened.machine,
-            // A newer snapshot may just have replaced this one, and this actor has not received its id yet.
+            // A newer snapshot may have just replaced this one, before this actor has received the new id.
             Err(_) if self.log.begins.get().1 == last && self.is_snapshot_deleted(last) => {
                 sleep(Duration::from_millis(10)).await;
                 return Ok(());
@@ -450,7 +455,10 @@ impl Subscription {
             Err(why) => {
                 let message = format!("cannot open the snapshot for a subscriber: {why}");
                 let index = last.index;
-                return Err(Stop::Failure(NodeFailure::StateMachine { index, message }));
+                return Err(StopReason::Failure(NodeFailure::StateMachine {
+                    index,
+                    message,
+                }));
             }
         };
         let Some(reading) = reading else {
@@ -459,7 +467,7 @@ impl Subscription {
         let snapshot = Compacted::Snapshot(SnapshotReader { last, reading });
         let sent = to.send(snapshot).await;
         sent.map_err(|_| SubscriptionEnd::SubscriberGone)?;
-        self.handled(last.index);
+        self.mark_handled(last.index);
         Ok(())
     }
 
@@ -468,20 +476,20 @@ impl Subscription {
         matches!(opened, Err(StorageError::NoSnapshot { .. }))
     }
 
-    /// Whether the file cannot be opened for a temporary reason, such as too many open files.
+    /// Whether the snapshot file cannot be opened for a temporary reason, such as too many open files.
     fn is_temporarily_unreadable(&self, last: LogId) -> bool {
         matches!(self.log.snapshots.open(last), Err(StorageError::Io { .. }))
     }
 
-    /// Passes one batch to the subscriber, if it is not empty.
+    /// Sends one batch to the subscriber. An empty batch is not sent.
     fn send_batch(&self, events: Arc<Vec<Delivered>>) -> Option<BatchHandled> {
         if events.is_empty() {
             return None;
         }
         let handled = match &self.to {
             Subscriber::Batched(to) => to.send(DeliveredBatch(events)).boxed_local(),
-            // Messages are handled in order, so when the last one is handled, all are. A full mailbox accepts them,
-            // too: there are at most `MAX_SINGLE_EVENTS`, and no more come before these are handled.
+            // Messages are handled in order, so it is enough to wait for the last one. They are sent even if the
+            // mailbox is full: there are at most `MAX_SINGLE_EVENTS`, and no more are sent until they are handled.
             Subscriber::Single(to) => {
                 let mut events = Arc::unwrap_or_clone(events);
                 let last = events.pop()?;

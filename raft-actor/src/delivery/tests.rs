@@ -79,7 +79,7 @@ fn delivery_with_store(node: &FakeNode, opened: raft_storage::OpenedStore) -> Ad
 }
 
 thread_local! {
-    /// What the test shares with its `Delivery`, in place of the node.
+    /// The backlog counters that the test, acting as the node, shares with its `Delivery`.
     static LAG: Arc<Lag> = Arc::new(Lag::new(1 << 20));
 }
 
@@ -118,7 +118,7 @@ fn delivery() -> Addr<Delivery> {
     delivery_with_node(&FakeNode::default())
 }
 
-/// A proposal without an id, and a request that returns the answer to it.
+/// Creates a proposal without an id, and a request that resolves to the proposal's outcome.
 fn waiter(budget: &Arc<Budget>, timeout: Duration) -> (Proposal, Request<Caller, GetOutcome>) {
     let (reply, answer) = deferred_reply(crate::proposals::node_ended);
     let now = Instant::now();
@@ -153,7 +153,7 @@ fn apply(commits: impl Into<Vec<Commit>>) -> ToDelivery<PeerSender> {
     ToDelivery::Apply(Apply::Commits(commits.into()))
 }
 
-/// Waits until `condition` holds, or for five seconds.
+/// Waits until `condition` holds, for at most five seconds.
 async fn wait_until(condition: impl Fn() -> bool) {
     for _ in (0..500).take_while(|_| !condition()) {
         tokio::time::sleep(Duration::from_millis(10)).await;
@@ -202,7 +202,7 @@ async fn an_entry_of_another_term_supersedes_a_proposal_and_all_later_ones() {
         .await
         .unwrap();
     assert_eq!(index(third.1.await.unwrap()), 3);
-    // The node decides whether to send the other two again.
+    // The node decides whether to resend the other two proposals.
     wait_until(|| node.0.lock().unwrap().len() == 2).await;
     let returned = std::mem::take(&mut *node.0.lock().unwrap());
     let superseded = |returned: &Returned| matches!(returned, Returned::Superseded(_));
@@ -212,7 +212,7 @@ async fn an_entry_of_another_term_supersedes_a_proposal_and_all_later_ones() {
 }
 
 #[actix::test]
-async fn an_expired_proposal_does_not_move_the_others() {
+async fn an_expired_proposal_does_not_shift_the_indexes_of_others() {
     let (delivery, budget) = (delivery(), Budget::new(9, 99));
     let (first, second) = (
         waiter(&budget, Duration::from_millis(1)),
@@ -227,7 +227,7 @@ async fn an_expired_proposal_does_not_move_the_others() {
 }
 
 #[actix::test]
-async fn all_callers_are_answered_at_the_end() {
+async fn all_callers_are_answered_at_shutdown() {
     let (delivery, budget) = (delivery(), Budget::new(9, 99));
     let (proposal, answer) = waiter(&budget, LONG_TIMEOUT);
     add_appended(1, 1, vec![proposal]);
@@ -237,11 +237,11 @@ async fn all_callers_are_answered_at_the_end() {
 }
 
 #[actix::test]
-async fn a_refused_copy_has_no_outcome_while_another_may_be_applied() {
+async fn a_refusal_is_not_final_while_another_copy_may_be_applied() {
     let budget = Budget::new(9, 99);
     for (copies, settlement, is_known) in [
-        (1, Settlement::BeyondWindow { low: 1 }, true),
-        (2, Settlement::BeyondWindow { low: 1 }, false),
+        (1, Settlement::BeyondWindow { lowest_pending: 1 }, true),
+        (2, Settlement::BeyondWindow { lowest_pending: 1 }, false),
         (2, Settlement::Cancelled { at: LogId::ZERO }, true),
     ] {
         let (mut proposal, answer) = waiter(&budget, LONG_TIMEOUT);
@@ -304,7 +304,7 @@ async fn a_slow_state_machine_yields_to_other_tasks() {
     assert!(count_yields.get() >= 12, "{}", count_yields.get());
 }
 
-/// `count` reads that take a millisecond each, and increment `done` when they receive a state.
+/// Creates `count` reads that take a millisecond each. Each read increments `done` if it receives the state.
 fn slow_reads(
     count: usize,
     budget: &Arc<Budget>,

@@ -10,11 +10,11 @@ use raft_net::lock;
 use super::AppendedProposals;
 use crate::proposals::Proposal;
 
-/// The waiting proposals, which the node shares with the applier, so that callers get an answer in time even if the
-/// state machine is blocked. No lock is held while the program's code runs.
+/// The waiting proposals. The node shares them with the applier, so it can time them out even if the state machine is
+/// blocked. No lock is held while application code runs.
 #[derive(Default)]
 pub(crate) struct SharedProposals {
-    /// New proposals have a lock of their own, so that the node does not wait while the applier answers callers.
+    /// Newly appended proposals. They have their own lock, so the node is not blocked while the applier sends answers.
     added: Mutex<Vec<AppendedProposals>>,
     waiting: Mutex<WaitingProposals>,
 }
@@ -47,13 +47,13 @@ impl SharedProposals {
 /// The proposals whose entries are not applied yet, ordered by term and then by index.
 #[derive(Default)]
 pub(crate) struct WaitingProposals {
-    runs: VecDeque<Run>,
-    /// No proposal has an earlier deadline than this.
+    runs: VecDeque<ProposalRun>,
+    /// A lower bound on the deadlines of all waiting proposals.
     next_deadline: Option<Instant>,
 }
 
-/// Proposals for consecutive entries of one term. A proposal that was already answered leaves `None`.
-struct Run {
+/// Proposals for consecutive entries of one term. The slot of an already answered proposal is `None`.
+struct ProposalRun {
     first: LogIndex,
     term: Term,
     proposals: VecDeque<Option<Proposal>>,
@@ -64,7 +64,7 @@ impl WaitingProposals {
         self.runs.is_empty()
     }
 
-    /// Adds proposals for the entries from `first` on, in `term`.
+    /// Adds proposals that were appended in `term`, at consecutive indexes starting at `first`.
     pub(crate) fn add(&mut self, first: LogIndex, term: Term, proposals: Vec<Proposal>) {
         let earliest = proposals.iter().map(|p| p.waiter.deadline).min();
         self.next_deadline = self.next_deadline.into_iter().chain(earliest).min();
@@ -78,7 +78,7 @@ impl WaitingProposals {
             {
                 run.proposals.extend(proposals);
             }
-            _ => self.runs.push_back(Run {
+            _ => self.runs.push_back(ProposalRun {
                 first,
                 term,
                 proposals: proposals.collect(),
@@ -93,7 +93,8 @@ impl WaitingProposals {
         id: LogId,
         mut superseded: impl FnMut(Proposal),
     ) -> Option<Proposal> {
-        // This entry has a later term, and is at or before the rest of the run. So the run can never be committed.
+        // The committed entry has a later term than the run's remaining entries, and its index is not higher than
+        // theirs. So those entries can never be committed.
         while self.runs.front().is_some_and(|run| run.term < id.term)
             && let Some(run) = self.runs.pop_front()
         {
@@ -114,8 +115,8 @@ impl WaitingProposals {
         proposal
     }
 
-    /// Removes the proposals whose time is up.
-    pub(crate) fn expired(&mut self, now: Instant) -> Vec<Proposal> {
+    /// Removes and returns the proposals whose deadline has passed.
+    pub(crate) fn take_expired(&mut self, now: Instant) -> Vec<Proposal> {
         if self.next_deadline.is_none_or(|deadline| now < deadline) {
             return Vec::new();
         }
@@ -139,7 +140,7 @@ impl WaitingProposals {
         taken
     }
 
-    /// Removes the proposals for entries up to `through`, which will not be applied one by one.
+    /// Removes and returns the proposals up to index `through`. Used when their entries are not applied one by one.
     pub(crate) fn take_through(&mut self, through: LogIndex) -> Vec<Proposal> {
         let mut taken = Vec::new();
         while let Some(run) = self.runs.front_mut() {

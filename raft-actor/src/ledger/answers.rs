@@ -1,9 +1,9 @@
-//! The responses to applied commands of all sessions, kept for clients that ask again.
+//! The responses to the applied commands of all sessions, kept for clients that retry.
 //!
 //! Invariants:
-//! - Which responses are kept depends only on the log: the one with the lowest index is dropped first.
-//! - Empty responses are not stored here, because the outcome says that they are empty ([`window`](super::window)).
-//! - A response is a copy of exactly its length, so it does not keep a larger buffer of the state machine in memory.
+//! - Which responses are kept depends only on the log: the response with the lowest index is dropped first.
+//! - Empty responses are not stored here. The outcome in the [`window`](super::window) records that they are empty.
+//! - Each response is copied into an allocation of its exact size, so it does not keep a larger buffer alive.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -14,7 +14,7 @@ use raft_core::LogIndex;
 /// The response of a state machine, or the reason why it refused the command.
 pub(crate) type MachineResponse = Result<Bytes, Arc<str>>;
 
-/// The bytes of a response, or of the text of a refusal.
+/// Returns the bytes of a response, or the error text if the command was refused.
 pub(super) fn bytes(answer: &MachineResponse) -> &[u8] {
     match answer {
         Ok(response) => response,
@@ -22,7 +22,7 @@ pub(super) fn bytes(answer: &MachineResponse) -> &[u8] {
     }
 }
 
-/// Whether a response is empty, so that the outcome alone describes it.
+/// Whether a response is empty. An empty response does not need to be stored.
 pub(super) fn is_empty(answer: &MachineResponse) -> bool {
     answer.as_ref().is_ok_and(Bytes::is_empty)
 }
@@ -30,11 +30,11 @@ pub(super) fn is_empty(answer: &MachineResponse) -> bool {
 /// The memory limit for all stored responses, including their overhead.
 pub(crate) const MAX_ANSWER_BYTES: usize = 64 << 20;
 
-/// The memory that a response needs in addition to its bytes: its slot in the B-tree, whose nodes can be half empty,
-/// and the header of its allocation.
+/// The memory overhead of one stored response, in bytes: its slot in the B-tree, whose nodes can be half empty, and the
+/// header of its allocation.
 pub(crate) const ANSWER_OVERHEAD_BYTES: usize = 112;
 
-/// A response. Clones of the ledger, which snapshots need, share its bytes.
+/// A stored response. Its bytes are shared when the ledger is cloned for a snapshot.
 type StoredResponse = Result<Arc<[u8]>, Arc<str>>;
 
 fn len(kept: &StoredResponse) -> usize {
@@ -54,9 +54,9 @@ impl Answers {
         Some(kept.clone().map(Bytes::from_owner))
     }
 
-    /// Keeps the response to the entry at `index`, and drops the oldest responses if there is no room. A response that
-    /// exceeds the limit alone is not kept, and displaces no others.
-    pub(super) fn keep(&mut self, index: LogIndex, answer: &MachineResponse) {
+    /// Stores the response to the entry at `index`, and evicts the oldest responses if there is no room. A response
+    /// that is larger than the whole limit is not stored, and evicts nothing.
+    pub(super) fn insert(&mut self, index: LogIndex, answer: &MachineResponse) {
         let cost = cost(answer);
         if cost > MAX_ANSWER_BYTES {
             return;
@@ -81,13 +81,13 @@ impl Answers {
         }
     }
 
-    /// The memory that all kept responses need.
+    /// The memory used by all stored responses, in bytes.
     pub(super) fn bytes(&self) -> usize {
         self.bytes
     }
 }
 
-/// The memory that a response needs.
+/// The memory needed to store a response, in bytes, including the overhead.
 pub(super) fn cost(answer: &MachineResponse) -> usize {
     bytes(answer).len() + ANSWER_OVERHEAD_BYTES
 }

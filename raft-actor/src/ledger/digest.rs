@@ -3,18 +3,18 @@
 //! `digest' = (digest + H(data) + index·A + term·B + (256·kind + outcome)·C + H(answer)·D)·E` modulo 2^128. `H` is the
 //! 128-bit XXH3, the hash of an empty response counts as 0, and `A` to `E` are [odd](FACTORS).
 //!
-//! - Multiplication with an odd factor can be reversed. So a single difference always changes the digest, as far as `H`
-//!   distinguishes the data, and two different digests stay different as long as the following entries are the same.
-//! - Every entry changes it, even one without a command, so that nodes that have applied the same index can compare.
-//! - It includes all data of the entry, so it also reveals a log that differs.
+//! - Multiplication by an odd factor is reversible. So a single difference always changes the digest, unless `H`
+//!   collides, and two different digests stay different as long as the following entries are the same.
+//! - Every entry changes the digest, even an entry without a command, so nodes can compare digests at any index.
+//! - The digest covers all data of each entry, so it also reveals logs that differ.
 //! - The text of an error from the state machine is hashed like a response, so it must be the same on every node.
-//! - It finds errors and damage. It does not protect against an attacker, who could compute differences that cancel
-//!   each other out.
+//! - The digest detects bugs and corruption. It does not protect against an attacker, who could compute differences
+//!   that cancel each other out.
 
 use raft_core::Entry;
 use twox_hash::XxHash3_128;
 
-/// The outcome of an entry, as a number in the chain. Numbers never change their meaning.
+/// The number that represents an entry's outcome in the hash chain. The meaning of a number must never change.
 #[derive(Clone, Copy, Debug)]
 #[repr(u8)]
 pub(super) enum OutcomeTag {
@@ -41,8 +41,8 @@ pub(super) fn hash(bytes: &[u8]) -> u128 {
     XxHash3_128::oneshot(bytes)
 }
 
-/// `A` to `E`: the first 128 bits after the binary point of the square roots of 2, 3, 5, 7 and 11, with the last bit
-/// set.
+/// The factors `A` to `E` of the digest formula: the first 128 fractional bits of the square roots of 2, 3, 5, 7 and
+/// 11, with the lowest bit set.
 const FACTORS: [u128; 5] = [
     0x6a09_e667_f3bc_c908_b2fb_1366_ea95_7d3f,
     0xbb67_ae85_84ca_a73b_2574_2d70_78b8_3b89,
@@ -51,7 +51,7 @@ const FACTORS: [u128; 5] = [
     0x510e_527f_ade6_82d1_de49_e330_e42b_4cbb,
 ];
 
-/// The digest after `entry`, with its outcome `outcome_tag` and its response `answer`.
+/// Computes the digest after `entry` from the previous digest, the entry's outcome and the response `answer`.
 pub(super) fn chain(
     before: u128,
     entry: &HashedEntry,
@@ -72,12 +72,12 @@ pub(super) fn chain(
     sum.wrapping_mul(e)
 }
 
-/// The part of an entry that the chain contains.
+/// The parts of an entry that go into the digest.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct HashedEntry {
     pub(super) id: raft_core::LogId,
     kind: raft_core::EntryKind,
-    /// The hash of its data.
+    /// The hash of the entry's data.
     data: u128,
 }
 
@@ -107,7 +107,7 @@ mod tests {
         }
     }
 
-    /// Computed independently, from the formula and another implementation of XXH3.
+    /// The expected values were computed independently, from the formula and another implementation of XXH3.
     #[test]
     fn the_chain_follows_the_formula() {
         let head = |term, index, data| HashedEntry {
@@ -121,8 +121,8 @@ mod tests {
         assert_eq!(second, 0x97ff_2b7c_904b_ab02_d623_9321_0ca2_b777);
     }
 
-    /// Each part of an entry changes the digest, alone and together with others, and digests that differ still differ
-    /// after the same entries.
+    /// Changing any part of an entry, or several parts, changes the digest. Digests that differ still differ after the
+    /// same further entries are applied.
     #[test]
     fn every_difference_changes_the_digest_permanently() {
         let mut digests = Vec::new();

@@ -1,23 +1,23 @@
-//! The encoding of the ledger, at the beginning of every snapshot.
+//! The binary encoding of the ledger, which is stored at the beginning of every snapshot.
 //!
 //! All numbers are big-endian:
 //!
 //! ```text
 //! version u8 | applied: index u64, term u64 | log time u64 | digest u128
 //! suppressed: from u64, count u64, (first u64, last u64)*
-//! sessions: count u64, (id u64, timeout u64, active u64, low u64, count u64, outcome*)*
+//! sessions: count u64, (id u64, timeout u64, active u64, lowest_pending u64, count u64, outcome*)*
 //! outcome: 0 unknown | 1 applied, empty answer: index u64, term u64 | 2 .., response: length u64, bytes
 //!          | 3 .., refusal: length u64, bytes | 4 applied, answer dropped: .. | 5 cancelled: ..
 //! ```
 //!
-//! After the first switch of versions, the format is 2: after that byte follow the versions of the library and of the
-//! state machine (u32 each), and then the same fields. Programs that do not support switches refuse such a ledger, and
-//! with it the snapshot or the data folder.
+//! After the first version switch, the format byte is 2. It is followed by the library version and the state machine
+//! version (u32 each), and then by the same fields as above. Releases that do not support version switches refuse such
+//! a ledger, and therefore also the snapshot or data folder that contains it.
 //!
 //! Invariants:
 //! - Each ledger has exactly one encoding, and a decoded ledger continues like the original, byte for byte.
-//! - Invalid ledgers are refused with a description of the error. Memory is allocated as the bytes are read, never as
-//!   announced by a count.
+//! - An invalid ledger is refused with a description of the error. Memory is allocated only as bytes are read, never
+//!   in advance from a count in the input.
 
 use std::sync::Arc;
 
@@ -44,27 +44,27 @@ const REFUSAL: u8 = 3;
 const DROPPED: u8 = 4;
 const CANCELLED: u8 = 5;
 
-/// The bytes are not an encoded ledger.
+/// Why bytes could not be decoded as a ledger.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum LedgerDamaged {
-    /// A newer program has written the ledger, in this format.
+    /// A newer release wrote the ledger, in the given format.
     #[error(
         "the bookkeeping of the snapshot has format {0}, but this program supports only formats up to {FORMAT_VERSIONED}"
     )]
     Version(u8),
-    /// The bytes end in the middle of this field.
+    /// The input ends in the middle of the named field.
     #[error("the bookkeeping of the snapshot ends in the middle of {0}")]
-    Short(&'static str),
-    /// There are more bytes after the end.
+    Truncated(&'static str),
+    /// The given number of bytes remains after the end of the ledger.
     #[error("the bookkeeping of the snapshot has {0} unexpected bytes at its end")]
-    Long(usize),
+    TrailingBytes(usize),
     /// A field has a value that no ledger can have.
     #[error("the bookkeeping of the snapshot contains {0}")]
     Impossible(&'static str),
 }
 
 impl Ledger {
-    /// Encodes the ledger. Not possible while a command is being applied.
+    /// Encodes the ledger. Must not be called while a command is being applied.
     pub(crate) fn encode(&self) -> Vec<u8> {
         debug_assert!(self.running.is_none(), "encoded while a command runs");
         let sessions = &self.sessions;
@@ -101,7 +101,7 @@ impl Ledger {
     fn put_session(&self, to: &mut Vec<u8>, session: &Session) {
         to.put_u64(session.timeout_ms);
         to.put_u64(session.active_ms);
-        to.put_u64(session.window.low);
+        to.put_u64(session.window.lowest_pending);
         to.put_u64(session.window.outcomes.len() as u64);
         for outcome in &session.window.outcomes {
             match *outcome {
@@ -129,11 +129,11 @@ impl Ledger {
         }
     }
 
-    /// Decodes what [`encode`](Self::encode) has returned.
+    /// Decodes the output of [`encode`](Self::encode).
     ///
     /// # Errors
     ///
-    /// The bytes are not an encoded ledger, or were written by a newer program.
+    /// The bytes are not an encoded ledger, or were written by a newer release.
     pub(crate) fn decode(bytes: &[u8]) -> Result<Self, LedgerDamaged> {
         let mut from = Reader(bytes);
         let versions = match from.byte("the format")? {
@@ -182,13 +182,13 @@ impl Ledger {
                 sessions,
                 running: None,
             }),
-            more => Err(LedgerDamaged::Long(more)),
+            more => Err(LedgerDamaged::TrailingBytes(more)),
         }
     }
 }
 
-/// Two ledgers are equal if they continue in the same way, which is the case if their encodings are equal. For tests,
-/// because it encodes both.
+/// Two ledgers are equal if their encodings are equal, which means that they behave the same from now on. Only for
+/// tests, because the comparison encodes both ledgers.
 #[cfg(test)]
 impl PartialEq for Ledger {
     fn eq(&self, other: &Self) -> bool {
@@ -196,7 +196,8 @@ impl PartialEq for Ledger {
     }
 }
 
-/// Stores the decoded responses. They must all fit, and none may belong to an outcome whose response was dropped.
+/// Stores the decoded responses. They must all fit in the memory limit, and none may belong to an outcome that is
+/// marked as having lost its response.
 fn store_answers(
     sessions: &mut Sessions,
     answers: &[(LogIndex, Option<MachineResponse>)],
@@ -211,7 +212,7 @@ fn store_answers(
         if kept.bytes() + answers::cost(answer) > MAX_ANSWER_BYTES {
             return Err(LedgerDamaged::Impossible("too many answers"));
         }
-        kept.keep(*index, answer);
+        kept.insert(*index, answer);
     }
     let dropped = answers.iter().filter(|(_, answer)| answer.is_none());
     for (index, _) in dropped {
@@ -227,7 +228,7 @@ fn put_id(to: &mut Vec<u8>, id: LogId) {
     to.put_u64(id.term.0);
 }
 
-/// The bytes that are not read yet.
+/// A decoder that holds the remaining input.
 struct Reader<'a>(&'a [u8]);
 
 impl<'a> Reader<'a> {
@@ -235,7 +236,7 @@ impl<'a> Reader<'a> {
         let (array, behind) = self
             .0
             .split_first_chunk()
-            .ok_or(LedgerDamaged::Short(what))?;
+            .ok_or(LedgerDamaged::Truncated(what))?;
         self.0 = behind;
         Ok(*array)
     }
@@ -273,7 +274,7 @@ impl<'a> Reader<'a> {
         let (bytes, behind) = self
             .0
             .split_at_checked(len)
-            .ok_or(LedgerDamaged::Short(what))?;
+            .ok_or(LedgerDamaged::Truncated(what))?;
         self.0 = behind;
         Ok(bytes)
     }
@@ -281,15 +282,15 @@ impl<'a> Reader<'a> {
     fn suppressed(&mut self, applied: LogIndex) -> Result<Suppressed, LedgerDamaged> {
         let mut suppressed = Suppressed::new();
         suppressed.from = LogIndex(self.number("the suppressed indexes")?);
-        // The next range cannot begin earlier, because ranges that touch would be one range.
-        let mut least = suppressed.from.max(LogIndex(1));
+        // The lowest index at which the next range may begin. Adjacent ranges would have been merged into one.
+        let mut min_start = suppressed.from.max(LogIndex(1));
         for _ in 0..self.number("the suppressed indexes")? {
             let first = LogIndex(self.number("a suppressed index")?);
             let last = LogIndex(self.number("a suppressed index")?);
-            if first < least || last < first || last > applied {
+            if first < min_start || last < first || last > applied {
                 return Err(LedgerDamaged::Impossible("a suppressed index out of order"));
             }
-            least = last.next().next();
+            min_start = last.next().next();
             suppressed.ranges.push_back((first, last));
         }
         Ok(suppressed)
@@ -301,9 +302,9 @@ impl<'a> Reader<'a> {
         answers: &mut Vec<(LogIndex, Option<MachineResponse>)>,
     ) -> Result<Window, LedgerDamaged> {
         let mut window = Window::new();
-        window.low = self.number("a session's low")?;
+        window.lowest_pending = self.number("a session's low")?;
         let len = self.number("a session's outcomes")?;
-        if window.low == 0 || len > WINDOW {
+        if window.lowest_pending == 0 || len > WINDOW {
             return Err(LedgerDamaged::Impossible("a session's window"));
         }
         for _ in 0..len {

@@ -1,22 +1,22 @@
-//! The envelope: the data of a command's log entry, which contains the command. `raft-core` never reads it.
+//! The envelope: the format that wraps a command in the data of a log entry. `raft-core` never reads this data.
 //!
-//! `[tag u8][log time u64, ms]`, and then the fields of the tag. All numbers are big-endian:
+//! An envelope is `[tag u8][log time u64, ms]`, followed by fields that depend on the tag. All numbers are big-endian:
 //!
-//! | tag | request   | fields                                      |
-//! |-----|-----------|---------------------------------------------|
-//! | 1   | Plain     | command                                     |
-//! | 2   | InSession | session u64, sequence u64, low u64, command |
-//! | 3   | Open      | timeout u64, ms                             |
-//! | 4   | Close     | session u64                                 |
-//! | 5   | Cancel    | session u64, sequence u64, low u64          |
+//! | tag | request   | fields                                                 |
+//! |-----|-----------|--------------------------------------------------------|
+//! | 1   | Plain     | command                                                |
+//! | 2   | InSession | session u64, sequence u64, lowest_pending u64, command |
+//! | 3   | Open      | timeout u64, ms                                        |
+//! | 4   | Close     | session u64                                            |
+//! | 5   | Cancel    | session u64, sequence u64, lowest_pending u64          |
 //!
 //! Tag 6 is a [version switch](super::versions), which is not a request.
 //!
 //! Invariants:
 //! - A command has no length field: it ends where the entry ends. Other requests end after their last field. An
-//!   envelope with one byte more or less is malformed, on every node.
-//! - The proposer does not know the log time. The leader that appends the entry adds it, with at most [`MAX_TIME_MS`],
-//!   because a session could have no deadline after a later time.
+//!   envelope with an extra or a missing byte is malformed, on every node.
+//! - The proposer does not know the log time, so the leader adds it when appending the entry. The time is capped at
+//!   [`MAX_TIME_MS`], because session deadlines could not be computed from a later time.
 
 use bytes::Bytes;
 
@@ -28,15 +28,15 @@ const OPEN: u8 = 3;
 const CLOSE: u8 = 4;
 const CANCEL: u8 = 5;
 
-/// The latest log time. No clock reaches it, and deadlines can still be computed from it.
+/// The highest allowed log time, in ms. No real clock reaches it, and deadlines can still be computed from it.
 pub(crate) const MAX_TIME_MS: u64 = u64::MAX / 2;
 
-/// The length of the tag and the log time.
+/// The combined length of the tag and the log time, in bytes.
 const HEADER_LEN: usize = 1 + 8;
-/// The length of the fields `session`, `sequence` and `low`.
+/// The combined length of the fields `session`, `sequence` and `lowest_pending`, in bytes.
 const PROPOSAL_LEN: usize = 3 * 8;
 
-/// The request in an envelope. `C` is the command, which is shared with the entry or borrowed.
+/// The request in an envelope. `C` is the type of the command's bytes, which are either shared or borrowed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Request<C = Bytes> {
     /// Apply the command each time that it is in the log.
@@ -44,17 +44,17 @@ pub(crate) enum Request<C = Bytes> {
     /// Apply the command unless it was applied or cancelled before.
     InSession {
         id: ProposalId,
-        /// The client has the outcomes of all lower sequence numbers, and will not ask for them again. If this is
-        /// higher than the proposal's own number, that number counts instead.
-        low: u64,
+        /// The client knows the outcomes of all sequence numbers below this one, and will not ask for them again. The
+        /// ledger caps this value at the proposal's own sequence number.
+        lowest_pending: u64,
         command: C,
     },
     /// Open a session. It expires `timeout_ms` of log time after its last proposal. `timeout_ms` is at least 1.
     Open { timeout_ms: u64 },
     /// Close the session now.
     Close { session: SessionId },
-    /// Never apply the proposal, unless it was applied already.
-    Cancel { id: ProposalId, low: u64 },
+    /// Ensure that the proposal is never applied, unless it has been applied already.
+    Cancel { id: ProposalId, lowest_pending: u64 },
 }
 
 /// The bytes are not an envelope. Nodes of this version never write them, so they come from a newer version, or were
@@ -75,7 +75,7 @@ impl<C: AsRef<[u8]>> Request<C> {
             }
     }
 
-    /// Appends the envelope.
+    /// Appends the encoded envelope to `to`.
     pub(crate) fn encode_into(&self, time_ms: u64, to: &mut Vec<u8>) {
         // The fixed fields are appended in one piece, because each append has a noticeable cost.
         let mut fields = [0; HEADER_LEN + PROPOSAL_LEN];
@@ -85,8 +85,12 @@ impl<C: AsRef<[u8]>> Request<C> {
         put(1, time_ms);
         let (tag, command) = match self {
             Self::Plain { command } => (PLAIN, command.as_ref()),
-            Self::InSession { id, low, command } => {
-                put_proposal(*id, *low, put);
+            Self::InSession {
+                id,
+                lowest_pending,
+                command,
+            } => {
+                put_proposal(*id, *lowest_pending, put);
                 (IN_SESSION, command.as_ref())
             }
             Self::Open { timeout_ms } => {
@@ -97,8 +101,8 @@ impl<C: AsRef<[u8]>> Request<C> {
                 put(HEADER_LEN, session.0);
                 (CLOSE, &[][..])
             }
-            Self::Cancel { id, low } => {
-                put_proposal(*id, *low, put);
+            Self::Cancel { id, lowest_pending } => {
+                put_proposal(*id, *lowest_pending, put);
                 (CANCEL, &[][..])
             }
         };
@@ -117,23 +121,27 @@ impl Request {
             Request::Plain { command } => Self::Plain {
                 command: data.slice_ref(command),
             },
-            Request::InSession { id, low, command } => Self::InSession {
+            Request::InSession {
                 id,
-                low,
+                lowest_pending,
+                command,
+            } => Self::InSession {
+                id,
+                lowest_pending,
                 command: data.slice_ref(command),
             },
             Request::Open { timeout_ms } => Self::Open { timeout_ms },
             Request::Close { session } => Self::Close { session },
-            Request::Cancel { id, low } => Self::Cancel { id, low },
+            Request::Cancel { id, lowest_pending } => Self::Cancel { id, lowest_pending },
         };
         Ok((time_ms, request))
     }
 }
 
-fn put_proposal(id: ProposalId, low: u64, mut put: impl FnMut(usize, u64)) {
+fn put_proposal(id: ProposalId, lowest_pending: u64, mut put: impl FnMut(usize, u64)) {
     put(HEADER_LEN, id.session.0);
     put(HEADER_LEN + 8, id.sequence);
-    put(HEADER_LEN + 16, low);
+    put(HEADER_LEN + 16, lowest_pending);
 }
 
 impl<'d> Request<&'d [u8]> {
@@ -149,9 +157,13 @@ impl<'d> Request<&'d [u8]> {
                 command: std::mem::take(&mut rest),
             },
             IN_SESSION => {
-                let (id, low) = proposal(&mut rest)?;
+                let (id, lowest_pending) = proposal(&mut rest)?;
                 let command = std::mem::take(&mut rest);
-                Request::InSession { id, low, command }
+                Request::InSession {
+                    id,
+                    lowest_pending,
+                    command,
+                }
             }
             OPEN => match number(&mut rest)? {
                 0 => return Err(Malformed),
@@ -162,8 +174,8 @@ impl<'d> Request<&'d [u8]> {
                 Request::Close { session }
             }
             CANCEL => {
-                let (id, low) = proposal(&mut rest)?;
-                Request::Cancel { id, low }
+                let (id, lowest_pending) = proposal(&mut rest)?;
+                Request::Cancel { id, lowest_pending }
             }
             _ => return Err(Malformed),
         };
@@ -182,9 +194,9 @@ fn number(rest: &mut &[u8]) -> Result<u64, Malformed> {
 fn proposal(rest: &mut &[u8]) -> Result<(ProposalId, u64), Malformed> {
     let session = SessionId(number(rest)?);
     let sequence = number(rest)?;
-    let low = number(rest)?;
+    let lowest_pending = number(rest)?;
     if sequence == 0 {
         return Err(Malformed);
     }
-    Ok((ProposalId { session, sequence }, low))
+    Ok((ProposalId { session, sequence }, lowest_pending))
 }

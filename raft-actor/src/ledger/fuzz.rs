@@ -1,16 +1,16 @@
-//! The checks of `make fuzz` for the ledger and for envelopes. They accept any bytes, and panic if they find an error.
-//! The test applies them to the committed corpus.
+//! The `make fuzz` targets for the ledger and for envelopes. They accept any bytes, and panic if they find a bug. A
+//! regular test also runs them on the corpus in the repository.
 
 use bytes::{Buf, Bytes};
 use raft_core::{Entry, EntryKind, LogId, LogIndex, Term};
 
 use super::{ApplyStep, Ledger, MachineResponse, ProposalId, Request, SessionId, Settlement};
 
-/// Decodes a ledger and the envelopes of the entries after it. What can be decoded must be encoded to the same bytes,
-/// and the decoded ledger must continue like the original.
+/// Decodes a ledger and the envelopes of the entries that follow it. Anything that decodes must encode back to the same
+/// bytes, and the decoded ledger must behave like the original.
 ///
-/// If the first byte is 0, the ledger is empty. Otherwise the length and the bytes of a ledger follow. The entries are
-/// last.
+/// If the first byte is 0, the ledger is empty. Otherwise the length and the bytes of a ledger follow. The rest of the
+/// input describes the entries.
 pub fn ledger(data: &[u8]) {
     let mut choices = FuzzInput(data);
     let mut ledger = match choices.byte() {
@@ -58,7 +58,7 @@ impl<'a> FuzzInput<'a> {
         })
     }
 
-    /// Reads a length of two bytes, and returns that many of the following bytes, or all that are left.
+    /// Reads a two-byte length, and returns that many bytes, or the rest of the input if that is shorter.
     fn bytes(&mut self) -> Option<&'a [u8]> {
         let len = usize::from(self.0.try_get_u16().ok()?);
         let (bytes, rest) = self.0.split_at(len.min(self.0.len()));
@@ -82,17 +82,21 @@ fn envelope(what: u8, choices: &mut FuzzInput<'_>) -> Option<Bytes> {
             command: Bytes::from_static(b"plain"),
         },
         1..4 => {
-            let (id, low) = id()?;
+            let (id, lowest_pending) = id()?;
             let command = Bytes::from_static(b"once");
-            Request::InSession { id, low, command }
+            Request::InSession {
+                id,
+                lowest_pending,
+                command,
+            }
         }
         4 => Request::Open {
             timeout_ms: session.0.max(1),
         },
         5 => Request::Close { session },
         _ => {
-            let (id, low) = id()?;
-            Request::Cancel { id, low }
+            let (id, lowest_pending) = id()?;
+            Request::Cancel { id, lowest_pending }
         }
     };
     let mut data = Vec::new();
@@ -133,7 +137,8 @@ fn apply(ledger: &mut Ledger, entry: &Entry, answer: MachineResponse) {
     let copy = Entry::new(entry.id.term, index, EntryKind::Command, entry.data.clone());
     let (at, mut after) = (LogId::new(entry.id.term, index), ledger.clone());
     let again = settle(&mut after, &copy, Ok(Bytes::from_static(b"twice")));
-    let ran_twice = matches!(again, Settlement::Applied { at: ran, .. } if ran == at);
+    let ran_twice =
+        matches!(again, Settlement::Applied { at: applied_indexes, .. } if applied_indexes == at);
     assert!(!ran_twice, "{id} ran twice: {settled:?}, then {again:?}");
 }
 

@@ -53,7 +53,7 @@ impl FromStr for ProposalId {
 
     /// Parses two numbers with a dot between them, as in `17.3`.
     fn from_str(text: &str) -> Result<Self, ParseIntError> {
-        // Without a dot, the sequence is empty, which is no number.
+        // Without a dot, the sequence is the empty string, so parsing fails.
         let (session, sequence) = text.split_once('.').unwrap_or((text, ""));
         Ok(Self {
             session: session.parse()?,

@@ -1,17 +1,17 @@
 //! The ledger: replicated records that give each proposal exactly one outcome, however often it is sent.
 //!
-//! It receives every committed entry in log order, and decides whether its command is applied. It records the sessions
-//! and the outcomes of their proposals, the log time, the digest, the suppressed commands, and the versions that are in
-//! use. It does no I/O and has no clock.
+//! The ledger receives every committed entry in log order, and decides whether the entry's command is applied. It
+//! records the sessions and the outcomes of their proposals, the log time, the digest, the suppressed commands, and the
+//! versions that are in use. It does no I/O and has no clock.
 //!
 //! Invariants:
-//! - It depends only on the log: nodes that have applied the same entries have the same ledger, even if they have
+//! - The ledger depends only on the log: nodes that have applied the same entries have the same ledger, even if they
 //!   restored different snapshots. Two parts are not replicated: the first index for which suppressed commands are
 //!   recorded, which depends on the node's own log, and the order of the session deadlines.
 //! - A command of a session is applied at most once while its session exists. Its outcome is final until the client
 //!   confirms it or the session ends.
 //! - The log time never decreases.
-//! - Everything in it has a limit: [`MAX_SESSIONS`](sessions::MAX_SESSIONS), [`WINDOW`](window::WINDOW),
+//! - All parts are bounded: [`MAX_SESSIONS`](sessions::MAX_SESSIONS), [`WINDOW`](window::WINDOW),
 //!   [`MAX_OUTCOMES`](sessions::MAX_OUTCOMES), [`MAX_ANSWER_BYTES`](answers::MAX_ANSWER_BYTES). The suppressed
 //!   indexes are limited by the length of the log.
 
@@ -51,9 +51,9 @@ pub(crate) struct ApplyProgress {
     pub(crate) term: Term,
     pub(crate) time_ms: u64,
     pub(crate) versions: Versions,
-    /// The highest versions that this program supports.
+    /// The highest versions that the application supports.
     pub(crate) supported: Versions,
-    /// Whether applying has stopped because this program is too old for the state or for the next entry.
+    /// Whether applying has stopped because the application is too old for the state or for the next entry.
     pub(crate) waits_for_program: bool,
 }
 
@@ -64,13 +64,13 @@ pub(crate) enum ApplyStep<'e> {
     Run { command: &'e [u8] },
     /// The entry has no command to apply or deliver. The proposer receives this outcome.
     Settled(Settlement),
-    /// The entry is not a command: Raft itself has written it.
+    /// The entry is not a command, but one of Raft's internal entries.
     Nothing,
-    /// The entry has switched the [versions](Ledger::versions), which were `from` before it.
+    /// The entry has switched the [versions](Ledger::versions). `from` holds the previous versions.
     Switched { from: Versions },
 }
 
-/// The outcome of an entry, for its proposer.
+/// The outcome of an entry, as reported to the proposer.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Settlement {
     /// The command was applied at `at`, in this entry or in an earlier copy, and returned `answer`.
@@ -86,20 +86,21 @@ pub(crate) enum Settlement {
         session: SessionId,
     },
     Closed,
-    /// The command was cancelled, first at `at`. It was not applied, and never will be.
+    /// The command was cancelled by the entry `at`. The command was not applied, and never will be.
     Cancelled {
         at: LogId,
     },
     /// The session has expired or was closed, so the outcome is not known any more.
     SessionExpired,
-    /// This copy had no effect, because its sequence number is too far above `low`, the lowest one that the client has
-    /// not confirmed. The limit is 65,536, or 128 while all sessions together have 2,097,152 outcomes.
+    /// This copy of the proposal had no effect, because its sequence number is too far above `lowest_pending`, the
+    /// lowest number that the client has not confirmed. The maximum distance is 65,536, or only 128 while all sessions
+    /// together hold 2,097,152 outcomes.
     BeyondWindow {
-        low: u64,
+        lowest_pending: u64,
     },
-    /// The client has confirmed the outcome before, so it is no longer stored.
+    /// The client has already confirmed that it knows the outcome, so the outcome is no longer stored.
     Acknowledged,
-    /// No session was opened, because there are 10,000 already.
+    /// No session was opened, because the limit of 10,000 sessions is reached.
     TooManySessions,
     /// The entry's data cannot be decoded as a [`Request`].
     Malformed,
@@ -126,9 +127,9 @@ impl Settlement {
 pub(crate) enum Lookup {
     /// The proposal has an outcome: `Applied`, `AnswerForgotten`, `Cancelled` or `Acknowledged`.
     Settled(Settlement),
-    /// No outcome in the entries that this node has applied. The proposal, or its session, may still come.
+    /// This node has applied no outcome so far. The proposal, or its session, may still appear in a later entry.
     NotYet,
-    /// The session no longer exists, and neither does the outcome.
+    /// The session no longer exists, so the outcome is no longer stored.
     Expired,
 }
 
@@ -138,7 +139,7 @@ pub(crate) enum OutOfOrder {
     /// An entry was skipped or passed twice.
     #[error("entry {entry} cannot be applied after entry {applied}")]
     Gap { applied: LogId, entry: LogId },
-    /// There is no response to the previous entry yet.
+    /// The response to the previous entry has not been recorded yet.
     #[error("entry {entry} cannot be applied while entry {running} is still being applied")]
     StillApplying { running: LogId, entry: LogId },
     /// No command is being applied.
@@ -148,7 +149,7 @@ pub(crate) enum OutOfOrder {
 
 /// The command that is being applied, between [`Ledger::begin`] and [`Ledger::record_response`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-struct Running {
+struct RunningCommand {
     head: HashedEntry,
     id: Option<ProposalId>,
 }
@@ -162,11 +163,11 @@ pub(crate) struct Ledger {
     versions: Versions,
     suppressed: Suppressed,
     sessions: Sessions,
-    running: Option<Running>,
+    running: Option<RunningCommand>,
 }
 
 impl Ledger {
-    /// The ledger of an empty log.
+    /// Creates the ledger for an empty log.
     pub(crate) fn new() -> Self {
         Self {
             applied: LogId::ZERO,
@@ -189,7 +190,7 @@ impl Ledger {
         self.sessions.count()
     }
 
-    /// The log time: the highest time in an entry.
+    /// The log time in ms: the highest timestamp of any applied entry.
     pub(crate) fn time_ms(&self) -> u64 {
         self.time_ms
     }
@@ -204,12 +205,13 @@ impl Ledger {
         self.versions
     }
 
-    /// Starts to process the next committed entry. If it has a command to apply,
-    /// [`record_response`](Self::record_response) must follow.
+    /// Starts processing the next committed entry. If the entry has a command to apply, the caller must then call
+    /// [`record_response`](Self::record_response).
     ///
     /// # Errors
     ///
-    /// The entry does not follow the last one, or the previous one is still being applied. Then nothing has changed.
+    /// The entry does not directly follow the last applied entry, or the previous entry is still being applied. In
+    /// both cases, the ledger is unchanged.
     pub(crate) fn begin<'e>(&mut self, entry: &'e Entry) -> Result<ApplyStep<'e>, OutOfOrder> {
         if let Some(running) = &self.running {
             return Err(OutOfOrder::StillApplying {
@@ -228,7 +230,7 @@ impl Ledger {
             self.finish(&head, OutcomeTag::Nothing, &[]);
             return Ok(ApplyStep::Nothing);
         }
-        if let Some((time_ms, to)) = Versions::switched_by(entry) {
+        if let Some((time_ms, to)) = Versions::from_switch_entry(entry) {
             self.advance_time(time_ms);
             let from = self.versions;
             self.versions = from.max(to);
@@ -241,7 +243,7 @@ impl Ledger {
                 self.advance_time(time_ms);
                 match self.process(request, entry.id) {
                     Ok((command, id)) => {
-                        self.running = Some(Running { head, id });
+                        self.running = Some(RunningCommand { head, id });
                         return Ok(ApplyStep::Run { command });
                     }
                     Err(settlement) => settlement,
@@ -257,7 +259,7 @@ impl Ledger {
         self.sessions.expire(self.time_ms);
     }
 
-    /// Returns the command to apply, or the outcome if there is none.
+    /// Returns the command to apply, or the outcome if there is no command to apply.
     fn process<C>(
         &mut self,
         request: Request<C>,
@@ -266,10 +268,14 @@ impl Ledger {
         let now_ms = self.time_ms;
         match request {
             Request::Plain { command } => Ok((command, None)),
-            Request::InSession { id, low, command } => {
+            Request::InSession {
+                id,
+                lowest_pending,
+                command,
+            } => {
                 let answered = false;
                 let outcome = RecordedOutcome::Applied { at, answered };
-                let settled = self.sessions.settle(id, low, now_ms, outcome);
+                let settled = self.sessions.settle(id, lowest_pending, now_ms, outcome);
                 if settled.is_err() {
                     self.suppressed.push(at.index);
                 }
@@ -280,16 +286,16 @@ impl Ledger {
                 Err(self.sessions.open(session, timeout_ms, now_ms))
             }
             Request::Close { session } => Err(self.sessions.close(session)),
-            Request::Cancel { id, low } => {
+            Request::Cancel { id, lowest_pending } => {
                 let outcome = RecordedOutcome::Cancelled { at };
-                let settled = self.sessions.settle(id, low, now_ms, outcome);
+                let settled = self.sessions.settle(id, lowest_pending, now_ms, outcome);
                 Err(settled.map_or_else(|known| known, |()| Settlement::Cancelled { at }))
             }
         }
     }
 
-    /// Ends the entry with the response to the command that [`begin`](Self::begin) has returned. On nodes without a
-    /// state machine, the response is empty.
+    /// Completes the current entry with the response to the command that [`begin`](Self::begin) returned. On nodes
+    /// without a state machine, the response is empty.
     ///
     /// # Errors
     ///
@@ -298,13 +304,13 @@ impl Ledger {
         &mut self,
         answer: MachineResponse,
     ) -> Result<Settlement, OutOfOrder> {
-        let Some(Running { head, id }) = self.running.take() else {
+        let Some(RunningCommand { head, id }) = self.running.take() else {
             return Err(OutOfOrder::NotApplying {
                 applied: self.applied,
             });
         };
         if let Some(id) = id {
-            self.sessions.answered(id, head.id, &answer);
+            self.sessions.record_response(id, head.id, &answer);
         }
         let outcome_tag = if answer.is_ok() {
             OutcomeTag::Answered
@@ -335,14 +341,14 @@ impl Ledger {
         }
     }
 
-    /// Whether the entry at `index` has a command of a session that was not applied, for example as a duplicate.
+    /// Whether the entry at `index` holds a session's command that was not applied, for example a duplicate.
     ///
     /// The result is valid from the [first entry of the log](Self::forget_before) up to the last applied entry.
     pub(crate) fn is_suppressed(&self, index: LogIndex) -> bool {
         self.suppressed.contains(index)
     }
 
-    /// The log now begins at `first`, so earlier suppressed indexes are not needed any more.
+    /// Forgets the suppressed indexes before `first`, the new start of the log.
     pub(crate) fn forget_before(&mut self, first: LogIndex) {
         self.suppressed.forget_before(first);
     }

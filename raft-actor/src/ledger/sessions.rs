@@ -1,10 +1,10 @@
 //! The open sessions, and the responses that are kept for them.
 //!
 //! Invariants:
-//! - A session expires `timeout_ms` of log time after the last entry that used it. This is checked at the next entry
-//!   with a time, before that entry takes effect.
+//! - A session expires `timeout_ms` of log time after the last entry that used it. Expiry is checked at each entry
+//!   that has a timestamp, before that entry takes effect.
 //! - `deadlines` contains each session once, at or before its real deadline. Using a session extends its deadline, but
-//!   `deadlines` is corrected only when the old time is reached. So it is not part of the replicated state.
+//!   `deadlines` is updated only when the old time is reached. So `deadlines` is not part of the replicated state.
 //! - `outcomes` is the total length of all windows.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -18,10 +18,10 @@ use super::{ProposalId, SessionId, Settlement};
 /// The maximum number of open sessions.
 pub(crate) const MAX_SESSIONS: usize = 10_000;
 
-/// The limit for the outcomes of all sessions together. [`GUARANTEED_OUTCOMES`] for each session may exceed it.
+/// The maximum number of outcomes across all sessions. It can be exceeded to give each session [`GUARANTEED_OUTCOMES`].
 pub(crate) const MAX_OUTCOMES: usize = 1 << 21;
 
-/// The number of outcomes that each session can always have.
+/// The number of outcomes that each session can always store, even when the total limit is reached.
 pub(crate) const GUARANTEED_OUTCOMES: usize = 128;
 
 #[derive(Clone, Debug)]
@@ -77,7 +77,7 @@ impl Sessions {
         self.open.insert(id, session);
     }
 
-    /// Closes a session. If it does not exist, it has ended already, which is the same result.
+    /// Closes a session. Closing a session that no longer exists also succeeds.
     pub(super) fn close(&mut self, id: SessionId) -> Settlement {
         if let Some(session) = self.open.remove(&id) {
             self.deadlines.remove(&(session.listed_deadline_ms, id));
@@ -89,7 +89,7 @@ impl Sessions {
         Settlement::Closed
     }
 
-    /// Ends the sessions whose deadline is not after `now_ms`.
+    /// Ends the sessions whose deadline is at or before `now_ms`.
     pub(super) fn expire(&mut self, now_ms: u64) {
         while let Some(&(listed_deadline_ms, id)) = self.deadlines.first()
             && listed_deadline_ms <= now_ms
@@ -113,11 +113,11 @@ impl Sessions {
     ///
     /// # Errors
     ///
-    /// The proposal already has an outcome, or cannot get one. The error is the result for its proposer.
+    /// The proposal already has an outcome, or cannot get one. The error holds the result to send to the proposer.
     pub(super) fn settle(
         &mut self,
         id: ProposalId,
-        low: u64,
+        lowest_pending: u64,
         now_ms: u64,
         outcome: RecordedOutcome,
     ) -> Result<(), Settlement> {
@@ -127,12 +127,14 @@ impl Sessions {
         session.active_ms = now_ms;
         let window = &mut session.window;
         self.outcomes -= window.outcomes.len();
-        window.raise_low(low.min(id.sequence), |outcome| {
+        window.advance_to(lowest_pending.min(id.sequence), |outcome| {
             release(&mut self.answers, outcome);
         });
-        let settled = match window.place(id.sequence) {
+        let settled = match window.position_of(id.sequence) {
             WindowPosition::Below => Err(Settlement::Acknowledged),
-            WindowPosition::Beyond => Err(Settlement::BeyondWindow { low: window.low }),
+            WindowPosition::Beyond => Err(Settlement::BeyondWindow {
+                lowest_pending: window.lowest_pending,
+            }),
             WindowPosition::Within {
                 outcome: Some(outcome),
                 ..
@@ -141,7 +143,9 @@ impl Sessions {
                 let len = window.outcomes.len().max(offset + 1);
                 let grows = len > window.outcomes.len();
                 if grows && len > GUARANTEED_OUTCOMES && self.outcomes + len > MAX_OUTCOMES {
-                    Err(Settlement::BeyondWindow { low: window.low })
+                    Err(Settlement::BeyondWindow {
+                        lowest_pending: window.lowest_pending,
+                    })
                 } else {
                     window.settle(offset, outcome);
                     Ok(())
@@ -153,24 +157,24 @@ impl Sessions {
     }
 
     /// Records the response to the proposal `id`, which was just applied at `at`.
-    pub(super) fn answered(&mut self, id: ProposalId, at: LogId, answer: &MachineResponse) {
+    pub(super) fn record_response(&mut self, id: ProposalId, at: LogId, answer: &MachineResponse) {
         if answers::is_empty(answer) {
             return;
         }
         if let Some(session) = self.open.get_mut(&id.session)
-            && let WindowPosition::Within { offset, .. } = session.window.place(id.sequence)
+            && let WindowPosition::Within { offset, .. } = session.window.position_of(id.sequence)
         {
             let answered = true;
             session
                 .window
                 .settle(offset, RecordedOutcome::Applied { at, answered });
-            self.answers.keep(at.index, answer);
+            self.answers.insert(at.index, answer);
         }
     }
 
     /// The outcome of a proposal in an open session, if it is known.
     pub(super) fn outcome(&self, session: &Session, sequence: u64) -> Option<Settlement> {
-        match session.window.place(sequence) {
+        match session.window.position_of(sequence) {
             WindowPosition::Below => Some(Settlement::Acknowledged),
             WindowPosition::Within { outcome, .. } => {
                 outcome.map(|outcome| settlement(&self.answers, outcome))

@@ -1,7 +1,7 @@
-//! The log entries whose commands were suppressed (not applied), so that a later replay delivers the same commands.
+//! Records which log entries had their commands suppressed (not applied), so that a replay skips the same commands.
 //!
-//! Invariant: the ranges are in ascending order, do not touch, and begin at `from` or later. There are never more of
-//! them than entries in the log, because both are removed together.
+//! Invariant: the ranges are in ascending order, are not adjacent, and begin at `from` or later. There are never more
+//! ranges than log entries, because compacting the log also removes the ranges.
 
 use std::collections::VecDeque;
 

@@ -20,46 +20,46 @@ struct Log {
     time_ms: u64,
     entries: Vec<Entry>,
     /// The indexes of the commands that were applied.
-    ran: Vec<u64>,
+    applied_indexes: Vec<u64>,
 }
 
-fn id(session: u64, sequence: u64) -> ProposalId {
+fn proposal_id(session: u64, sequence: u64) -> ProposalId {
     ProposalId {
         session: SessionId(session),
         sequence,
     }
 }
 
-fn in_session(session: u64, sequence: u64, low: u64) -> Request {
+fn session_request(session: u64, sequence: u64, lowest_pending: u64) -> Request {
     Request::InSession {
-        id: id(session, sequence),
-        low,
+        id: proposal_id(session, sequence),
+        lowest_pending,
         command: Bytes::from(format!("command {sequence}")),
     }
 }
 
-fn cancel(session: u64, sequence: u64, low: u64) -> Request {
+fn cancel_request(session: u64, sequence: u64, lowest_pending: u64) -> Request {
     Request::Cancel {
-        id: id(session, sequence),
-        low,
+        id: proposal_id(session, sequence),
+        lowest_pending,
     }
 }
 
-fn plain(command: &'static [u8]) -> Request {
+fn plain_request(command: &'static [u8]) -> Request {
     let command = Bytes::from_static(command);
     Request::Plain { command }
 }
 
-fn close(session: u64) -> Request {
+fn close_request(session: u64) -> Request {
     let session = SessionId(session);
     Request::Close { session }
 }
 
-fn at(index: u64) -> LogId {
+fn log_id(index: u64) -> LogId {
     LogId::new(Term(3), LogIndex(index))
 }
 
-fn envelope(request: &Request, time_ms: u64) -> Bytes {
+fn encode_envelope(request: &Request, time_ms: u64) -> Bytes {
     let mut to = Vec::new();
     request.encode_into(time_ms, &mut to);
     assert_eq!(to.len(), request.encoded_len());
@@ -77,7 +77,7 @@ impl Log {
             term: 3,
             time_ms: 1000,
             entries: Vec::new(),
-            ran: Vec::new(),
+            applied_indexes: Vec::new(),
         }
     }
 
@@ -92,7 +92,7 @@ impl Log {
         self.entries.push(entry.clone());
         match self.ledger.begin(&entry).unwrap() {
             ApplyStep::Run { .. } => {
-                self.ran.push(index.0);
+                self.applied_indexes.push(index.0);
                 Some(self.ledger.record_response(answer).unwrap())
             }
             ApplyStep::Settled(settlement) => Some(settlement),
@@ -100,34 +100,34 @@ impl Log {
         }
     }
 
-    fn answer(&mut self, request: &Request, answer: MachineResponse) -> Settlement {
-        let data = envelope(request, self.time_ms);
+    fn apply_with_response(&mut self, request: &Request, answer: MachineResponse) -> Settlement {
+        let data = encode_envelope(request, self.time_ms);
         self.append(EntryKind::Command, data, answer).unwrap()
     }
 
-    /// Applies the request. The response of the state machine is the index of the entry.
+    /// Applies the request, using the entry's index as the state machine's response.
     fn apply(&mut self, request: &Request) -> Settlement {
         let index = self.ledger.applied().index.next();
-        self.answer(request, Ok(Bytes::from(index.to_string())))
+        self.apply_with_response(request, Ok(Bytes::from(index.to_string())))
     }
 
-    fn open(&mut self, timeout_ms: u64) -> u64 {
+    fn open_session(&mut self, timeout_ms: u64) -> u64 {
         match self.apply(&Request::Open { timeout_ms }) {
             Settlement::Opened { session } => session.0,
             other => panic!("{other:?}"),
         }
     }
 
-    fn at(&mut self, time_ms: u64) -> &mut Self {
+    fn at_time(&mut self, time_ms: u64) -> &mut Self {
         self.time_ms = time_ms;
         self
     }
 }
 
-/// The outcome of a command that was applied at `index`, with the index as its response.
-fn applied(index: u64) -> Settlement {
+/// The outcome of a command that was applied at `index`, and whose response is that index.
+fn applied_at(index: u64) -> Settlement {
     Settlement::Applied {
-        at: at(index),
+        at: log_id(index),
         answer: Ok(Bytes::from(index.to_string())),
     }
 }

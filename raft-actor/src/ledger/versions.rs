@@ -1,27 +1,27 @@
-//! The versions that the cluster uses: that of the library's own rules, and that of the state machine.
+//! The two versions that the cluster uses: the version of the library's own rules, and the state machine's version.
 //!
-//! A switch is an entry of the log that only the leader writes: a command whose data is not a
-//! [`Request`](super::Request). It has its own tag, the log time, and the versions of the library and the state machine
-//! (4 bytes each, big-endian). Later versions may append fields.
+//! A version switch is a log entry that only the leader writes. It is a command entry, but its data is not a
+//! [`Request`](super::Request). The data consists of a dedicated tag, the log time, and the library and state machine
+//! versions (4 bytes each, big-endian). Later versions may append fields.
 //!
 //! Invariants:
-//! - A version never decreases: the higher one of a switch and the current version counts.
-//! - Programs of the first release do not support this entry. They refuse a folder or a snapshot that contains one, and
-//!   a leader never sends it to them.
+//! - A version never decreases: a switch to a version lower than the current one is ignored.
+//! - The first release does not support version switches. A node that runs it refuses a data folder or snapshot that
+//!   contains a switch, and a leader never sends a switch to such a node.
 
 use bytes::{Buf, Bytes};
 use raft_core::{Entry, EntryKind};
 
-/// The newest version of the library's own rules that this program knows. Version 1 distinguishes `Some(None)` from
-/// `None` in commands, responses and snapshots. Version 2 limits their nesting.
+/// The newest version of the library's own rules that this release supports. Version 1 distinguishes `Some(None)` from
+/// `None` in commands, responses and snapshots. Version 2 limits how deeply these values can be nested.
 pub(crate) const LIBRARY_VERSION: u32 = 2;
 
-/// The first byte of the entry's data.
+/// The tag of a version switch, which is the first byte of the entry's data.
 const SWITCH: u8 = raft_storage::VERSION_SWITCH;
-/// The length of the tag, the log time and the two versions.
+/// The combined length of the tag, the log time and the two versions, in bytes.
 const SWITCH_LEN: usize = 1 + 8 + 4 + 4;
 
-/// The versions that are in use, or that a program supports. Version 0 is the first release.
+/// The versions that are in use, or that an application supports. Version 0 is the first release.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Versions {
     pub(crate) library: u32,
@@ -29,7 +29,7 @@ pub(crate) struct Versions {
 }
 
 impl Versions {
-    /// The maximum of each of the two versions.
+    /// Returns the higher library version and the higher state machine version.
     pub(crate) fn max(self, other: Self) -> Self {
         Self {
             library: self.library.max(other.library),
@@ -37,7 +37,7 @@ impl Versions {
         }
     }
 
-    /// The minimum of each of the two versions.
+    /// Returns the lower library version and the lower state machine version.
     pub(crate) fn min(self, other: Self) -> Self {
         Self {
             library: self.library.min(other.library),
@@ -45,7 +45,7 @@ impl Versions {
         }
     }
 
-    /// Whether a program that supports these versions can continue when `others` are in use.
+    /// Whether an application that supports the versions `self` can run while the versions `others` are in use.
     pub(crate) fn supports(self, others: Self) -> bool {
         self.library >= others.library && self.machine >= others.machine
     }
@@ -60,17 +60,17 @@ impl Versions {
         data.into()
     }
 
-    /// The log time and the versions of an entry that is a switch.
-    pub(crate) fn switched_by(entry: &Entry) -> Option<(u64, Self)> {
+    /// Returns the log time and the new versions if `entry` is a version switch.
+    pub(crate) fn from_switch_entry(entry: &Entry) -> Option<(u64, Self)> {
         match entry.kind {
             EntryKind::Command => Self::parse(&entry.data),
             _ => None,
         }
     }
 
-    /// Like [`switched_by`](Self::switched_by), for the data of a command.
+    /// Like [`from_switch_entry`](Self::from_switch_entry), but takes the data of a command entry.
     pub(crate) fn parse(data: &[u8]) -> Option<(u64, Self)> {
-        // This runs for every command. For most, the first byte shows that it is not a switch.
+        // This runs for every command. Usually the first byte is enough to rule out a version switch.
         let mut rest = data.strip_prefix(&[SWITCH])?;
         let time_ms = rest.try_get_u64().ok()?;
         let (library, machine) = (rest.try_get_u32().ok()?, rest.try_get_u32().ok()?);

@@ -1,9 +1,10 @@
-//! The outcomes of one session's proposals: a ring that begins at the client's lowest outstanding sequence number.
+//! The outcomes of one session's proposals, in a ring buffer that starts at the lowest unconfirmed sequence number.
 //!
 //! Invariants:
-//! - `low`, the lowest sequence number whose outcome the client has not confirmed, is at least 1 and never decreases.
-//! - `outcomes[i]` belongs to the sequence number `low + i`. There are at most [`WINDOW`] of them, and the last one is
-//!   settled, so numbers without an outcome take room only below one that has an outcome.
+//! - `lowest_pending`, the lowest sequence number whose outcome the client has not confirmed, is at least 1 and never
+//!   decreases.
+//! - `outcomes[i]` belongs to the sequence number `lowest_pending` + `i`. There are at most [`WINDOW`] slots, and the
+//!   last slot always has an outcome. So empty slots occur only below a sequence number that has an outcome.
 
 use std::collections::VecDeque;
 
@@ -21,7 +22,7 @@ pub(super) enum RecordedOutcome {
     /// The command was applied at `at`.
     Applied {
         at: LogId,
-        /// Whether the response was not empty. It may have been dropped since.
+        /// Whether the command had a non-empty response. The response may have been evicted since.
         answered: bool,
     },
     /// The command was cancelled at `at`, before it was applied.
@@ -44,20 +45,20 @@ pub(super) enum WindowPosition {
 
 #[derive(Clone, Debug)]
 pub(super) struct Window {
-    pub(super) low: u64,
+    pub(super) lowest_pending: u64,
     pub(super) outcomes: VecDeque<Option<RecordedOutcome>>,
 }
 
 impl Window {
     pub(super) fn new() -> Self {
         Self {
-            low: 1,
+            lowest_pending: 1,
             outcomes: VecDeque::new(),
         }
     }
 
-    pub(super) fn place(&self, sequence: u64) -> WindowPosition {
-        match sequence.checked_sub(self.low) {
+    pub(super) fn position_of(&self, sequence: u64) -> WindowPosition {
+        match sequence.checked_sub(self.lowest_pending) {
             None => WindowPosition::Below,
             Some(ahead) if ahead >= WINDOW => WindowPosition::Beyond,
             Some(ahead) => {
@@ -80,16 +81,23 @@ impl Window {
         self.outcomes[offset] = Some(outcome);
     }
 
-    /// Moves the start of the window up to `low`, and passes the removed outcomes to `forgotten`.
-    pub(super) fn raise_low(&mut self, low: u64, forgotten: impl FnMut(RecordedOutcome)) {
-        let Some(up) = low.checked_sub(self.low).filter(|up| *up > 0) else {
+    /// Moves the start of the window up to `lowest_pending`, and passes the removed outcomes to `forgotten`.
+    pub(super) fn advance_to(
+        &mut self,
+        lowest_pending: u64,
+        forgotten: impl FnMut(RecordedOutcome),
+    ) {
+        let Some(up) = lowest_pending
+            .checked_sub(self.lowest_pending)
+            .filter(|up| *up > 0)
+        else {
             return;
         };
-        self.low = low;
+        self.lowest_pending = lowest_pending;
         let up = usize::try_from(up).unwrap_or(usize::MAX);
         let gone = self.outcomes.drain(..up.min(self.outcomes.len()));
         gone.flatten().for_each(forgotten);
-        // Release the memory of a burst, but keep enough for the next batch of the usual size.
+        // Free the memory that a burst has allocated, but keep enough for the next batch of the usual size.
         if self.outcomes.capacity() > MIN_CAPACITY.max(4 * self.outcomes.len()) {
             self.outcomes
                 .shrink_to(MIN_CAPACITY.max(2 * self.outcomes.len()));

@@ -9,59 +9,59 @@ type ProposeResult = Result<Committed, ProposeError>;
 
 struct BatchState {
     outcomes: Vec<Option<ProposeResult>>,
-    left: usize,
+    remaining: usize,
     answer: Option<Reply<Vec<ProposeResult>>>,
 }
 
-/// The slot for one outcome in the reply to a batch. If it is dropped, that outcome is unknown.
+/// The slot for one outcome in the reply to a batch. If the slot is dropped unfilled, the outcome is unknown.
 pub(crate) struct BatchSlot {
     batch: Arc<Mutex<BatchState>>,
     at: usize,
-    given: bool,
+    is_filled: bool,
 }
 
 /// Creates `count` slots. `answer` is sent when the last of them is filled.
 pub(crate) fn slots(count: usize, answer: Reply<Vec<ProposeResult>>) -> Vec<BatchSlot> {
     if count == 0 {
-        answer.give(Vec::new());
+        answer.fill(Vec::new());
         return Vec::new();
     }
     let batch = Arc::new(Mutex::new(BatchState {
         outcomes: vec![None; count],
-        left: count,
+        remaining: count,
         answer: Some(answer),
     }));
     let place = |at| BatchSlot {
         batch: Arc::clone(&batch),
         at,
-        given: false,
+        is_filled: false,
     };
     (0..count).map(place).collect()
 }
 
 impl BatchSlot {
-    pub(crate) fn give(mut self, outcome: ProposeResult) {
-        self.put(outcome);
+    pub(crate) fn fill(mut self, outcome: ProposeResult) {
+        self.store(outcome);
     }
 
-    fn put(&mut self, outcome: ProposeResult) {
-        self.given = true;
+    fn store(&mut self, outcome: ProposeResult) {
+        self.is_filled = true;
         let mut batch = raft_net::lock(&self.batch);
         batch.outcomes[self.at] = Some(outcome);
-        batch.left -= 1;
-        if batch.left == 0
+        batch.remaining -= 1;
+        if batch.remaining == 0
             && let Some(answer) = batch.answer.take()
         {
             let outcomes = std::mem::take(&mut batch.outcomes);
-            answer.give(outcomes.into_iter().flatten().collect());
+            answer.fill(outcomes.into_iter().flatten().collect());
         }
     }
 }
 
 impl Drop for BatchSlot {
     fn drop(&mut self) {
-        if !self.given {
-            self.put(super::node_ended());
+        if !self.is_filled {
+            self.store(super::node_ended());
         }
     }
 }

@@ -1,11 +1,11 @@
-//! The limits for proposals and reads that wait.
+//! Limits the number and size of pending proposals and reads.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use crate::{ProposeError, metrics};
 
-/// Limits the number of proposals that wait, and their bytes.
+/// Limits the number of pending proposals, and their total size in bytes.
 pub(crate) struct Budget {
     count: AtomicUsize,
     bytes: AtomicUsize,
@@ -15,7 +15,7 @@ pub(crate) struct Budget {
     pub(crate) metrics: Option<metrics::Proposals>,
 }
 
-/// A reservation for one item in a [`Budget`]. Dropping the permit releases it.
+/// A reservation for one item in a [`Budget`]. Dropping the permit releases the reservation.
 pub(crate) struct Permit {
     pub(crate) budget: Arc<Budget>,
     bytes: usize,
@@ -26,7 +26,7 @@ impl Budget {
         Self::with_metrics(max_count, max_bytes, None)
     }
 
-    /// A budget that also records the outcomes of its proposals in `metrics`.
+    /// Creates a budget that also records the outcomes of its proposals in `metrics`.
     pub(crate) fn with_metrics(
         max_count: usize,
         max_bytes: usize,
@@ -41,20 +41,20 @@ impl Budget {
         })
     }
 
-    /// The number of permits that exist.
+    /// The number of permits currently held.
     pub(crate) fn count(&self) -> usize {
         self.count.load(Ordering::Acquire)
     }
 
-    /// The bytes that all permits cover together.
+    /// The total number of bytes reserved by all permits.
     pub(crate) fn bytes(&self) -> usize {
         self.bytes.load(Ordering::Acquire)
     }
 
-    /// Counts a proposal that is refused at once.
-    pub(crate) fn refused(&self, error: &ProposeError) {
+    /// Records in the metrics that a proposal was refused immediately.
+    pub(crate) fn record_refusal(&self, error: &ProposeError) {
         if let Some(metrics) = &self.metrics {
-            metrics.refused(error);
+            metrics.record_refusal(error);
         }
     }
 
@@ -64,7 +64,8 @@ impl Budget {
             && self.bytes.load(Ordering::Acquire).saturating_add(bytes) <= self.max_bytes
     }
 
-    /// Reserves room for a command of `bytes`, if there is any. Only one thread reserves, and any thread may release.
+    /// Reserves room for a command of `bytes` bytes, or returns `None` if the budget is used up. Only one thread may
+    /// reserve, but any thread may release.
     pub(crate) fn take(self: &Arc<Self>, bytes: usize) -> Option<Permit> {
         if !self.has_room(1, bytes) {
             return None;
@@ -79,7 +80,7 @@ impl Budget {
 }
 
 impl Permit {
-    /// Changes the bytes that the permit covers, even beyond the limit.
+    /// Changes the number of bytes that the permit reserves. The new size may exceed the budget's limit.
     pub(crate) fn resize(mut self, bytes: usize) -> Self {
         self.budget.bytes.fetch_add(bytes, Ordering::AcqRel);
         self.budget.bytes.fetch_sub(self.bytes, Ordering::AcqRel);

@@ -1,11 +1,11 @@
 //! Proposals from the moment they are accepted until their caller is answered.
 //!
 //! Invariants:
-//! - Every proposal holds a [`Permit`] of a [`Budget`] until it is answered, wherever it is. So no queue of proposals
-//!   needs another limit. When the budget is used up, callers receive `Busy`.
-//! - Every proposal has a deadline, at which the part of the node that holds it answers the caller.
-//! - A proposal without an id is sent to a log at most once. One with an id can be sent repeatedly. Its caller learns
-//!   that it was not applied only if no copy was ever sent, or if the ledger says so.
+//! - Every proposal holds a [`Permit`] from a [`Budget`] until it is answered, so no queue of proposals needs a limit
+//!   of its own. When the budget is used up, callers receive `Busy`.
+//! - Every proposal has a deadline. When it passes, whichever component holds the proposal answers the caller.
+//! - A proposal without an id is sent to a log at most once. A proposal with an id can be sent repeatedly. The caller
+//!   is told that the proposal was not applied only if no copy was ever sent, or if the ledger confirms this.
 
 pub(crate) mod batch;
 mod budget;
@@ -17,7 +17,7 @@ pub(crate) mod router;
 
 pub(crate) use budget::{Budget, Permit};
 pub(crate) use outcome::{Settled, committed, node_ended};
-use outcome::{cancelled, closed, for_peer, opened};
+use outcome::{cancelled, closed, opened, to_forward_outcome};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
@@ -46,7 +46,7 @@ pub(crate) enum Proposed {
     Rejected(Rejection),
 }
 
-/// One reading of the clock, to compute the latencies of proposals that are answered together.
+/// A single clock reading, used to compute the latencies of proposals that are answered together.
 pub(crate) struct BatchClock {
     now: Instant,
     last: (Instant, Duration),
@@ -72,11 +72,11 @@ impl BatchClock {
 /// A proposal that has no outcome yet, and its caller.
 pub(crate) struct Proposal {
     pub(crate) request: Request,
-    /// The command in the encoding of later library versions, if that differs and the encoding is not chosen yet.
+    /// The command as newer library versions encode it. Set only if the encodings differ and none is chosen yet.
     pub(crate) later: Option<Box<Bytes>>,
     /// Whether the proposal still needs an id from the node's own session.
     pub(crate) needs_id: bool,
-    /// The proposal's outstanding sequence number, if its id comes from the node's own session.
+    /// Tracks the proposal's sequence number as outstanding. Set only if the id comes from the node's own session.
     pub(crate) ticket: Option<Ticket>,
     /// How many copies of the proposal may be in the log of some leader.
     pub(crate) copies: u32,
@@ -88,13 +88,13 @@ pub(crate) struct Waiter {
     pub(crate) to: ReplyTo,
     pub(crate) since: Instant,
     pub(crate) deadline: Instant,
-    /// Whether the timeout starts only once a new cluster has formed. This applies if the caller has not set one.
+    /// Whether the timeout starts only once a new cluster has formed. True if the caller has not set a timeout.
     pub(crate) timeout_starts_after_formation: bool,
     permit: Permit,
 }
 
 pub(crate) enum ReplyTo {
-    /// This and the next four variants are callers in this process, by their kind of request.
+    /// A local caller. This variant and the next four differ only in the kind of request.
     Propose(Reply<Result<Committed, ProposeError>>),
     Batch(BatchSlot),
     Open(Reply<Result<SessionId, ProposeError>>),
@@ -109,7 +109,7 @@ pub(crate) enum ReplyTo {
     },
 }
 
-/// Passes the node the id of its own session, or the reason why it was not opened. Can be called on any thread.
+/// A callback that passes the node the id of its own session, or the error from opening it. Can run on any thread.
 pub(crate) type OwnSessionReply = Box<dyn FnOnce(Result<SessionId, ProposeError>) + Send>;
 
 impl Waiter {
@@ -136,7 +136,7 @@ impl Proposal {
         }
     }
 
-    /// Selects the encoding of the command that belongs to this library version.
+    /// Selects the encoding of the command that matches the library version `library`.
     pub(crate) fn choose_encoding(&mut self, library: u32) {
         if let Some(later) = self.later.take()
             && let Request::Plain { command } | Request::InSession { command, .. } =
@@ -147,7 +147,7 @@ impl Proposal {
         }
     }
 
-    /// The id in the proposal's session, if it has one.
+    /// The proposal's id, or `None` if it does not belong to a session.
     pub(crate) fn id(&self) -> Option<ProposalId> {
         match &self.request {
             Request::InSession { id, .. } => Some(*id),
@@ -165,7 +165,7 @@ impl Proposal {
         matches!(self.waiter.to, ReplyTo::Peer { .. })
     }
 
-    /// The encoded size of the request.
+    /// The size of the encoded request, in bytes.
     pub(crate) fn bytes(&self) -> usize {
         self.request.encoded_len()
     }
@@ -183,13 +183,13 @@ impl Proposal {
         ProposeError::Unknown { cause, id }
     }
 
-    /// Answers that the outcome is unknown.
+    /// Tells the caller that the outcome is unknown.
     pub(crate) fn answer_unknown(self, cause: UnknownCause, now: Instant) -> Option<PeerReply> {
         let error = self.unknown(cause);
         self.answer(Err(error), now)
     }
 
-    /// Answers with `error` if no copy can be in a log. Otherwise the outcome is unknown, because of `cause`.
+    /// Answers with `error` if no copy can be in a log. Otherwise reports an unknown outcome with the given `cause`.
     fn refuse(self, error: ProposeError, cause: UnknownCause, now: Instant) -> Option<PeerReply> {
         match self.copies {
             0 => self.answer(Err(error), now),
@@ -197,12 +197,12 @@ impl Proposal {
         }
     }
 
-    /// Answers the caller. If that is a peer, returns the answer that must be sent.
+    /// Answers the caller. If the caller is a peer, returns the answer to send to that peer instead.
     pub(crate) fn answer(self, outcome: ProposalOutcome, now: Instant) -> Option<PeerReply> {
         self.answer_at(outcome, &mut BatchClock::new(now))
     }
 
-    /// Like [`answer`](Self::answer), with a clock that several proposals share.
+    /// Like [`answer`](Self::answer), but uses a clock reading that several proposals share.
     pub(crate) fn answer_at(
         self,
         mut outcome: ProposalOutcome,
@@ -217,7 +217,7 @@ impl Proposal {
             Err(error) => matches!(error, ProposeError::TooLarge { .. }),
         };
         if self.copies > 1 && did_nothing(&outcome) {
-            // This copy had no effect, but another one may still be applied.
+            // This copy of the proposal had no effect, but another copy may still be applied.
             outcome = Err(self.unknown(UnknownCause::OtherCopy));
         }
         if let Some(metrics) = &self.waiter.permit.budget.metrics {
@@ -232,14 +232,14 @@ impl Proposal {
         // Release the permit before the answer, because the caller may propose again at once.
         drop(permit);
         match to {
-            ReplyTo::Propose(answer) => answer.give(outcome.and_then(|s| committed(s, id))),
-            ReplyTo::Batch(place) => place.give(outcome.and_then(|s| committed(s, id))),
-            ReplyTo::Open(answer) => answer.give(opened(outcome)),
-            ReplyTo::Close(answer) => answer.give(closed(outcome, &self.request)),
-            ReplyTo::Cancel(answer) => answer.give(cancelled(outcome, id)),
+            ReplyTo::Propose(answer) => answer.fill(outcome.and_then(|s| committed(s, id))),
+            ReplyTo::Batch(place) => place.fill(outcome.and_then(|s| committed(s, id))),
+            ReplyTo::Open(answer) => answer.fill(opened(outcome)),
+            ReplyTo::Close(answer) => answer.fill(closed(outcome, &self.request)),
+            ReplyTo::Cancel(answer) => answer.fill(cancelled(outcome, id)),
             ReplyTo::Node(reply) => reply(opened(outcome)),
             ReplyTo::Peer { node, request } => {
-                let outcome = for_peer(outcome);
+                let outcome = to_forward_outcome(outcome);
                 return Some((node, raft_net::Answer { request, outcome }));
             }
         }

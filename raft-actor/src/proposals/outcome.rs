@@ -9,10 +9,10 @@ use crate::ledger::{Request, Settlement};
 use crate::proposals::ProposalOutcome;
 use crate::{ApplyError, Cancellation, Committed, ProposalId, ProposeError, SessionId};
 
-/// The result of a log entry.
+/// The outcome of a committed proposal, together with the id of its log entry.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Settled {
-    /// The entry of this copy. If the command was applied before, `settlement` contains the id of that earlier entry.
+    /// The entry that holds this copy of the proposal. If an earlier copy was applied, `settlement` names its entry.
     pub(crate) at: LogId,
     pub(crate) settlement: Settlement,
 }
@@ -95,8 +95,8 @@ pub(crate) fn refusal(settled: Settled, id: Option<ProposalId>) -> ProposeError 
         .unwrap_or(ProposeError::Malformed)
 }
 
-/// The answer for the peer that has forwarded the proposal.
-pub(crate) fn for_peer(outcome: ProposalOutcome) -> ForwardOutcome {
+/// Converts an outcome into the answer for the peer that forwarded the proposal.
+pub(crate) fn to_forward_outcome(outcome: ProposalOutcome) -> ForwardOutcome {
     let not_applied = |why| ForwardOutcome::NotApplied { why };
     match outcome {
         Ok(Settled { at, settlement }) => match settlement {
@@ -148,7 +148,7 @@ pub(crate) fn node_ended<T>() -> Result<T, ProposeError> {
     Err(ProposeError::Unknown { cause, id })
 }
 
-/// The result of `request`, which the leader has committed at `at`.
+/// Builds the outcome of `request` from the leader's `response`. The request was committed at `at`.
 pub(super) fn from_response(request: &Request, at: LogId, response: Bytes) -> Settled {
     let (session, answer) = (SessionId(at.index.0), Ok(response));
     let settlement = match request {
@@ -159,7 +159,7 @@ pub(super) fn from_response(request: &Request, at: LogId, response: Bytes) -> Se
     Settled { at, settlement }
 }
 
-/// The result of a request that the leader has committed but not applied.
+/// Builds the outcome of a request that the leader reports as committed but not applied.
 pub(super) fn from_not_applied(why: NotApplied) -> Settled {
     let settlement = match why {
         NotApplied::AnswerForgotten { index, term } => Settlement::AnswerForgotten {
@@ -169,7 +169,7 @@ pub(super) fn from_not_applied(why: NotApplied) -> Settled {
             at: LogId::new(term, index),
         },
         NotApplied::SessionExpired => Settlement::SessionExpired,
-        NotApplied::BeyondWindow => Settlement::BeyondWindow { low: 0 },
+        NotApplied::BeyondWindow => Settlement::BeyondWindow { lowest_pending: 0 },
         NotApplied::Acknowledged => Settlement::Acknowledged,
         NotApplied::TooManySessions => Settlement::TooManySessions,
         NotApplied::Malformed => Settlement::Malformed,

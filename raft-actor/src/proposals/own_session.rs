@@ -1,8 +1,8 @@
 //! The node's own session, which gives ids to proposals that have none.
 //!
-//! It is opened when it is first needed, and again when it may have expired, or when too many of its numbers have
-//! unknown outcomes. The cluster has room for 10,000 sessions. If clients use them all, the node's proposals have no
-//! ids, and after [`SESSION_RETRY_DELAY`] it tries again.
+//! The session is opened when it is first needed. It is replaced when it may have expired, or when too many of its
+//! sequence numbers have unknown outcomes. The cluster allows 10,000 sessions. If clients use all of them, the node
+//! sends its proposals without ids, and tries to open a session again after [`SESSION_RETRY_DELAY`].
 //!
 //! Invariants:
 //! - Each sequence number is used for one command only.
@@ -20,7 +20,7 @@ use crate::{ProposalId, ProposeError, SessionId, UnknownCause};
 /// How many sequence numbers the node may use, counted from the lowest outstanding one.
 const MAX_OUTSTANDING: u64 = WINDOW;
 
-/// The pause after the cluster had no room for a session. Each attempt is an entry of the log.
+/// How long to wait before retrying when the cluster has no room for a session. Each attempt costs a log entry.
 const SESSION_RETRY_DELAY: Duration = Duration::from_secs(30);
 
 /// See the [module](self).
@@ -42,7 +42,7 @@ enum State {
     Open {
         id: SessionId,
         next: u64,
-        /// When the last number was assigned. In the log, the session was used at that time or later.
+        /// When the last sequence number was assigned. The log records the session as used at that time or later.
         used: Instant,
         outstanding: Arc<Outstanding>,
     },
@@ -51,13 +51,13 @@ enum State {
 /// The sequence numbers of a session whose outcomes are not known.
 #[derive(Debug)]
 pub(crate) struct Outstanding {
-    /// The lowest outstanding number. It is written under the lock, and read without it, once for each proposal.
-    low: AtomicU64,
-    /// For each sequence number from `low` on, whether its outcome is known.
+    /// The lowest outstanding sequence number. Written under the lock, but read lock-free once for each proposal.
+    lowest_pending: AtomicU64,
+    /// For each sequence number starting at `lowest_pending`, whether its outcome is known.
     done: Mutex<VecDeque<bool>>,
 }
 
-/// One outstanding sequence number. It stays outstanding if the ticket is dropped without [`done`](Self::done).
+/// Tracks one outstanding sequence number. The number stays outstanding unless [`done`](Self::done) is called.
 #[derive(Debug)]
 pub(crate) struct Ticket {
     sequence: u64,
@@ -74,7 +74,8 @@ impl OwnSession {
     /// `timeout` is the time after which the cluster expires an unused session.
     pub(crate) fn new(timeout: Duration) -> Self {
         Self {
-            // The log time does not run faster than this clock, and a proposal may take a while to reach the log.
+            // Use half the timeout as a safety margin: the log time runs no faster than the local clock, but a
+            // proposal may take a while to reach the log.
             max_idle: timeout / 2,
             state: State::None,
             reported: None,
@@ -89,8 +90,8 @@ impl OwnSession {
         !matches!(self.state, State::NoRoom { .. })
     }
 
-    /// Records that the session could not be opened. The same error is logged only once until there is a session.
-    pub(crate) fn failed(&mut self, error: ProposeError, now: Instant) {
+    /// Records that the session could not be opened. A repeated error is not logged again until a session has opened.
+    pub(crate) fn record_open_failure(&mut self, error: ProposeError, now: Instant) {
         let is_full = error == ProposeError::TooManySessions;
         self.state = if is_full {
             let until = now + SESSION_RETRY_DELAY;
@@ -123,8 +124,8 @@ impl OwnSession {
         self.reported = Some(error);
     }
 
-    /// Assigns ids for up to `count` proposals, or returns `None` without a session. The caller must use all of them,
-    /// because the others would stay outstanding. If fewer than `count` are left, the session is not used any more.
+    /// Assigns ids for up to `count` proposals, or returns `None` if no session is open. The caller must use every id,
+    /// because an unused id stays outstanding. If fewer than `count` ids are left, the session is retired.
     pub(crate) fn next_ids(
         &mut self,
         now: Instant,
@@ -145,7 +146,7 @@ impl OwnSession {
         }
         *used = now;
         let end = *next + count as u64;
-        let room = outstanding.low() + MAX_OUTSTANDING;
+        let room = outstanding.lowest_pending() + MAX_OUTSTANDING;
         let sequences = *next..end.min(room);
         *next = sequences.end;
         outstanding.done().extend(sequences.clone().map(|_| false));
@@ -162,13 +163,13 @@ impl OwnSession {
         }))
     }
 
-    /// Whether a session must be opened. If so, the caller must open it.
-    pub(crate) fn must_open(&mut self) -> bool {
-        let must = matches!(self.state, State::None);
-        if must {
+    /// Marks the session as opening if none exists. Returns true in that case, and the caller must then open it.
+    pub(crate) fn begin_opening(&mut self) -> bool {
+        let should_open = matches!(self.state, State::None);
+        if should_open {
             self.state = State::Opening;
         }
-        must
+        should_open
     }
 
     pub(crate) fn opened(&mut self, id: SessionId, now: Instant) {
@@ -178,7 +179,7 @@ impl OwnSession {
             next: 1,
             used: now,
             outstanding: Arc::new(Outstanding {
-                low: AtomicU64::new(1),
+                lowest_pending: AtomicU64::new(1),
                 done: Mutex::default(),
             }),
         };
@@ -197,30 +198,32 @@ impl Outstanding {
         raft_net::lock(&self.done)
     }
 
-    pub(crate) fn low(&self) -> u64 {
-        self.low.load(Ordering::Acquire)
+    pub(crate) fn lowest_pending(&self) -> u64 {
+        self.lowest_pending.load(Ordering::Acquire)
     }
 }
 
 impl Ticket {
-    /// The lowest outstanding number of the session.
-    pub(crate) fn low(&self) -> u64 {
-        self.outstanding.low()
+    /// The lowest outstanding sequence number of the session.
+    pub(crate) fn lowest_pending(&self) -> u64 {
+        self.outstanding.lowest_pending()
     }
 
     /// Records that the outcome is known, so that the cluster may forget it.
     pub(crate) fn done(self) {
         let mut done = self.outstanding.done();
-        let mut low = self.outstanding.low();
-        let at = usize::try_from(self.sequence - low).unwrap_or(usize::MAX);
+        let mut lowest_pending = self.outstanding.lowest_pending();
+        let at = usize::try_from(self.sequence - lowest_pending).unwrap_or(usize::MAX);
         if let Some(done) = done.get_mut(at) {
             *done = true;
         }
         while done.front() == Some(&true) {
             done.pop_front();
-            low += 1;
+            lowest_pending += 1;
         }
-        self.outstanding.low.store(low, Ordering::Release);
+        self.outstanding
+            .lowest_pending
+            .store(lowest_pending, Ordering::Release);
     }
 }
 
@@ -230,7 +233,7 @@ mod tests {
 
     fn open() -> OwnSession {
         let mut own = OwnSession::new(Duration::from_secs(100));
-        assert!(own.must_open() && !own.must_open());
+        assert!(own.begin_opening() && !own.begin_opening());
         own.opened(SessionId(7), Instant::now());
         own
     }
@@ -250,11 +253,11 @@ mod tests {
         let rest: Vec<_> = own.next_ids(now, all).unwrap().collect();
         assert_eq!(rest.len(), all - 3);
         assert_eq!(rest[0].id.sequence, 4);
-        assert!(own.must_open(), "it is full");
+        assert!(own.begin_opening(), "it is full");
     }
 
     #[test]
-    fn the_lowest_outstanding_number_follows_known_outcomes_and_stops_at_unknown_ones() {
+    fn lowest_pending_advances_only_past_known_outcomes() {
         let mut own = open();
         let now = Instant::now();
         let mut next_ids: Vec<_> = (0..4).map(|_| next_id(&mut own, now).unwrap()).collect();
@@ -264,25 +267,25 @@ mod tests {
         let third = next_ids.pop().unwrap().ticket;
         let second = next_ids.pop().unwrap().ticket;
         second.done();
-        assert_eq!(last.low(), 1);
+        assert_eq!(last.lowest_pending(), 1);
         next_ids.pop().unwrap().ticket.done();
-        assert_eq!(last.low(), 3);
+        assert_eq!(last.lowest_pending(), 3);
         drop(third);
-        assert_eq!(last.low(), 3);
+        assert_eq!(last.lowest_pending(), 3);
         last.done();
-        assert_eq!(next_id(&mut own, now).unwrap().ticket.low(), 3);
+        assert_eq!(next_id(&mut own, now).unwrap().ticket.lowest_pending(), 3);
     }
 
     #[test]
     fn a_new_session_is_requested_after_a_pause() {
         let (mut own, now) = (OwnSession::new(Duration::from_secs(100)), Instant::now());
-        assert!(own.has_room(now) && own.must_open());
-        own.failed(ProposeError::Busy, now);
-        assert!(own.has_room(now) && own.must_open());
-        own.failed(ProposeError::TooManySessions, now);
+        assert!(own.has_room(now) && own.begin_opening());
+        own.record_open_failure(ProposeError::Busy, now);
+        assert!(own.has_room(now) && own.begin_opening());
+        own.record_open_failure(ProposeError::TooManySessions, now);
         let later = now + SESSION_RETRY_DELAY / 2;
-        assert!(!own.has_room(later) && !own.must_open() && own.next_ids(later, 1).is_none());
-        assert!(own.has_room(now + SESSION_RETRY_DELAY) && own.must_open());
+        assert!(!own.has_room(later) && !own.begin_opening() && own.next_ids(later, 1).is_none());
+        assert!(own.has_room(now + SESSION_RETRY_DELAY) && own.begin_opening());
         own.opened(SessionId(7), now + SESSION_RETRY_DELAY);
         assert!(
             own.has_room(now + SESSION_RETRY_DELAY)
@@ -291,7 +294,7 @@ mod tests {
     }
 
     #[test]
-    fn a_full_old_or_expired_session_is_replaced() {
+    fn a_session_is_replaced_when_full_idle_or_expired() {
         let mut own = open();
         let now = Instant::now();
         let unknown = next_id(&mut own, now).unwrap();
@@ -300,11 +303,11 @@ mod tests {
             next_id(&mut own, now).unwrap().ticket.done();
         }
         assert!(next_id(&mut own, now).is_none());
-        assert!(own.must_open());
+        assert!(own.begin_opening());
 
         let mut own = open();
         let late = now + Duration::from_secs(60);
-        assert!(next_id(&mut own, late).is_none() && own.must_open());
+        assert!(next_id(&mut own, late).is_none() && own.begin_opening());
 
         let mut own = open();
         own.expired(SessionId(6));

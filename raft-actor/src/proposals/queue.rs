@@ -1,11 +1,11 @@
-//! The queue of proposals that this process makes: checked, counted, and taken by the node in batches.
+//! The queue of local proposals. Proposals are validated and counted here, and the node takes them in batches.
 //!
-//! [`RaftActor`](crate::RaftActor) fills it and the node empties it, on one thread.
+//! [`RaftActor`](crate::RaftActor) fills the queue and the node drains it. Both run on the same thread.
 //!
 //! Invariants:
-//! - Each proposal holds a permit, so the [`Budget`] limits the queue. When it is used up, callers receive `Busy`.
-//! - While the queue is not empty, a [`ProposalsQueued`] is on its way to the node. The exception is a queue that is
-//!   shorter than the node [has requested](ProposalQueue::notify_at): then the node checks it without a message.
+//! - Each proposal holds a permit, so the [`Budget`] limits the queue. Once the budget is full, callers receive `Busy`.
+//! - While the queue is not empty, a [`ProposalsQueued`] is on its way to the node, unless the queue is shorter than
+//!   the node [has requested](ProposalQueue::notify_at). In that case, the node checks the queue without a message.
 
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
@@ -44,13 +44,13 @@ pub(crate) struct ProposalQueue {
     session_timeout: Duration,
     budget: Arc<Budget>,
     queued: RefCell<Vec<Proposal>>,
-    /// When the first queued proposal arrived. This time is used for all of them, because reading the clock costs as
-    /// much as the rest of queueing a proposal.
+    /// When the first queued proposal arrived. All queued proposals share this time, because reading the clock costs as
+    /// much as all other work of queueing a proposal.
     since: Cell<Instant>,
-    /// The length of the last batch, as an estimate for the next one.
+    /// The length of the last batch, used to estimate the length of the next batch.
     last_len: Cell<usize>,
     is_notified: Cell<bool>,
-    /// The node is notified when the queue is this long.
+    /// The queue length at which the node is notified.
     notify_at: Cell<usize>,
     /// Whether too many committed entries wait to be applied.
     lagging: Cell<bool>,
@@ -65,7 +65,7 @@ enum AdmissionState {
     Failed(NodeFailure),
 }
 
-/// The reply, and whether the node must be notified.
+/// The reply for the caller, and whether the node must be notified of the queued request.
 type Queued<R> = (DeferredReply<R>, bool);
 
 /// A proposal that is queued as soon as its caller is known. Actix provides the caller only when the handler has
@@ -73,14 +73,14 @@ type Queued<R> = (DeferredReply<R>, bool);
 pub struct QueuedReply(Result<(Rc<ProposalQueue>, Propose, Permit), ProposeError>);
 
 impl QueuedReply {
-    /// Queues the proposal of this caller.
+    /// Queues the proposal. Its outcome will be sent to `caller`.
     pub(crate) fn of(self, caller: Option<OneshotSender<Result<Committed, ProposeError>>>) {
         match self.0 {
             Ok((queue, message, permit)) => {
                 let answer = Reply::to(caller, node_ended);
                 queue.push(queue.proposal(message, ReplyTo::Propose(answer), permit));
             }
-            Err(error) => Reply::to(caller, node_ended).give(Err(error)),
+            Err(error) => Reply::to(caller, node_ended).fill(Err(error)),
         }
     }
 }
@@ -106,7 +106,7 @@ impl ProposalQueue {
         }
     }
 
-    /// Accepts or refuses a proposal. `now` reads the clock, which is only necessary for the first one of a batch.
+    /// Accepts or refuses a proposal. `now` reads the clock, and is called only for the first proposal of a batch.
     pub(crate) fn propose(
         self: &Rc<Self>,
         message: Propose,
@@ -117,17 +117,17 @@ impl ProposalQueue {
                 self.note_batch_start(now);
                 let queue = Rc::clone(self);
                 let reply = QueuedReply(Ok((queue, message, permit)));
-                // The proposal is queued right after this call, so it already counts.
+                // The proposal is queued right after this call, so it is already included in the length.
                 (reply, self.must_notify(self.len() + 1))
             }
             Err(error) => {
-                self.budget.refused(&error);
+                self.budget.record_refusal(&error);
                 (QueuedReply(Err(error)), false)
             }
         }
     }
 
-    /// Accepts or refuses the batch as a whole, except for proposals that are invalid by themselves.
+    /// Accepts or refuses the batch as a whole. Only invalid proposals are refused individually.
     pub(crate) fn propose_batch(
         &self,
         ProposeBatch(messages): ProposeBatch,
@@ -135,7 +135,7 @@ impl ProposalQueue {
     ) -> Queued<Vec<Result<Committed, ProposeError>>> {
         let refuse_all = |error: ProposeError| {
             let refuse = |_| {
-                self.budget.refused(&error);
+                self.budget.record_refusal(&error);
                 Err(error.clone())
             };
             (
@@ -157,8 +157,8 @@ impl ProposalQueue {
             match self.admit(&message) {
                 Ok(permit) => self.push(self.proposal(message, ReplyTo::Batch(place), permit)),
                 Err(error) => {
-                    self.budget.refused(&error);
-                    place.give(Err(error));
+                    self.budget.record_refusal(&error);
+                    place.fill(Err(error));
                 }
             }
         }
@@ -193,7 +193,10 @@ impl ProposalQueue {
         if id.sequence == 0 {
             return self.refuse(ProposeError::SequenceZero);
         }
-        let request = Request::Cancel { id, low: 0 };
+        let request = Request::Cancel {
+            id,
+            lowest_pending: 0,
+        };
         self.queue_request(request, ReplyTo::Cancel, now)
     }
 
@@ -215,12 +218,12 @@ impl ProposalQueue {
     }
 
     fn refuse<R>(&self, error: ProposeError) -> Queued<Result<R, ProposeError>> {
-        self.budget.refused(&error);
+        self.budget.record_refusal(&error);
         (DeferredReply::now(Err(error)), false)
     }
 
     /// Creates the proposal that opens the node's own session. The queue's limits do not apply to it.
-    pub(crate) fn open_for_node(&self, to: ReplyTo, now: Instant) -> Option<Proposal> {
+    pub(crate) fn own_session_proposal(&self, to: ReplyTo, now: Instant) -> Option<Proposal> {
         let request = Request::Open {
             timeout_ms: session_ms(self.session_timeout),
         };
@@ -255,7 +258,7 @@ impl ProposalQueue {
         self.budget.take(bytes).ok_or(ProposeError::Busy)
     }
 
-    /// Reads the clock for the first proposal of a batch. The others use the same time.
+    /// Reads the clock for the first proposal of a batch. Later proposals in the batch reuse that time.
     fn note_batch_start(&self, now: impl FnOnce() -> Instant) {
         if self.queued.borrow().is_empty() {
             self.since.set(now());
@@ -285,7 +288,7 @@ impl ProposalQueue {
         let request = match id_source {
             IdSource::Client { id, done_below } => Request::InSession {
                 id,
-                low: done_below,
+                lowest_pending: done_below,
                 command,
             },
             IdSource::Node | IdSource::Nothing => Request::Plain { command },
@@ -309,7 +312,7 @@ impl ProposalQueue {
         queued_len >= self.notify_at.get() && !self.is_notified.replace(true)
     }
 
-    /// Delays the node's notification until the queue has `count` proposals. This applies until the next batch.
+    /// Delays notifying the node until the queue holds `count` proposals. The setting lasts until a batch is taken.
     pub(crate) fn notify_at(&self, count: usize) {
         self.notify_at.set(count);
     }
@@ -326,7 +329,7 @@ impl ProposalQueue {
         }
     }
 
-    /// Allows the next notification, because the node has received the last one.
+    /// Records that the node has received the pending notification, so that another one can be sent.
     pub(crate) fn notification_received(&self) {
         self.is_notified.set(false);
     }
@@ -346,7 +349,7 @@ impl ProposalQueue {
         self.budget.count()
     }
 
-    /// The bytes of the commands that wait for their outcome.
+    /// The total size of the commands that are waiting for their outcome, in bytes.
     pub(crate) fn waiting_bytes(&self) -> usize {
         self.budget.bytes()
     }
@@ -356,7 +359,7 @@ impl ProposalQueue {
         self.lagging.set(lagging);
     }
 
-    /// Whether proposals are accepted: the node neither ends nor has failed.
+    /// Whether proposals are accepted, which is the case unless the node is shutting down or has failed.
     pub(crate) fn is_open(&self) -> bool {
         matches!(*self.admission.borrow(), AdmissionState::Open)
     }
@@ -377,7 +380,7 @@ impl ProposalQueue {
         }
     }
 
-    /// Why the node failed, if it has.
+    /// Why the node failed, or `None` if it has not failed.
     pub(crate) fn failure(&self) -> Option<NodeFailure> {
         match &*self.admission.borrow() {
             AdmissionState::Failed(failure) => Some(failure.clone()),

@@ -1,18 +1,18 @@
-//! Decides when a leader takes the proposals from its [`ProposalQueue`](crate::proposals::queue::ProposalQueue): at
-//! once, or together with those that are expected soon.
+//! Decides when a leader takes the proposals from its [`ProposalQueue`](crate::proposals::queue::ProposalQueue):
+//! immediately, or after a short delay that lets more proposals join the batch.
 //!
 //! A batch costs the leader and its followers about the same, however many proposals it contains. Callers that wait for
-//! each answer before they propose again fall into two groups: one is being committed while the other gathers, and each
-//! group waits for the disk writes of the other. So while a batch is under way, new proposals are held back. When it is
-//! committed, they are held back until as many proposals have arrived as there were callers waiting. Then the two
-//! groups are one.
+//! each answer before they propose again tend to split into two groups: one group's batch is being committed while the
+//! other's is queued, so each group waits for the other's disk writes. To merge the groups, the leader holds new
+//! proposals back while a batch is uncommitted. After the commit, it keeps holding them until every caller that was
+//! waiting has proposed again.
 //!
-//! This only helps if the callers propose again at once. If they do not, the time is lost, and the leader stops holding
-//! proposals back for [`INITIAL_PAUSE_BATCHES`] batches, and for twice as many each further time.
+//! Holding back only helps if the callers propose again at once. Otherwise the time is wasted, so the leader stops
+//! holding proposals back for [`INITIAL_PAUSE_BATCHES`] batches. The pause doubles after each further failure.
 //!
 //! Invariants:
-//! - Proposals are held back only if a batch is under way or was just committed. So a single caller never waits.
-//! - They are held back for at most [`MAX_HOLD_TIME`] plus [`MAX_CALLER_WAIT`], rounded up to the next tick.
+//! - Proposals are held back only if a batch is uncommitted or was just committed. So a single caller never waits.
+//! - Proposals are held back for at most [`MAX_HOLD_TIME`] plus [`MAX_CALLER_WAIT`], rounded up to the next tick.
 //! - A commit index that the next entries would carry is held back for at most [`MAX_CALLER_WAIT`], or until the next
 //!   tick if a [steady](BatchPacer::is_steady) caller stops proposing.
 
@@ -23,9 +23,9 @@ use raft_core::Raft;
 use crate::group::Group;
 use crate::group::ports::{Ports, Wake};
 
-/// The limit for the number of proposals that are held back.
+/// The maximum number of proposals that are held back.
 pub(crate) const MAX_HELD: usize = 256;
-/// The limit for the bytes of proposals that are held back.
+/// The maximum total size of the proposals that are held back, in bytes.
 pub(crate) const MAX_HELD_BYTES: usize = 128 << 10;
 /// How long proposals are held back while the previous batch is uncommitted.
 const MAX_HOLD_TIME: Duration = Duration::from_millis(10);
@@ -33,19 +33,19 @@ const MAX_HOLD_TIME: Duration = Duration::from_millis(10);
 pub(crate) const MAX_CALLER_WAIT: Duration = Duration::from_millis(1);
 /// When callers have proposed again at once this many times in a row, they are expected to continue.
 const STEADY_ROUNDS: u32 = 64;
-/// For how many batches nothing is held back after holding back did not help. This doubles each time.
+/// For how many batches the pacer is paused after holding proposals back did not help. The pause doubles each time.
 const INITIAL_PAUSE_BATCHES: u32 = 64;
 const MAX_PAUSE_BATCHES: u32 = 4_096;
 
 /// See the [module](self).
 #[derive(Debug)]
 pub(crate) struct BatchPacer {
-    /// For how many more batches nothing is held back.
-    paused_for: u32,
+    /// The number of batches left in the current pause, during which no proposals are held back.
+    pause_batches_left: u32,
     pause: u32,
     phase: Phase,
     /// How many times in a row the callers have proposed again at once.
-    prompt_rounds: u32,
+    steady_rounds: u32,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -61,15 +61,15 @@ enum Phase {
 impl BatchPacer {
     pub(crate) fn new() -> Self {
         Self {
-            paused_for: 0,
+            pause_batches_left: 0,
             pause: INITIAL_PAUSE_BATCHES,
             phase: Phase::Idle,
-            prompt_rounds: 0,
+            steady_rounds: 0,
         }
     }
 
-    /// Updates the phase after an event. `has_uncommitted` is whether this node leads and has uncommitted entries, and
-    /// `outstanding` how many callers wait for an answer. Returns how many proposals to wait for, if any are expected.
+    /// Updates the phase after an event. `has_uncommitted` is true if this node leads and has uncommitted entries.
+    /// `outstanding` is the number of callers awaiting an answer. Returns how many proposals to wait for, if any.
     pub(crate) fn advance(
         &mut self,
         has_uncommitted: bool,
@@ -77,7 +77,7 @@ impl BatchPacer {
         now: Instant,
     ) -> Option<usize> {
         match (self.phase, has_uncommitted) {
-            (Phase::Idle | Phase::AwaitingCallers { .. }, true) if self.paused_for == 0 => {
+            (Phase::Idle | Phase::AwaitingCallers { .. }, true) if self.pause_batches_left == 0 => {
                 self.phase = Phase::Uncommitted { held: None };
             }
             (Phase::Uncommitted { .. }, false) => {
@@ -93,8 +93,8 @@ impl BatchPacer {
 
     /// Whether to hold back the `queued_len` proposals that are in the queue.
     pub(crate) fn should_hold(&mut self, queued_len: usize, now: Instant) -> bool {
-        if self.paused_for > 0 {
-            self.paused_for -= 1;
+        if self.pause_batches_left > 0 {
+            self.pause_batches_left -= 1;
             return false;
         }
         match &mut self.phase {
@@ -110,15 +110,15 @@ impl BatchPacer {
             Phase::AwaitingCallers { count, until } if queued_len >= *count => {
                 self.pause = INITIAL_PAUSE_BATCHES;
                 let in_time = now < *until;
-                self.prompt_rounds = if in_time {
-                    self.prompt_rounds.saturating_add(1)
+                self.steady_rounds = if in_time {
+                    self.steady_rounds.saturating_add(1)
                 } else {
                     0
                 };
             }
             Phase::AwaitingCallers { until, .. } if now < *until => return true,
             // No proposal has arrived, so holding back has cost nothing.
-            Phase::AwaitingCallers { .. } if queued_len == 0 => self.prompt_rounds = 0,
+            Phase::AwaitingCallers { .. } if queued_len == 0 => self.steady_rounds = 0,
             Phase::AwaitingCallers { .. } => self.back_off(),
         }
         self.phase = Phase::Idle;
@@ -137,34 +137,34 @@ impl BatchPacer {
 
     /// Whether the next batch is expected soon, because the callers proposed again at once after the last one.
     pub(crate) fn expects_more(&self, now: Instant) -> bool {
-        self.prompt_rounds > 0
+        self.steady_rounds > 0
             && matches!(self.phase, Phase::AwaitingCallers { until, .. } if now < until)
     }
 
-    /// Whether callers have proposed again at once so often that a timer is not worth its cost. If they stop, the next
-    /// tick releases what was held back.
+    /// Whether callers have proposed again at once so consistently that setting a timer is not worth its cost. If they
+    /// stop, the next tick releases the held proposals.
     pub(crate) fn is_steady(&self) -> bool {
-        self.prompt_rounds >= STEADY_ROUNDS
+        self.steady_rounds >= STEADY_ROUNDS
     }
 
     fn back_off(&mut self) {
-        self.prompt_rounds = 0;
-        self.paused_for = self.pause;
+        self.steady_rounds = 0;
+        self.pause_batches_left = self.pause;
         self.pause = (self.pause * 2).min(MAX_PAUSE_BATCHES);
     }
 }
 
 impl<P: Ports> Group<P> {
     /// Whether the proposals of this leader are held back for now.
-    pub(super) fn holds_proposals(&mut self) -> bool {
+    pub(super) fn should_hold_proposals(&mut self) -> bool {
         let queued_len = self.queued_count();
         let router = &mut self.router;
-        let holds_proposals = self.view.leads()
+        let should_hold_proposals = self.view.leads()
             && self.queue.waiting_bytes() < MAX_HELD_BYTES
             && router.rhythm.should_hold(queued_len, self.view.now.instant);
-        if holds_proposals {
+        if should_hold_proposals {
             if router.rhythm.has_uncommitted_batch() {
-                // The first proposal starts the time for which others are held back.
+                // The hold time starts with the first queued proposal.
                 self.queue
                     .notify_at(if queued_len > 0 { MAX_HELD } else { 1 });
             }
@@ -174,7 +174,7 @@ impl<P: Ports> Group<P> {
                 self.ports.gather_for(None);
             }
         }
-        holds_proposals
+        should_hold_proposals
     }
 
     /// Decides at the end of a turn whether to wait for further proposals, because callers that were just answered may
@@ -211,7 +211,7 @@ impl<P: Ports> Group<P> {
         self.queue.len() + self.router.len()
     }
 
-    /// As [`flush`](Self::flush), but holds nothing back.
+    /// Like [`flush`](Self::flush), but holds no proposals back.
     pub(crate) fn flush_everything(&mut self) {
         self.router.rhythm.release();
         self.flush();
@@ -222,7 +222,7 @@ impl<P: Ports> Group<P> {
 mod tests {
     use super::*;
 
-    fn after(start: Instant, ms: u64) -> Instant {
+    fn ms_after(start: Instant, ms: u64) -> Instant {
         start + Duration::from_millis(ms)
     }
 
@@ -238,7 +238,7 @@ mod tests {
     }
 
     #[test]
-    fn two_groups_of_callers_become_one() {
+    fn two_caller_groups_merge_into_one_batch() {
         let (mut rhythm, now) = (BatchPacer::new(), Instant::now());
         assert!(!rhythm.should_hold(30, now));
         rhythm.advance(true, 30, now);
@@ -253,7 +253,7 @@ mod tests {
     }
 
     #[test]
-    fn holding_pauses_if_callers_do_not_propose_again() {
+    fn pacer_pauses_if_callers_do_not_propose_again() {
         let (mut rhythm, start) = (BatchPacer::new(), Instant::now());
         rhythm.advance(true, 8, start);
         rhythm.advance(false, 8, start);
@@ -276,17 +276,17 @@ mod tests {
     }
 
     #[test]
-    fn a_slow_batch_does_not_delay_proposals() {
+    fn proposals_are_released_after_the_max_hold_time() {
         let (mut rhythm, start) = (BatchPacer::new(), Instant::now());
         rhythm.advance(true, 8, start);
         assert!(rhythm.should_hold(0, start), "no proposal is held yet");
-        assert!(rhythm.should_hold(1, after(start, 5)));
-        assert!(rhythm.should_hold(2, after(start, 14)));
-        assert!(!rhythm.should_hold(2, after(start, 15)));
+        assert!(rhythm.should_hold(1, ms_after(start, 5)));
+        assert!(rhythm.should_hold(2, ms_after(start, 14)));
+        assert!(!rhythm.should_hold(2, ms_after(start, 15)));
     }
 
     #[test]
-    fn many_proposals_are_not_held_back() {
+    fn a_full_batch_is_not_held_back() {
         let (mut rhythm, now) = (BatchPacer::new(), Instant::now());
         rhythm.advance(true, 1_000, now);
         assert!(!rhythm.should_hold(MAX_HELD, now));
@@ -295,7 +295,7 @@ mod tests {
     }
 
     #[test]
-    fn without_callers_no_proposals_are_expected() {
+    fn no_batch_is_expected_after_callers_stop_proposing() {
         let (mut rhythm, start) = (BatchPacer::new(), Instant::now());
         rhythm.advance(true, 1, start);
         rhythm.advance(false, 1, start);
@@ -313,13 +313,16 @@ mod tests {
     }
 
     #[test]
-    fn late_callers_are_not_expected() {
+    fn a_late_proposal_resets_the_steady_state() {
         let (mut rhythm, start) = (BatchPacer::new(), Instant::now());
-        let mut commit = |came: Instant| {
+        let mut commit = |proposed_at: Instant| {
             rhythm.advance(true, 1, start);
             rhythm.advance(false, 1, start);
             let expected = rhythm.expects_more(start);
-            assert!(!rhythm.should_hold(1, came), "alone, it does not wait");
+            assert!(
+                !rhythm.should_hold(1, proposed_at),
+                "alone, it does not wait"
+            );
             (expected, rhythm.is_steady())
         };
         assert_eq!(commit(start), (false, false));

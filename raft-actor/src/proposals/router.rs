@@ -3,10 +3,10 @@
 //! Invariants:
 //! - A proposal is in exactly one place: in the [`ProposalQueue`](crate::proposals::queue::ProposalQueue), waiting for
 //!   the node's session, waiting for a leader, forwarded, or with the [`Applier`](crate::delivery::Applier).
-//! - A proposal that was sent is sent again only if the leader did not accept it, or if it has an id, so that it is
-//!   applied once. Otherwise its outcome is unknown when the connection breaks first.
-//! - A slow connection causes no copies. A proposal is sent again only for a reason: a new leader, a broken connection
-//!   in either direction, or an answer that says so.
+//! - A proposal is resent only if the leader did not accept it, or if it has an id that prevents a duplicate. For other
+//!   proposals, the outcome is unknown if the connection breaks before the answer arrives.
+//! - A slow connection never causes a resend. Only three things do: a new leader, a broken connection in either
+//!   direction, or an answer that asks for a retry.
 //! - Proposals that a peer has forwarded are never forwarded again.
 
 mod append;
@@ -33,47 +33,47 @@ use crate::proposals::{Budget, PeerReply, Proposal, ReplyTo};
 use crate::view::{Lifecycle, NotSent};
 use crate::{ProposeError, UnknownCause};
 
-/// The limit for proposals, or for answers, in one frame.
+/// The maximum number of proposals or answers in one frame.
 const MAX_FRAME_ITEMS: usize = 512;
-/// The number of low bits of a request number that are a counter. The high bits say how often the node was started.
+/// How many low bits of a request number hold the request counter. The high bits hold the node's start count.
 const REQUEST_COUNTER_BITS: u32 = 40;
-/// The limit for the bytes of commands in one frame. The command that reaches it is still included.
+/// The maximum total size of the commands in one frame. The command that reaches the limit is still included.
 const MAX_FRAME_BYTES: usize = 128 << 10;
-/// The limit for unanswered forwarded proposals. Further ones wait, so that they do not displace Raft's own messages
-/// from the queue to the leader.
+/// The maximum number of unanswered forwarded proposals. Further proposals wait, so that they do not displace Raft's
+/// own messages from the send queue to the leader.
 const MAX_IN_FLIGHT: usize = 16 << 10;
-/// The limit for the bytes of unanswered forwarded proposals. The one that reaches it is still sent.
+/// The maximum total size of unanswered forwarded proposals. The proposal that reaches the limit is still sent.
 const MAX_IN_FLIGHT_BYTES: usize = 4 << 20;
 /// How long to stop forwarding to a node that has refused proposals, unless a new leader is known earlier.
 const FORWARD_BACKOFF: Duration = Duration::from_millis(100);
 
-/// The proposals of this node that are not in its log yet.
+/// Holds the proposals that are not in this node's log yet, and routes them to the leader.
 pub(crate) struct ProposalRouter {
     max_command_bytes: usize,
     pub(crate) own_session: OwnSession,
     /// For each peer, the budget for the proposals that it has forwarded to this node.
     peer_budgets: BTreeMap<NodeId, Arc<Budget>>,
-    /// The limits for one peer: the number of proposals, and their bytes.
+    /// The limits for each peer's budget: the number of proposals, and their total size in bytes.
     peer_budget: (usize, usize),
     answers: AnswerSender,
     /// Proposals that peers have forwarded in this turn.
     pub(super) from_peers: Vec<Proposal>,
-    /// Proposals that wait for the node's session, from which they get their ids, or until their encoding is known.
+    /// Proposals that are waiting for an id from the node's session, or for the library version to become known.
     without_id: VecDeque<Proposal>,
-    /// Proposals that wait for a leader, or until the leader accepts more.
+    /// Proposals that are waiting for a leader to be known, or for the leader to accept more proposals.
     waiting: VecDeque<Proposal>,
     /// Forwarded proposals, by their request numbers.
     forwarded: HashMap<u64, InFlight>,
     forwarded_bytes: usize,
-    /// A node that does not accept proposals at the moment, and until when it is not asked again. It can be this node,
-    /// while it transfers the leadership.
-    avoided: Option<(NodeId, Instant)>,
+    /// A node that is currently refusing proposals, and the time at which to try it again. This can be the local node,
+    /// during a leadership transfer.
+    backoff: Option<(NodeId, Instant)>,
     last_request: u64,
     pub(crate) rhythm: BatchPacer,
-    /// Whether the timer that ends the holding back of proposals is running
+    /// Whether the timer that releases held-back proposals is running
     /// ([`Ports::gather_for`](crate::group::ports::Ports::gather_for)).
     pub(crate) is_gathering: bool,
-    /// No proposal reaches its deadline before this time.
+    /// A lower bound on the deadlines of all proposals in the router.
     next_deadline: Option<Instant>,
 }
 
@@ -84,8 +84,8 @@ struct InFlight {
 }
 
 impl ProposalRouter {
-    /// `starts` is how often the node was started on its data folder. It is part of the request numbers, so that an
-    /// answer to an earlier process is not taken for an answer to this one.
+    /// `starts` is how many times the node has been started on its data folder. Request numbers include this count, so
+    /// that an answer to a request from before a restart is not mistaken for an answer to a new request.
     pub(crate) fn new(config: &crate::Config, starts: u64) -> Self {
         Self {
             max_command_bytes: config.max_command_bytes,
@@ -101,7 +101,7 @@ impl ProposalRouter {
             waiting: VecDeque::new(),
             forwarded: HashMap::new(),
             forwarded_bytes: 0,
-            avoided: None,
+            backoff: None,
             last_request: starts << REQUEST_COUNTER_BITS,
             rhythm: BatchPacer::new(),
             is_gathering: false,
@@ -125,7 +125,7 @@ impl ProposalRouter {
     }
 
     /// Keeps a proposal of this process until there is a leader.
-    pub(crate) fn wait(&mut self, proposal: Proposal) {
+    pub(crate) fn wait_for_leader(&mut self, proposal: Proposal) {
         self.track_deadline(proposal.waiter.deadline);
         self.waiting.push_back(proposal);
     }
@@ -139,7 +139,7 @@ impl ProposalRouter {
     /// Assigns ids to the proposals that need them, oldest first. Those that cannot get one wait for a new session.
     ///
     /// `library` is the library version of new entries. While it is not known, a command whose encoding depends on it
-    /// waits, and so do those behind it.
+    /// waits, and so do all commands queued behind it.
     pub(crate) fn assign_ids(
         &mut self,
         gathered: &mut Vec<Proposal>,
@@ -173,8 +173,12 @@ impl ProposalRouter {
                 break;
             };
             if let Request::Plain { command } = &mut proposal.request {
-                let (id, low, command) = (named.id, 0, std::mem::take(command));
-                proposal.request = Request::InSession { id, low, command };
+                let (id, lowest_pending, command) = (named.id, 0, std::mem::take(command));
+                proposal.request = Request::InSession {
+                    id,
+                    lowest_pending,
+                    command,
+                };
             }
             proposal.needs_id = false;
             proposal.ticket = Some(named.ticket);
@@ -188,12 +192,12 @@ impl ProposalRouter {
         }
     }
 
-    /// Whether proposals wait for the node's session and it is not being opened yet. If so, the caller must open it.
-    pub(crate) fn must_open_session(&mut self) -> bool {
-        !self.without_id.is_empty() && self.own_session.must_open()
+    /// Marks the node's session as opening if proposals need one. Returns true if the caller must now open the session.
+    pub(crate) fn begin_opening_session(&mut self) -> bool {
+        !self.without_id.is_empty() && self.own_session.begin_opening()
     }
 
-    /// The next frame for a leader, and how many of the waiting proposals it contains.
+    /// Builds the next frame to forward to the leader. Also returns how many waiting proposals the frame contains.
     pub(crate) fn next_forward(&mut self) -> (usize, Frame) {
         let mut bytes = 0;
         let fits = |proposal: &&Proposal| {
@@ -219,19 +223,19 @@ impl ProposalRouter {
     }
 
     /// Stops sending proposals to `node` for [`FORWARD_BACKOFF`], because it has refused some.
-    pub(crate) fn avoid(&mut self, node: NodeId, now: Instant) {
-        self.avoided = Some((node, now + FORWARD_BACKOFF));
+    pub(crate) fn back_off_from(&mut self, node: NodeId, now: Instant) {
+        self.backoff = Some((node, now + FORWARD_BACKOFF));
     }
 
-    pub(crate) fn is_avoided(&self, node: NodeId, now: Instant) -> bool {
-        self.avoided
-            .is_some_and(|(avoided, until)| avoided == node && now < until)
+    pub(crate) fn is_backing_off_from(&self, node: NodeId, now: Instant) -> bool {
+        self.backoff
+            .is_some_and(|(backoff, until)| backoff == node && now < until)
     }
 
     /// Whether there are waiting proposals that may be sent to `leader` now.
     pub(crate) fn may_forward(&self, leader: NodeId, now: Instant) -> bool {
         !self.waiting.is_empty()
-            && !self.is_avoided(leader, now)
+            && !self.is_backing_off_from(leader, now)
             && self.forwarded.len() < MAX_IN_FLIGHT
             && self.forwarded_bytes < MAX_IN_FLIGHT_BYTES
     }
@@ -280,12 +284,12 @@ impl ProposalRouter {
 
     /// Handles a change of leader. Proposals that were forwarded to another node are sent again, if that is safe.
     pub(crate) fn leader_changed(&mut self, leader: Option<NodeId>) {
-        self.avoided = None;
+        self.backoff = None;
         let Some(leader) = leader else { return };
         self.send_again(|to| to != leader);
     }
 
-    /// Queues the proposals again that were forwarded to a node for which `to` is true, if that is safe.
+    /// Requeues the proposals that were forwarded to a node for which `to` returns true, if resending them is safe.
     pub(crate) fn send_again(&mut self, to: impl Fn(NodeId) -> bool) {
         let again = |sent: &InFlight| to(sent.leader) && sent.proposal.may_be_sent_again();
         for proposal in self.take_forwarded(again).into_iter().rev() {
@@ -301,7 +305,7 @@ impl ProposalRouter {
             let timeout = waiter.deadline.saturating_duration_since(waiter.since);
             (waiter.since, waiter.deadline) = (now, now + timeout);
         }
-        // The next call of `expire` computes the real value.
+        // The next call to `expire` computes the actual next deadline.
         self.next_deadline = Some(now);
     }
 
@@ -331,7 +335,7 @@ impl ProposalRouter {
         self.next_deadline = all.map(|proposal| proposal.waiter.deadline).min();
     }
 
-    /// Lets proposals that wait for the node's session be sent once without an id, because the node is shutting down.
+    /// Used at shutdown: proposals that are waiting for the node's session are sent once, without an id.
     pub(crate) fn stop_waiting_for_ids(&mut self) {
         for proposal in &mut self.without_id {
             proposal.needs_id = false;
@@ -349,7 +353,7 @@ impl ProposalRouter {
         }
     }
 
-    /// Ends all proposals: the outcome of those that were forwarded is unknown, and the others fail with `error`.
+    /// Answers all proposals. Forwarded proposals get an unknown outcome, and the others fail with `error`.
     pub(crate) fn end(&mut self, error: &ProposeError, now: Instant) {
         // Peers receive no answer, because their connections to this node are about to close.
         self.from_peers.clear();
@@ -367,23 +371,25 @@ fn move_to_front(older: &mut VecDeque<Proposal>, batch: &mut Vec<Proposal>) {
     }
 }
 
-/// Encodes `proposals` into one allocation that they share.
+/// Encodes `proposals` into a single shared allocation.
 fn encode<'p>(
     proposals: impl ExactSizeIterator<Item = &'p mut Proposal>,
     time_ms: u64,
 ) -> Vec<Bytes> {
     let count = proposals.len();
     let mut proposals = proposals.peekable();
-    // Most proposals have the size of the first one. If the estimate is too low, the buffer grows.
+    // Proposals usually have the same size as the first one. If this estimate is too low, the buffer grows.
     let bytes = proposals.peek().map_or(0, |first| first.bytes()) * count;
     let mut envelopes = Vec::with_capacity(bytes);
     let mut ends = Vec::with_capacity(count);
     for proposal in proposals {
         // The lowest outstanding sequence number is read only now, so that it is as high as possible.
-        if let (Request::InSession { low, .. } | Request::Cancel { low, .. }, Some(ticket)) =
-            (&mut proposal.request, &proposal.ticket)
+        if let (
+            Request::InSession { lowest_pending, .. } | Request::Cancel { lowest_pending, .. },
+            Some(ticket),
+        ) = (&mut proposal.request, &proposal.ticket)
         {
-            *low = ticket.low();
+            *lowest_pending = ticket.lowest_pending();
         }
         proposal.request.encode_into(time_ms, &mut envelopes);
         ends.push(envelopes.len());

@@ -34,7 +34,7 @@ impl<P: ApplierPorts> Applier<P> {
                 self.read_log(next, first.prev());
                 break;
             }
-            // If the commands need a larger stack, it is allocated once for all of them.
+            // If the commands need a larger stack, that stack is allocated once for the whole run of entries.
             let applied = stack::for_machine(|| self.apply(&run, next, began, &mut settled));
             if let Err(failure) = applied {
                 self.fail(failure);
@@ -67,7 +67,7 @@ impl<P: ApplierPorts> Applier<P> {
         }
     }
 
-    /// Applies the entries of `run` from `next` on, until the time slice ends. Adds their outcomes to `settled`.
+    /// Applies the entries in `run`, starting at `next`, until the time slice ends. Adds the outcomes to `settled`.
     fn apply(
         &mut self,
         run: &Arc<[Entry]>,
@@ -83,7 +83,8 @@ impl<P: ApplierPorts> Applier<P> {
         }
         let mut replica = self.replica.borrow_mut();
         for entry in &run[start..] {
-            // Reading the clock takes as long as a small command, but one large command can exceed the time slice.
+            // Reading the clock costs as much as applying a small command, so it is not read after every entry. But
+            // it is read often at first, because one large command can exceed the time slice.
             let done = end - start;
             let checks_clock = done.is_power_of_two() || done.is_multiple_of(CLOCK_CHECK_STRIDE);
             if checks_clock && done > 0 && self.is_turn_over(began) || replica.stops_before(entry) {
@@ -124,7 +125,7 @@ impl<P: ApplierPorts> Applier<P> {
                 self.committed_runs.push_front(run);
                 self.apply_committed();
             }
-            // A snapshot has replaced this part of the log, and the applier will receive it soon.
+            // A snapshot has replaced this part of the log. The applier will receive that snapshot soon.
             Err(StorageError::Compacted { .. } | StorageError::Missing { .. }) => {
                 self.ports.retry_later();
             }
@@ -133,7 +134,7 @@ impl<P: ApplierPorts> Applier<P> {
         }
     }
 
-    /// Replaces the state with that of a snapshot, unless the state already includes its entries.
+    /// Restores a snapshot, unless the current state already includes all entries that the snapshot covers.
     pub(super) fn restore(&mut self, meta: &SnapshotMeta) {
         let last = meta.last;
         if self.ended || self.applied() >= last.index {
@@ -155,7 +156,7 @@ impl<P: ApplierPorts> Applier<P> {
         let took = self.ports.now().saturating_duration_since(began);
         tracing::info!(%last, "restored a snapshot in {took:?}");
         self.target = self.target.max(last.index);
-        // Nothing is left of the previous log, and the new ledger does not know which of its commands were suppressed.
+        // The old log is gone, and the new ledger does not know which of the old commands were suppressed.
         self.ports.log().recent.borrow_mut().clear();
         self.set_log_start(last.index.next(), last);
         let cluster = self.replica.borrow().cluster;
@@ -176,9 +177,9 @@ impl<P: ApplierPorts> Applier<P> {
         self.send_answers(answers);
     }
 
-    /// The log now begins at `first`. Subscribers can receive earlier entries only from memory.
+    /// Records that the log now begins at `first`. Subscribers can receive earlier entries only from memory.
     pub(super) fn set_log_start(&mut self, first: LogIndex, snapshot: LogId) {
-        let known_from = self.ports.log().begin_at(first, snapshot);
+        let known_from = self.ports.log().set_start(first, snapshot);
         self.replica.borrow_mut().log_begins_at(known_from);
     }
 }

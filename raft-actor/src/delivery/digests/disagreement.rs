@@ -1,8 +1,8 @@
 //! Reports that the replicas differ and that no majority of them agrees.
 //!
-//! Every node reports it, because none can know which state is right: in one log line with a reminder each
-//! [`REMINDER_INTERVAL`], in a [health warning](HealthWarning::ReplicasDiffer) and in a metric. The problem is over
-//! when a majority agrees on a later entry.
+//! Every node reports the disagreement, because no node can know which state is right. It appears in a log line that is
+//! repeated every [`REMINDER_INTERVAL`], in a [health warning](HealthWarning::ReplicasDiffer) and in a metric. The
+//! disagreement ends when a majority agrees on a later entry.
 
 use std::time::{Duration, Instant};
 
@@ -11,9 +11,9 @@ use raft_core::LogIndex;
 use crate::HealthWarning;
 use crate::metrics::{Gauge, Registry};
 
-/// The pause between two log lines about the same problem.
+/// The interval between log lines about the same disagreement.
 const REMINDER_INTERVAL: Duration = Duration::from_secs(60 * 60);
-/// Voters that have not sent their digest can still complete a majority. After this time, they count as offline.
+/// How long to wait for missing digests that could still form a majority. After that, their voters count as offline.
 const OFFLINE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// See the [module](self).
@@ -22,7 +22,7 @@ pub(super) struct Disagreement {
     replicas_differ: Gauge,
     /// The last entry on which a majority agreed, as far as this process knows.
     agreed: LogIndex,
-    /// When voters began to differ.
+    /// When the voters' digests were first seen to differ.
     pub(super) differ_since: Option<Instant>,
     /// The current warning, and when it was last logged.
     reported: Option<(HealthWarning, Instant)>,
@@ -41,8 +41,8 @@ impl Disagreement {
     }
 
     /// Records the result of a comparison. `agreed` is the last entry on which a majority agrees, if there is one.
-    /// `differ` is a later entry on which voters differ, and whether that is final: if not, the missing voters can
-    /// still complete a majority.
+    /// `differ` holds a later entry on which voters differ, and a flag that says whether this result is final. If it is
+    /// not final, the voters that have not reported can still form a majority.
     pub(super) fn record_comparison(
         &mut self,
         now: Instant,
@@ -58,11 +58,11 @@ impl Disagreement {
         }
         match differ {
             None => self.differ_since = None,
-            Some((index, decided)) => self.differ(index, decided, now),
+            Some((index, decided)) => self.record_difference(index, decided, now),
         }
     }
 
-    fn differ(&mut self, index: LogIndex, decided: bool, now: Instant) {
+    fn record_difference(&mut self, index: LogIndex, decided: bool, now: Instant) {
         let since = *self.differ_since.get_or_insert(now);
         if !decided && now.saturating_duration_since(since) < OFFLINE_TIMEOUT {
             return;
@@ -110,16 +110,16 @@ mod tests {
         let (mut disagreement, start) =
             (Disagreement::new(&Registry::new(NodeId(1))), Instant::now());
         disagreement.record_comparison(start, Some(LogIndex(7)), None);
-        disagreement.differ(LogIndex(9), true, start);
+        disagreement.record_difference(LogIndex(9), true, start);
         let reported = |disagreement: &Disagreement| disagreement.reported.as_ref().unwrap().1;
         // Ten comparisons per second.
         for tenths in 1..36_000 {
             let now = start + Duration::from_millis(100 * tenths);
             disagreement.record_comparison(start, Some(LogIndex(7)), None);
-            disagreement.differ(LogIndex(9 + tenths), true, now);
+            disagreement.record_difference(LogIndex(9 + tenths), true, now);
             assert_eq!(reported(&disagreement), start);
         }
-        disagreement.differ(LogIndex(99_999), true, start + REMINDER_INTERVAL);
+        disagreement.record_difference(LogIndex(99_999), true, start + REMINDER_INTERVAL);
         assert_eq!(reported(&disagreement), start + REMINDER_INTERVAL);
         assert_eq!(disagreement.warning(), warning(7, 9));
         disagreement.record_comparison(start, Some(LogIndex(100_000)), None);
@@ -130,10 +130,10 @@ mod tests {
     fn voters_that_are_offline_are_not_waited_for() {
         let (mut disagreement, start) =
             (Disagreement::new(&Registry::new(NodeId(1))), Instant::now());
-        disagreement.differ(LogIndex(8), false, start);
-        disagreement.differ(LogIndex(8), false, start + OFFLINE_TIMEOUT / 2);
+        disagreement.record_difference(LogIndex(8), false, start);
+        disagreement.record_difference(LogIndex(8), false, start + OFFLINE_TIMEOUT / 2);
         assert_eq!(disagreement.warning(), None);
-        disagreement.differ(LogIndex(8), false, start + OFFLINE_TIMEOUT);
+        disagreement.record_difference(LogIndex(8), false, start + OFFLINE_TIMEOUT);
         assert_eq!(disagreement.warning(), warning(0, 8));
     }
 }

@@ -92,7 +92,8 @@ async fn a_subscriber_on_a_busy_thread_keeps_up() {
     assert_eq!(*collected.lock().unwrap(), (1..=ROUNDS).collect::<Vec<_>>());
 }
 
-/// Copies of a proposal in session 1, which the first entry opens. All but the first copy are suppressed.
+/// Creates a commit whose first entry opens session 1, followed by copies of one proposal. Only the first copy is
+/// applied.
 fn copies(from: u64, through: u64) -> Commit {
     let session = crate::SessionId(1);
     let entry = |i| {
@@ -104,7 +105,7 @@ fn copies(from: u64, through: u64) -> Commit {
                     session,
                     sequence: 1,
                 },
-                low: 1,
+                lowest_pending: 1,
                 command: Bytes::from_static(b"x"),
             },
         };
@@ -159,7 +160,7 @@ async fn suppressed_commands_are_not_delivered_from_memory_after_a_compaction() 
 async fn entries_that_a_snapshot_has_replaced_are_not_delivered() {
     let opened = MemoryDisk::new().open(Some(NodeId(1))).unwrap();
     let snapshots = opened.store.snapshots();
-    // The snapshot of another node, whose log begins after all copies.
+    // Build the snapshot of another node, whose log begins after the last copy of the proposal.
     let mut theirs = Replica::new(None);
     for entry in copies(1, 20).entries.iter() {
         theirs.apply(entry).unwrap();

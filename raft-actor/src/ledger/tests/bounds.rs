@@ -16,43 +16,55 @@ fn restored(ledger: &Ledger) -> Ledger {
 #[test]
 fn a_window_has_65536_sequence_numbers() {
     let mut log = Log::new();
-    let s = log.open(5000);
-    let beyond = |low| Settlement::BeyondWindow { low };
-    assert_eq!(log.apply(&in_session(s, 1 + WINDOW, 1)), beyond(1));
-    assert_eq!(log.apply(&cancel(s, u64::MAX, 1)), beyond(1));
-    assert_eq!(log.ledger.lookup(id(s, 1 + WINDOW)), Lookup::NotYet);
+    let s = log.open_session(5000);
+    let beyond = |lowest_pending| Settlement::BeyondWindow { lowest_pending };
+    assert_eq!(log.apply(&session_request(s, 1 + WINDOW, 1)), beyond(1));
+    assert_eq!(log.apply(&cancel_request(s, u64::MAX, 1)), beyond(1));
+    assert_eq!(
+        log.ledger.lookup(proposal_id(s, 1 + WINDOW)),
+        Lookup::NotYet
+    );
     assert!(log.ledger.is_suppressed(LogIndex(2)));
-    assert_eq!(log.apply(&in_session(s, WINDOW, 1)), applied(4));
+    assert_eq!(log.apply(&session_request(s, WINDOW, 1)), applied_at(4));
     // The same command is applied once the window has moved.
-    assert_eq!(log.apply(&in_session(s, 1 + WINDOW, 2)), applied(5));
-    assert_eq!(log.apply(&in_session(s, 2 + WINDOW, 2)), beyond(2));
-    assert_eq!(log.apply(&in_session(s, u64::MAX, u64::MAX)), applied(7));
+    assert_eq!(log.apply(&session_request(s, 1 + WINDOW, 2)), applied_at(5));
+    assert_eq!(log.apply(&session_request(s, 2 + WINDOW, 2)), beyond(2));
+    assert_eq!(
+        log.apply(&session_request(s, u64::MAX, u64::MAX)),
+        applied_at(7)
+    );
     assert_eq!(log.ledger.sessions.outcomes, 1);
     assert_eq!(log.ledger, restored(&log.ledger));
 }
 
 #[test]
-fn all_windows_together_are_limited_and_each_has_a_minimum() {
+fn outcomes_have_a_global_limit_and_a_per_session_minimum() {
     let mut log = Log::new();
     let full = MAX_OUTCOMES as u64 / WINDOW;
-    let sessions: Vec<_> = (0..=full).map(|_| log.open(5000)).collect();
+    let sessions: Vec<_> = (0..=full).map(|_| log.open_session(5000)).collect();
     let (last, others) = sessions.split_last().unwrap();
     for s in others {
-        log.apply(&in_session(*s, WINDOW, 1));
+        log.apply(&session_request(*s, WINDOW, 1));
     }
     assert_eq!(log.ledger.sessions.outcomes, MAX_OUTCOMES);
     let sure = GUARANTEED_OUTCOMES as u64;
-    let beyond = Settlement::BeyondWindow { low: 1 };
-    assert_eq!(log.apply(&in_session(*last, sure + 1, 1)), beyond);
+    let beyond = Settlement::BeyondWindow { lowest_pending: 1 };
+    assert_eq!(log.apply(&session_request(*last, sure + 1, 1)), beyond);
     let index = log.entries.len() as u64 + 1;
-    assert_eq!(log.apply(&in_session(*last, sure, 1)), applied(index));
-    assert_eq!(log.apply(&in_session(*last, sure + 1, 1)), beyond);
-    // A proposal that does not extend its window needs no room.
-    assert_eq!(log.apply(&in_session(others[0], 1, 1)), applied(index + 2));
-    log.apply(&close(others[0]));
     assert_eq!(
-        log.apply(&in_session(*last, sure + 1, 1)),
-        applied(index + 4)
+        log.apply(&session_request(*last, sure, 1)),
+        applied_at(index)
+    );
+    assert_eq!(log.apply(&session_request(*last, sure + 1, 1)), beyond);
+    // A proposal that does not extend its window needs no room.
+    assert_eq!(
+        log.apply(&session_request(others[0], 1, 1)),
+        applied_at(index + 2)
+    );
+    log.apply(&close_request(others[0]));
+    assert_eq!(
+        log.apply(&session_request(*last, sure + 1, 1)),
+        applied_at(index + 4)
     );
     assert_eq!(log.ledger, restored(&log.ledger));
 }
@@ -61,27 +73,27 @@ fn all_windows_together_are_limited_and_each_has_a_minimum() {
 fn there_are_at_most_10000_sessions() {
     let mut log = Log::new();
     for _ in 0..MAX_SESSIONS {
-        log.open(5000);
+        log.open_session(5000);
     }
     let open = Request::Open { timeout_ms: 5000 };
     assert_eq!(log.apply(&open), Settlement::TooManySessions);
     log.ledger = restored(&log.ledger);
     assert_eq!(log.apply(&open), Settlement::TooManySessions);
-    log.apply(&close(77));
-    log.open(5000);
+    log.apply(&close_request(77));
+    log.open_session(5000);
     assert_eq!(log.apply(&open), Settlement::TooManySessions);
-    log.at(6000).open(5000);
+    log.at_time(6000).open(5000);
     assert_eq!(log.ledger.sessions.iter().len(), 1);
 }
 
 #[test]
 fn a_restored_ledger_also_drops_the_oldest_responses_first() {
     let mut log = Log::new();
-    let (a, b) = (log.open(5000), log.open(5000));
+    let (a, b) = (log.open_session(5000), log.open_session(5000));
     let big = Bytes::from(vec![7; MIB]);
     let fit = (MAX_ANSWER_BYTES / (MIB + ANSWER_OVERHEAD_BYTES)) as u64;
     let sequences = |ledger: &Ledger, s| {
-        let kept = |sequence: &u64| match ledger.lookup(id(s, *sequence)) {
+        let kept = |sequence: &u64| match ledger.lookup(proposal_id(s, *sequence)) {
             Lookup::Settled(Settlement::Applied { .. }) => true,
             Lookup::Settled(Settlement::AnswerForgotten { at }) => {
                 assert_eq!(at.term, Term(3));
@@ -93,8 +105,8 @@ fn a_restored_ledger_also_drops_the_oldest_responses_first() {
     };
     for sequence in 1..=fit {
         let s = if sequence % 2 == 0 { a } else { b };
-        log.answer(&in_session(s, sequence, 1), Ok(big.clone()));
-        log.answer(&in_session(a + b - s, sequence, 1), empty_response());
+        log.apply_with_response(&session_request(s, sequence, 1), Ok(big.clone()));
+        log.apply_with_response(&session_request(a + b - s, sequence, 1), empty_response());
     }
     let all: Vec<_> = (1..=fit).collect();
     assert_eq!(sequences(&log.ledger, a), all);
@@ -103,48 +115,55 @@ fn a_restored_ledger_also_drops_the_oldest_responses_first() {
     copy.ledger = Ledger::decode(&before).unwrap();
     for log in [&mut log, &mut copy] {
         for sequence in fit + 1..=fit + 3 {
-            log.answer(&in_session(b, sequence, 1), Ok(big.clone()));
+            log.apply_with_response(&session_request(b, sequence, 1), Ok(big.clone()));
         }
-        // The responses to 2 of `a`, and to 1 and 3 of `b`, are dropped. Empty responses take no room, so they stay.
+        // The responses to proposal 2 of session `a` and proposals 1 and 3 of `b` are dropped. Empty responses
+        // use no memory, so they are kept.
         assert_eq!(sequences(&log.ledger, a), [&[1], &all[2..]].concat());
         assert_eq!(sequences(&log.ledger, b), [&[2], &all[3..]].concat());
-        let forgotten = log.apply(&in_session(a, 2, 1));
-        assert_eq!(forgotten, Settlement::AnswerForgotten { at: at(5) });
-        assert_eq!(log.apply(&cancel(a, 2, 1)), forgotten);
+        let forgotten = log.apply(&session_request(a, 2, 1));
+        assert_eq!(forgotten, Settlement::AnswerForgotten { at: log_id(5) });
+        assert_eq!(log.apply(&cancel_request(a, 2, 1)), forgotten);
     }
     assert_eq!(log.ledger, copy.ledger);
     assert!(log.ledger.encode().len() < MAX_ANSWER_BYTES + MIB);
 }
 
 #[test]
-fn a_response_beyond_the_limit_is_not_kept_and_displaces_none() {
+fn an_oversized_response_is_not_stored_and_evicts_nothing() {
     let mut log = Log::new();
-    let s = log.open(5000);
-    assert_eq!(log.apply(&in_session(s, 1, 1)), applied(2));
+    let s = log.open_session(5000);
+    assert_eq!(log.apply(&session_request(s, 1, 1)), applied_at(2));
     let answer: MachineResponse = Ok(Bytes::from(vec![0; MAX_ANSWER_BYTES]));
-    let first = log.answer(&in_session(s, 2, 1), answer.clone());
-    assert_eq!(first, Settlement::Applied { at: at(3), answer });
-    let forgotten = Settlement::AnswerForgotten { at: at(3) };
-    assert_eq!(log.apply(&in_session(s, 2, 1)), forgotten);
-    assert_eq!(log.apply(&in_session(s, 1, 1)), applied(2));
+    let first = log.apply_with_response(&session_request(s, 2, 1), answer.clone());
+    assert_eq!(
+        first,
+        Settlement::Applied {
+            at: log_id(3),
+            answer
+        }
+    );
+    let forgotten = Settlement::AnswerForgotten { at: log_id(3) };
+    assert_eq!(log.apply(&session_request(s, 2, 1)), forgotten);
+    assert_eq!(log.apply(&session_request(s, 1, 1)), applied_at(2));
     assert_eq!(log.ledger, restored(&log.ledger));
 }
 
 #[test]
-fn a_kept_response_does_not_keep_a_larger_buffer() {
+fn a_stored_response_does_not_retain_its_source_buffer() {
     let mut log = Log::new();
-    let s = log.open(5000);
+    let s = log.open_session(5000);
     let buffer = Bytes::from(vec![1; MIB]);
-    log.answer(&in_session(s, 1, 1), Ok(buffer.slice(..1)));
+    log.apply_with_response(&session_request(s, 1, 1), Ok(buffer.slice(..1)));
     assert!(buffer.is_unique());
 }
 
 #[test]
 fn a_window_releases_memory_after_a_burst() {
     let mut log = Log::new();
-    let s = log.open(5000);
-    log.apply(&in_session(s, WINDOW, 1));
-    log.apply(&in_session(s, WINDOW + 1, WINDOW));
+    let s = log.open_session(5000);
+    log.apply(&session_request(s, WINDOW, 1));
+    log.apply(&session_request(s, WINDOW + 1, WINDOW));
     let session = log.ledger.sessions.get(SessionId(s)).unwrap();
     assert!(session.window.outcomes.capacity() <= 64);
 }
@@ -153,8 +172,8 @@ fn a_window_releases_memory_after_a_burst() {
 fn closed_sessions_leave_no_deadlines() {
     let mut log = Log::new();
     for _ in 0..100 {
-        let s = log.open(u64::MAX);
-        log.apply(&close(s));
+        let s = log.open_session(u64::MAX);
+        log.apply(&close_request(s));
     }
     assert_eq!(log.ledger.sessions.deadlines.len(), 0);
 }

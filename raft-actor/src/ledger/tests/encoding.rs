@@ -1,4 +1,4 @@
-//! Tests that encodings do not change, because logs and snapshots outlive the program that wrote them.
+//! Tests that encodings do not change, because logs and snapshots outlive the release that wrote them.
 
 use std::sync::Arc;
 
@@ -14,16 +14,16 @@ fn unhex(hex: &str) -> Bytes {
     hex.chunks(2).map(byte).collect()
 }
 
-/// Every envelope at log time 0x0102, and its bytes.
+/// Returns one request of each kind, together with its expected encoding (in hex) at log time 0x0102.
 fn envelopes() -> [(Request, &'static str); 6] {
     let command = Bytes::from_static(b"hi");
     [
-        (plain(b"hi"), "01 0000000000000102 6869"),
-        (plain(b""), "01 0000000000000102"),
+        (plain_request(b"hi"), "01 0000000000000102 6869"),
+        (plain_request(b""), "01 0000000000000102"),
         (
             Request::InSession {
-                id: id(7, 300),
-                low: 299,
+                id: proposal_id(7, 300),
+                lowest_pending: 299,
                 command,
             },
             "02 0000000000000102 0000000000000007 000000000000012c 000000000000012b 6869",
@@ -32,9 +32,9 @@ fn envelopes() -> [(Request, &'static str); 6] {
             Request::Open { timeout_ms: 60_000 },
             "03 0000000000000102 000000000000ea60",
         ),
-        (close(7), "04 0000000000000102 0000000000000007"),
+        (close_request(7), "04 0000000000000102 0000000000000007"),
         (
-            cancel(7, 300, 299),
+            cancel_request(7, 300, 299),
             "05 0000000000000102 0000000000000007 000000000000012c 000000000000012b",
         ),
     ]
@@ -44,14 +44,14 @@ fn envelopes() -> [(Request, &'static str); 6] {
 fn the_encoding_of_envelopes_does_not_change() {
     for (request, bytes) in envelopes() {
         let bytes = unhex(bytes);
-        assert_eq!(envelope(&request, 0x0102), bytes, "{request:?}");
+        assert_eq!(encode_envelope(&request, 0x0102), bytes, "{request:?}");
         assert_eq!(Request::decode(&bytes), Ok((0x0102, request)));
     }
 }
 
 #[test]
 fn a_decoded_command_shares_the_memory_of_the_entry() {
-    let data = envelope(&in_session(7, 1, 1), 5);
+    let data = encode_envelope(&session_request(7, 1, 1), 5);
     let Ok((5, Request::InSession { command, .. })) = Request::decode(&data) else {
         panic!("not what was encoded");
     };
@@ -65,9 +65,9 @@ fn invalid_envelopes_are_malformed() {
         unhex("00 0000000000000102"),
         unhex("06 0000000000000102 0000000000000007"),
         // Sequence numbers and timeouts of 0 are invalid.
-        envelope(&in_session(7, 0, 0), 1),
-        envelope(&cancel(7, 0, 0), 1),
-        envelope(&Request::Open { timeout_ms: 0 }, 1),
+        encode_envelope(&session_request(7, 0, 0), 1),
+        encode_envelope(&cancel_request(7, 0, 0), 1),
+        encode_envelope(&Request::Open { timeout_ms: 0 }, 1),
     ];
     for (request, bytes) in envelopes() {
         let (bytes, least) = (unhex(bytes), 9 + 24);
@@ -88,25 +88,25 @@ fn invalid_envelopes_are_malformed() {
 }
 
 /// A log whose ledger contains outcomes of each kind.
-pub(super) fn one_of_each() -> Log {
+pub(super) fn log_with_all_outcomes() -> Log {
     let mut log = Log::new();
     log.append(
         EntryKind::Birth,
         Bytes::from_static(b"born"),
         empty_response(),
     );
-    let a = log.open(5000);
-    let b = log.at(1001).open(7000);
-    log.answer(&in_session(a, 1, 1), Ok(Bytes::from_static(b"gone")));
-    log.at(1002);
-    log.answer(&in_session(a, 3, 2), Ok(Bytes::from_static(b"yes")));
-    log.answer(&in_session(a, 2, 2), Err(Arc::from("no")));
-    log.answer(&in_session(a, 3, 2), empty_response());
-    log.answer(&in_session(a, 5, 2), empty_response());
-    log.apply(&cancel(a, 6, 2));
-    log.apply(&in_session(a, 6, 2));
+    let a = log.open_session(5000);
+    let b = log.at_time(1001).open(7000);
+    log.apply_with_response(&session_request(a, 1, 1), Ok(Bytes::from_static(b"gone")));
+    log.at_time(1002);
+    log.apply_with_response(&session_request(a, 3, 2), Ok(Bytes::from_static(b"yes")));
+    log.apply_with_response(&session_request(a, 2, 2), Err(Arc::from("no")));
+    log.apply_with_response(&session_request(a, 3, 2), empty_response());
+    log.apply_with_response(&session_request(a, 5, 2), empty_response());
+    log.apply(&cancel_request(a, 6, 2));
+    log.apply(&session_request(a, 6, 2));
     let huge = Ok(Bytes::from(vec![0; answers::MAX_ANSWER_BYTES]));
-    log.answer(&in_session(b, 2, 1), huge);
+    log.apply_with_response(&session_request(b, 2, 1), huge);
     log
 }
 
@@ -131,7 +131,7 @@ fn the_encoding_of_ledgers_does_not_change() {
         "00 ",
         "04 000000000000000b 0000000000000003 ",
     );
-    let log = one_of_each();
+    let log = log_with_all_outcomes();
     assert_eq!(hex(&log.ledger.encode()), hex(&unhex(bytes)));
     assert_eq!(Ledger::decode(&unhex(bytes)).unwrap(), log.ledger);
 }

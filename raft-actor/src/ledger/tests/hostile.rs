@@ -1,11 +1,11 @@
-//! Tests with bytes that are not an encoded ledger.
+//! Tests that decoding refuses invalid or corrupted ledgers.
 
 use proptest::prelude::*;
 
 use super::*;
 use crate::ledger::encode::LedgerDamaged;
 
-/// Makes a ledger invalid.
+/// A function that makes a ledger invalid.
 type Corrupt = fn(&mut Ledger);
 
 /// Decodes the bytes. If this succeeds, encoding the ledger must return the same bytes.
@@ -16,14 +16,14 @@ fn round_trip(bytes: &[u8]) -> Result<(), LedgerDamaged> {
 }
 
 #[test]
-fn truncated_and_longer_encodings_are_refused() {
-    let bytes = encoding::one_of_each().ledger.encode();
+fn truncated_input_and_trailing_bytes_are_refused() {
+    let bytes = encoding::log_with_all_outcomes().ledger.encode();
     for cut in 0..bytes.len() {
         let short = Ledger::decode(&bytes[..cut]);
-        assert!(matches!(short, Err(LedgerDamaged::Short(_))), "{cut}");
+        assert!(matches!(short, Err(LedgerDamaged::Truncated(_))), "{cut}");
     }
     let long = Ledger::decode(&[&bytes[..], b"more"].concat());
-    assert_eq!(long.unwrap_err(), LedgerDamaged::Long(4));
+    assert_eq!(long.unwrap_err(), LedgerDamaged::TrailingBytes(4));
 }
 
 #[test]
@@ -37,14 +37,14 @@ fn the_error_names_a_newer_format() {
     );
 }
 
-/// If the log time could be `u64::MAX`, a new session would have expired at once, and the ledger could not be decoded.
+/// At a log time of `u64::MAX`, a new session would already be expired, and the ledger could no longer be decoded.
 #[test]
 fn impossible_log_times_are_refused() {
     let open = Request::Open { timeout_ms: 1 };
     let mut ledger = Ledger::new();
     let mut settled = |time_ms| {
         let index = ledger.applied().index.next();
-        let data = envelope(&open, time_ms);
+        let data = encode_envelope(&open, time_ms);
         let entry = Entry::new(Term(1), index, EntryKind::Command, data);
         let ApplyStep::Settled(settlement) = ledger.begin(&entry).unwrap() else {
             panic!("it runs nothing");
@@ -62,10 +62,10 @@ fn impossible_log_times_are_refused() {
     assert_eq!(Ledger::decode(&ledger.encode()).unwrap_err(), refused);
 }
 
-/// Replaces the number at each position with very large and with small ones.
+/// Overwrites each position of a valid encoding with very large and with small numbers.
 #[test]
 fn huge_counts_are_refused() {
-    let bytes = encoding::one_of_each().ledger.encode();
+    let bytes = encoding::log_with_all_outcomes().ledger.encode();
     let mut refused = 0;
     for at in 0..bytes.len() - 8 {
         for claim in [u64::MAX, u64::MAX / 2, 1 << 40, 65_537, 0] {
@@ -79,16 +79,16 @@ fn huge_counts_are_refused() {
 
 #[test]
 fn impossible_ledgers_are_refused() {
-    let bytes = encoding::one_of_each().ledger.encode();
+    let bytes = encoding::log_with_all_outcomes().ledger.encode();
     let good = Ledger::decode(&bytes).unwrap();
     let wrong: [(&str, Corrupt); 8] = [
         ("a session that has expired", |l| l.time_ms = 1 << 40),
         ("a session out of order", |l| {
-            l.applied = at(1);
+            l.applied = log_id(1);
             l.suppressed.ranges.clear();
         }),
         ("an outcome of a later entry", |l| {
-            l.applied = at(4);
+            l.applied = log_id(4);
             l.suppressed.ranges.clear();
         }),
         ("an impossible log position", |l| {
@@ -129,7 +129,7 @@ proptest! {
         let _ = round_trip(&[&[1], &bytes[..]].concat());
         let data = Bytes::from(bytes);
         if let Ok((time_ms, request)) = Request::decode(&data) {
-            prop_assert_eq!(envelope(&request, time_ms), data);
+            prop_assert_eq!(encode_envelope(&request, time_ms), data);
         }
     }
 
@@ -147,5 +147,5 @@ proptest! {
 }
 
 thread_local! {
-    static VALID_ENCODING: Vec<u8> = encoding::one_of_each().ledger.encode();
+    static VALID_ENCODING: Vec<u8> = encoding::log_with_all_outcomes().ledger.encode();
 }

@@ -25,27 +25,27 @@ enum Op {
     Propose {
         session: usize,
         ahead: u64,
-        low: StatedLow,
+        lowest_pending: StatedLowestPending,
         cancel: bool,
         answer: Reply,
     },
     Plain,
     Noop,
     Malformed,
-    /// The leader's clock advances by so many milliseconds.
+    /// The leader's clock advances by the given number of milliseconds.
     Wait(u64),
     /// An entry whose time is earlier than the log time.
-    Late,
+    OldTimestamp,
     Term,
     /// The node restarts, and restores its ledger.
     Restore,
-    /// Compacts this many 256ths of the log.
+    /// Compacts a fraction of the log: the given number divided by 256.
     Compact(u8),
 }
 
 /// The lowest unconfirmed sequence number that a proposal states, relative to its own number.
 #[derive(Clone, Copy, Debug)]
-enum StatedLow {
+enum StatedLowestPending {
     Unset,
     Below(u64),
     Above,
@@ -60,29 +60,35 @@ enum Reply {
 }
 
 fn op(big: bool) -> impl Strategy<Value = Op> {
-    let low = prop_oneof![
-        4 => Just(StatedLow::Unset),
-        4 => (0..6_u64).prop_map(StatedLow::Below),
-        1 => Just(StatedLow::Above),
+    let lowest_pending = prop_oneof![
+        4 => Just(StatedLowestPending::Unset),
+        4 => (0..6_u64).prop_map(StatedLowestPending::Below),
+        1 => Just(StatedLowestPending::Above),
     ];
     let ahead = prop_oneof![30 => 0..10_u64, 1 => WINDOW - 2..WINDOW + 6];
     let answer = match big {
         true => Just(Reply::Big).boxed(),
         false => prop_oneof![Just(Reply::Empty), Just(Reply::Short), Just(Reply::Refused)].boxed(),
     };
-    let propose = (0..4_usize, ahead, low, prop::bool::weighted(0.15), answer);
+    let propose = (
+        0..4_usize,
+        ahead,
+        lowest_pending,
+        prop::bool::weighted(0.15),
+        answer,
+    );
     prop_oneof![
         3 => prop_oneof![Just(40_u64), Just(300), Just(5000)]
             .prop_map(|timeout_ms| Op::Open { timeout_ms }),
         1 => (0..4_usize).prop_map(|session| Op::Close { session }),
-        30 => propose.prop_map(|(session, ahead, low, cancel, answer)| Op::Propose {
-            session, ahead, low, cancel, answer,
+        30 => propose.prop_map(|(session, ahead, lowest_pending, cancel, answer)| Op::Propose {
+            session, ahead, lowest_pending, cancel, answer,
         }),
         2 => Just(Op::Plain),
         1 => Just(Op::Noop),
         1 => Just(Op::Malformed),
         6 => prop_oneof![0..30_u64, 0..400_u64].prop_map(Op::Wait),
-        1 => Just(Op::Late),
+        1 => Just(Op::OldTimestamp),
         1 => Just(Op::Term),
         3 => Just(Op::Restore),
         1 => any::<u8>().prop_map(Op::Compact),
@@ -101,19 +107,22 @@ struct AppliedEntry {
 #[derive(Default)]
 struct Model {
     done: Vec<AppliedEntry>,
-    /// The entries whose responses are kept, in log order, with their proposals and the memory that they need.
+    /// The entries whose responses are kept, in log order: the index, the proposal id and the memory used in bytes.
     kept: Vec<(LogIndex, ProposalId, usize)>,
 }
 
 /// The state of a session according to the log.
 struct SessionState {
     alive: bool,
-    low: u64,
+    lowest_pending: u64,
 }
 
-fn id_and_low(request: &Request) -> Option<(ProposalId, u64)> {
+fn id_and_lowest_pending(request: &Request) -> Option<(ProposalId, u64)> {
     match request {
-        Request::InSession { id, low, .. } | Request::Cancel { id, low } => Some((*id, *low)),
+        Request::InSession {
+            id, lowest_pending, ..
+        }
+        | Request::Cancel { id, lowest_pending } => Some((*id, *lowest_pending)),
         _ => None,
     }
 }
@@ -125,7 +134,7 @@ impl Model {
 
     /// The state of a session at log time `now_ms`.
     fn session_state(&self, session: SessionId, now_ms: u64) -> SessionState {
-        let (mut alive, mut low, mut timeout, mut deadline) = (false, 1, 0, 0);
+        let (mut alive, mut lowest_pending, mut timeout, mut deadline) = (false, 1, 0, 0);
         for done in &self.done {
             alive &= done.time_ms < deadline;
             match &done.request {
@@ -137,25 +146,28 @@ impl Model {
                 }
                 Some(Request::Close { session: closed }) if *closed == session => alive = false,
                 Some(request) => {
-                    if let Some((id, carried)) = id_and_low(request)
+                    if let Some((id, carried)) = id_and_lowest_pending(request)
                         && id.session == session
                         && alive
                     {
                         deadline = done.time_ms + timeout;
-                        low = low.max(carried.min(id.sequence));
+                        lowest_pending = lowest_pending.max(carried.min(id.sequence));
                     }
                 }
                 None => {}
             }
         }
         alive &= now_ms < deadline;
-        SessionState { alive, low }
+        SessionState {
+            alive,
+            lowest_pending,
+        }
     }
 
     /// The outcome of a proposal in an open session, according to the log.
     fn recorded_outcome(&self, id: ProposalId) -> Option<Settlement> {
         let first = self.done.iter().find(|done| {
-            let named = done.request.as_ref().and_then(id_and_low);
+            let named = done.request.as_ref().and_then(id_and_lowest_pending);
             let cancelled = Settlement::Cancelled { at: done.at };
             named.is_some_and(|(named, _)| named == id)
                 && (done.answer.is_some() || done.settlement == Some(cancelled))
@@ -185,15 +197,20 @@ impl Model {
                 session: SessionId(at.index.0),
             }),
             Request::Close { .. } => Some(Settlement::Closed),
-            Request::InSession { id, low, .. } | Request::Cancel { id, low } => {
+            Request::InSession {
+                id, lowest_pending, ..
+            }
+            | Request::Cancel { id, lowest_pending } => {
                 let session_state = self.session_state(id.session, now_ms);
-                let low = session_state.low.max((*low).min(id.sequence));
+                let lowest_pending = session_state
+                    .lowest_pending
+                    .max((*lowest_pending).min(id.sequence));
                 if !session_state.alive {
                     Some(Settlement::SessionExpired)
-                } else if id.sequence < low {
+                } else if id.sequence < lowest_pending {
                     Some(Settlement::Acknowledged)
-                } else if id.sequence >= low + WINDOW {
-                    Some(Settlement::BeyondWindow { low })
+                } else if id.sequence >= lowest_pending + WINDOW {
+                    Some(Settlement::BeyondWindow { lowest_pending })
                 } else if let Some(recorded_outcome) = self.recorded_outcome(*id) {
                     Some(recorded_outcome)
                 } else if matches!(request, Request::Cancel { .. }) {
@@ -215,7 +232,7 @@ impl Model {
                 Lookup::NotYet
             };
         }
-        if id.sequence < session_state.low {
+        if id.sequence < session_state.lowest_pending {
             return Lookup::Settled(Settlement::Acknowledged);
         }
         self.recorded_outcome(id)
@@ -225,18 +242,18 @@ impl Model {
     /// Adds the entry, and updates the kept responses.
     fn push(&mut self, done: AppliedEntry) {
         let (at, now_ms) = (done.at, done.time_ms);
-        let ran = done
+        let applied_indexes = done
             .request
             .as_ref()
-            .and_then(id_and_low)
+            .and_then(id_and_lowest_pending)
             .zip(done.answer.clone());
         self.done.push(done);
         let mut kept = std::mem::take(&mut self.kept);
         kept.retain(|(_, id, _)| {
             let session_state = self.session_state(id.session, now_ms);
-            session_state.alive && id.sequence >= session_state.low
+            session_state.alive && id.sequence >= session_state.lowest_pending
         });
-        if let Some(((id, _), answer)) = ran
+        if let Some(((id, _), answer)) = applied_indexes
             && answer != empty_response()
         {
             kept.push((
@@ -252,7 +269,7 @@ impl Model {
     }
 }
 
-struct Run {
+struct ModelTest {
     log: Log,
     model: Model,
     sessions: Vec<u64>,
@@ -261,15 +278,15 @@ struct Run {
     first: LogIndex,
 }
 
-impl Run {
-    fn command(&mut self, request: Request, answer: MachineResponse) {
+impl ModelTest {
+    fn append_command(&mut self, request: Request, answer: MachineResponse) {
         let index = self.log.ledger.applied().index.next();
         let at = LogId::new(Term(self.log.term), index);
         let time_ms = self.model.time_ms().max(self.log.time_ms);
         let expected = self.model.expected_outcome(&request, at, time_ms);
-        let ran = self.log.ran.len();
-        let settlement = self.log.answer(&request, answer.clone());
-        let runs = self.log.ran.len() > ran;
+        let applied_indexes = self.log.applied_indexes.len();
+        let settlement = self.log.apply_with_response(&request, answer.clone());
+        let runs = self.log.applied_indexes.len() > applied_indexes;
         assert_eq!(
             runs,
             expected.is_none(),
@@ -294,7 +311,7 @@ impl Run {
         });
     }
 
-    fn other(&mut self, kind: EntryKind, data: Bytes) {
+    fn append_other(&mut self, kind: EntryKind, data: Bytes) {
         let index = self.log.ledger.applied().index.next();
         let settlement = self.log.append(kind, data, empty_response());
         self.model.push(AppliedEntry {
@@ -308,29 +325,34 @@ impl Run {
 
     fn step(&mut self, op: &Op) {
         match *op {
-            Op::Open { timeout_ms } => self.command(Request::Open { timeout_ms }, empty_response()),
+            Op::Open { timeout_ms } => {
+                self.append_command(Request::Open { timeout_ms }, empty_response())
+            }
             Op::Close { session } => {
-                let session = SessionId(self.session(session));
-                self.command(Request::Close { session }, empty_response());
+                let session = SessionId(self.pick_session(session));
+                self.append_command(Request::Close { session }, empty_response());
             }
             Op::Propose {
                 session,
                 ahead,
-                low,
+                lowest_pending,
                 cancel,
                 answer,
             } => {
-                let session = self.session(session);
-                let recorded_outcome = self.model.session_state(SessionId(session), 0).low;
-                let sequence = 1.max(recorded_outcome.saturating_sub(3) + ahead);
-                let low = match low {
-                    StatedLow::Unset => 0,
-                    StatedLow::Below(below) => sequence.saturating_sub(below),
-                    StatedLow::Above => sequence + 5,
+                let session = self.pick_session(session);
+                let window_start = self
+                    .model
+                    .session_state(SessionId(session), 0)
+                    .lowest_pending;
+                let sequence = 1.max(window_start.saturating_sub(3) + ahead);
+                let lowest_pending = match lowest_pending {
+                    StatedLowestPending::Unset => 0,
+                    StatedLowestPending::Below(below) => sequence.saturating_sub(below),
+                    StatedLowestPending::Above => sequence + 5,
                 };
                 let request = match cancel {
-                    true => super::cancel(session, sequence, low),
-                    false => in_session(session, sequence, low),
+                    true => super::cancel_request(session, sequence, lowest_pending),
+                    false => session_request(session, sequence, lowest_pending),
                 };
                 let answer = match answer {
                     Reply::Empty => empty_response(),
@@ -338,13 +360,13 @@ impl Run {
                     Reply::Refused => Err(Arc::from("refused")),
                     Reply::Big => Ok(self.big.clone()),
                 };
-                self.command(request, answer);
+                self.append_command(request, answer);
             }
-            Op::Plain => self.command(plain(b"plain"), empty_response()),
-            Op::Noop => self.other(EntryKind::Noop, Bytes::new()),
-            Op::Malformed => self.other(EntryKind::Command, Bytes::from_static(b"\xffno")),
+            Op::Plain => self.append_command(plain_request(b"plain"), empty_response()),
+            Op::Noop => self.append_other(EntryKind::Noop, Bytes::new()),
+            Op::Malformed => self.append_other(EntryKind::Command, Bytes::from_static(b"\xffno")),
             Op::Wait(ms) => self.log.time_ms += ms,
-            Op::Late => {
+            Op::OldTimestamp => {
                 let now_ms = std::mem::replace(&mut self.log.time_ms, 1);
                 self.step(&Op::Plain);
                 self.log.time_ms = now_ms;
@@ -365,8 +387,8 @@ impl Run {
         }
     }
 
-    /// One of the sessions that were opened last, or one that never existed.
-    fn session(&self, of: usize) -> u64 {
+    /// Picks one of the most recently opened sessions, or a session that never existed.
+    fn pick_session(&self, of: usize) -> u64 {
         let recent = self.sessions.iter().rev().nth(of);
         recent.copied().unwrap_or(1_000_000)
     }
@@ -375,7 +397,7 @@ impl Run {
         let ledger = &self.log.ledger;
         for session in &self.sessions {
             for sequence in 1..30 {
-                let id = id(*session, sequence);
+                let id = proposal_id(*session, sequence);
                 assert!(ledger.lookup(id) == self.model.lookup(id), "{id}");
             }
         }
@@ -392,11 +414,11 @@ impl Run {
         self.check_replay();
     }
 
-    /// Without snapshots, the same log must lead to the same ledger, and the same commands must be applied.
+    /// Replays the log without snapshots, and checks that this yields the same ledger and applies the same commands.
     fn check_replay(&self) {
         let mut again = Ledger::new();
         for (entry, done) in self.log.entries.iter().zip(&self.model.done) {
-            if let ApplyStep::Run { .. } = again.begin(entry).unwrap() {
+            if let ApplyStep::ModelTest { .. } = again.begin(entry).unwrap() {
                 again.record_response(done.answer.clone().unwrap()).unwrap();
             }
         }
@@ -414,7 +436,7 @@ fn check_random_logs(cases: u32, big: bool) {
     };
     let bytes = Bytes::from(vec![7; if big { 9 << 20 } else { 0 }]);
     let tested = TestRunner::new(config).run(&prop::collection::vec(op(big), 0..120), |ops| {
-        let mut run = Run {
+        let mut run = ModelTest {
             log: Log::new(),
             model: Model::default(),
             sessions: Vec::new(),
@@ -433,12 +455,12 @@ fn check_random_logs(cases: u32, big: bool) {
 }
 
 #[test]
-fn random_logs_equal_the_model() {
+fn ledger_matches_the_model_on_random_logs() {
     let cases = std::env::var("SEQUENCES").map_or(2000, |cases| cases.parse().unwrap());
     check_random_logs(cases, false);
 }
 
 #[test]
-fn random_logs_with_large_responses_equal_the_model() {
+fn ledger_matches_the_model_with_large_responses() {
     check_random_logs(12, true);
 }

@@ -12,83 +12,104 @@ fn suppressed(log: &Log) -> Vec<u64> {
 }
 
 #[test]
-fn a_copy_gets_the_outcome_of_the_first() {
+fn a_duplicate_gets_the_outcome_of_the_original() {
     let mut log = Log::new();
-    let s = log.open(5000);
-    assert_eq!(log.apply(&in_session(s, 1, 1)), applied(2));
-    assert_eq!(log.apply(&in_session(s, 1, 1)), applied(2));
-    assert_eq!(log.apply(&in_session(s, 2, 1)), applied(4));
+    let s = log.open_session(5000);
+    assert_eq!(log.apply(&session_request(s, 1, 1)), applied_at(2));
+    assert_eq!(log.apply(&session_request(s, 1, 1)), applied_at(2));
+    assert_eq!(log.apply(&session_request(s, 2, 1)), applied_at(4));
     log.term = 4;
-    assert_eq!(log.apply(&in_session(s, 1, 1)), applied(2));
-    assert_eq!(log.ran, [2, 4]);
-    assert_eq!(log.ledger.lookup(id(s, 1)), Lookup::Settled(applied(2)));
+    assert_eq!(log.apply(&session_request(s, 1, 1)), applied_at(2));
+    assert_eq!(log.applied_indexes, [2, 4]);
+    assert_eq!(
+        log.ledger.lookup(proposal_id(s, 1)),
+        Lookup::Settled(applied_at(2))
+    );
     assert_eq!(suppressed(&log), [3, 5]);
 }
 
 #[test]
 fn sequence_numbers_can_arrive_in_any_order() {
     let mut log = Log::new();
-    let s = log.open(5000);
+    let s = log.open_session(5000);
     for (index, sequence) in [(2, 5), (3, 1), (4, 4), (5, 2), (6, 3)] {
-        assert_eq!(log.apply(&in_session(s, sequence, 1)), applied(index));
+        assert_eq!(
+            log.apply(&session_request(s, sequence, 1)),
+            applied_at(index)
+        );
     }
-    assert_eq!(log.ran, [2, 3, 4, 5, 6]);
+    assert_eq!(log.applied_indexes, [2, 3, 4, 5, 6]);
 }
 
 #[test]
 fn a_command_without_an_id_is_applied_each_time() {
     let mut log = Log::new();
-    let plain = plain(b"again");
-    assert_eq!(log.apply(&plain), applied(1));
-    assert_eq!(log.apply(&plain), applied(2));
+    let plain = plain_request(b"again");
+    assert_eq!(log.apply(&plain), applied_at(1));
+    assert_eq!(log.apply(&plain), applied_at(2));
     assert_eq!(suppressed(&log), [0_u64; 0]);
 }
 
 #[test]
 fn refusals_and_empty_responses_are_outcomes() {
     let mut log = Log::new();
-    let s = log.open(5000);
+    let s = log.open_session(5000);
     let refusal = Err(Arc::from("no such account"));
     for (sequence, answer) in [(1, refusal), (2, empty_response()), (3, Err(Arc::from("")))] {
-        let first = log.answer(&in_session(s, sequence, 1), answer.clone());
-        let at = at(1 + sequence);
+        let first = log.apply_with_response(&session_request(s, sequence, 1), answer.clone());
+        let at = log_id(1 + sequence);
         assert_eq!(first, Settlement::Applied { at, answer });
-        assert_eq!(log.ledger.lookup(id(s, sequence)), Lookup::Settled(first));
+        assert_eq!(
+            log.ledger.lookup(proposal_id(s, sequence)),
+            Lookup::Settled(first)
+        );
     }
 }
 
 #[test]
 fn cancelled_commands_are_never_applied_and_applied_ones_never_cancelled() {
     let mut log = Log::new();
-    let s = log.open(5000);
-    let cancelled = Settlement::Cancelled { at: at(2) };
-    assert_eq!(log.apply(&cancel(s, 1, 1)), cancelled);
-    assert_eq!(log.apply(&in_session(s, 1, 1)), cancelled);
-    assert_eq!(log.apply(&cancel(s, 1, 1)), cancelled);
-    assert_eq!(log.apply(&in_session(s, 2, 1)), applied(5));
-    assert_eq!(log.apply(&cancel(s, 2, 1)), applied(5));
-    assert_eq!(log.apply(&in_session(s, 2, 1)), applied(5));
-    assert_eq!(log.ran, [5]);
+    let s = log.open_session(5000);
+    let cancelled = Settlement::Cancelled { at: log_id(2) };
+    assert_eq!(log.apply(&cancel_request(s, 1, 1)), cancelled);
+    assert_eq!(log.apply(&session_request(s, 1, 1)), cancelled);
+    assert_eq!(log.apply(&cancel_request(s, 1, 1)), cancelled);
+    assert_eq!(log.apply(&session_request(s, 2, 1)), applied_at(5));
+    assert_eq!(log.apply(&cancel_request(s, 2, 1)), applied_at(5));
+    assert_eq!(log.apply(&session_request(s, 2, 1)), applied_at(5));
+    assert_eq!(log.applied_indexes, [5]);
     // The cancellations themselves are not commands, so they do not count as suppressed.
     assert_eq!(suppressed(&log), [3, 7]);
-    assert_eq!(log.ledger.lookup(id(s, 1)), Lookup::Settled(cancelled));
+    assert_eq!(
+        log.ledger.lookup(proposal_id(s, 1)),
+        Lookup::Settled(cancelled)
+    );
 }
 
 #[test]
 fn confirmed_outcomes_are_forgotten_and_the_window_never_moves_back() {
     let mut log = Log::new();
-    let s = log.open(5000);
+    let s = log.open_session(5000);
     for sequence in 1..=3 {
-        log.apply(&in_session(s, sequence, 1));
+        log.apply(&session_request(s, sequence, 1));
     }
-    assert_eq!(log.apply(&in_session(s, 4, 3)), applied(5));
-    for low in [0, 1, 3] {
-        assert_eq!(log.apply(&in_session(s, 2, low)), Settlement::Acknowledged);
-        assert_eq!(log.apply(&in_session(s, 3, low)), applied(4));
+    assert_eq!(log.apply(&session_request(s, 4, 3)), applied_at(5));
+    for lowest_pending in [0, 1, 3] {
+        assert_eq!(
+            log.apply(&session_request(s, 2, lowest_pending)),
+            Settlement::Acknowledged
+        );
+        assert_eq!(
+            log.apply(&session_request(s, 3, lowest_pending)),
+            applied_at(4)
+        );
     }
-    assert_eq!(log.apply(&cancel(s, 1, 1)), Settlement::Acknowledged);
+    assert_eq!(
+        log.apply(&cancel_request(s, 1, 1)),
+        Settlement::Acknowledged
+    );
     let acknowledged = Lookup::Settled(Settlement::Acknowledged);
-    assert_eq!(log.ledger.lookup(id(s, 2)), acknowledged);
+    assert_eq!(log.ledger.lookup(proposal_id(s, 2)), acknowledged);
     assert_eq!(log.ledger.sessions.answers.bytes(), {
         2 * (1 + answers::ANSWER_OVERHEAD_BYTES)
     });
@@ -97,40 +118,55 @@ fn confirmed_outcomes_are_forgotten_and_the_window_never_moves_back() {
 #[test]
 fn a_proposal_cannot_confirm_its_own_outcome() {
     let mut log = Log::new();
-    let s = log.open(5000);
-    assert_eq!(log.apply(&in_session(s, 7, 100)), applied(2));
-    assert_eq!(log.apply(&in_session(s, 7, u64::MAX)), applied(2));
-    assert_eq!(log.apply(&in_session(s, 6, 1)), Settlement::Acknowledged);
-    let cancelled = Settlement::Cancelled { at: at(5) };
-    assert_eq!(log.apply(&cancel(s, 9, u64::MAX)), cancelled);
-    assert_eq!(log.apply(&in_session(s, 8, 1)), Settlement::Acknowledged);
+    let s = log.open_session(5000);
+    assert_eq!(log.apply(&session_request(s, 7, 100)), applied_at(2));
+    assert_eq!(log.apply(&session_request(s, 7, u64::MAX)), applied_at(2));
+    assert_eq!(
+        log.apply(&session_request(s, 6, 1)),
+        Settlement::Acknowledged
+    );
+    let cancelled = Settlement::Cancelled { at: log_id(5) };
+    assert_eq!(log.apply(&cancel_request(s, 9, u64::MAX)), cancelled);
+    assert_eq!(
+        log.apply(&session_request(s, 8, 1)),
+        Settlement::Acknowledged
+    );
 }
 
 #[test]
-fn only_the_log_time_ends_a_session() {
+fn sessions_expire_by_log_time_only() {
     let mut log = Log::new();
-    let s = log.at(1000).open(500);
-    log.at(1499).apply(&in_session(s, 1, 1));
-    // Each entry that uses the session extends it to 500 ms from then, whatever the outcome of the entry.
-    log.at(1998).apply(&in_session(s, 1, 1));
-    log.at(2497).apply(&cancel(s, 1, 1));
-    assert_eq!(log.at(2996).apply(&in_session(s, 2, 1)), applied(5));
+    let s = log.at_time(1000).open(500);
+    log.at_time(1499).apply(&session_request(s, 1, 1));
+    // Each entry that uses the session moves its deadline to 500 ms later, whatever the entry's outcome.
+    log.at_time(1998).apply(&session_request(s, 1, 1));
+    log.at_time(2497).apply(&cancel_request(s, 1, 1));
+    assert_eq!(
+        log.at_time(2996).apply(&session_request(s, 2, 1)),
+        applied_at(5)
+    );
     // The log time never decreases, so an entry with an earlier time neither extends nor shortens the session.
-    log.at(10).apply(&in_session(s, 2, 1));
+    log.at_time(10).apply(&session_request(s, 2, 1));
     assert_eq!(log.ledger.time_ms(), 2996);
-    // Entries without a time end no session, however many there are.
+    // Entries without a timestamp never expire a session, however many there are.
     for _ in 0..1000 {
         log.append(EntryKind::Noop, Bytes::new(), empty_response());
     }
-    assert_eq!(log.ledger.lookup(id(s, 3)), Lookup::NotYet);
-    let other = log.at(3495).open(500);
-    assert_eq!(log.ledger.lookup(id(s, 2)), Lookup::Settled(applied(5)));
+    assert_eq!(log.ledger.lookup(proposal_id(s, 3)), Lookup::NotYet);
+    let other = log.at_time(3495).open(500);
+    assert_eq!(
+        log.ledger.lookup(proposal_id(s, 2)),
+        Lookup::Settled(applied_at(5))
+    );
     // Sessions expire before the entry takes effect, so an entry at the deadline is too late.
-    let expired = log.at(3496).apply(&in_session(s, 3, 1));
+    let expired = log.at_time(3496).apply(&session_request(s, 3, 1));
     assert_eq!(expired, Settlement::SessionExpired);
-    assert_eq!(log.apply(&cancel(s, 3, 1)), Settlement::SessionExpired);
-    assert_eq!(log.ledger.lookup(id(s, 2)), Lookup::Expired);
-    assert_eq!(log.ledger.lookup(id(other, 1)), Lookup::NotYet);
+    assert_eq!(
+        log.apply(&cancel_request(s, 3, 1)),
+        Settlement::SessionExpired
+    );
+    assert_eq!(log.ledger.lookup(proposal_id(s, 2)), Lookup::Expired);
+    assert_eq!(log.ledger.lookup(proposal_id(other, 1)), Lookup::NotYet);
     assert!(
         log.ledger
             .is_suppressed(LogIndex(log.entries.len() as u64 - 1))
@@ -140,37 +176,43 @@ fn only_the_log_time_ends_a_session() {
 #[test]
 fn a_closed_session_is_removed_with_its_responses() {
     let mut log = Log::new();
-    let s = log.open(5000);
-    log.apply(&in_session(s, 1, 1));
-    let close = close(s);
+    let s = log.open_session(5000);
+    log.apply(&session_request(s, 1, 1));
+    let close = close_request(s);
     assert_eq!(log.apply(&close), Settlement::Closed);
     assert_eq!(log.apply(&close), Settlement::Closed);
-    assert_eq!(log.apply(&in_session(s, 1, 1)), Settlement::SessionExpired);
+    assert_eq!(
+        log.apply(&session_request(s, 1, 1)),
+        Settlement::SessionExpired
+    );
     assert_eq!(log.ledger.sessions.answers.bytes(), 0);
     assert_eq!(log.ledger.sessions.outcomes, 0);
-    assert_eq!(log.ran, [2]);
+    assert_eq!(log.applied_indexes, [2]);
 }
 
 #[test]
 fn a_session_that_is_not_applied_yet_has_not_expired() {
     let mut log = Log::new();
-    assert_eq!(log.ledger.lookup(id(1, 1)), Lookup::NotYet);
-    assert_eq!(log.apply(&in_session(2, 1, 1)), Settlement::SessionExpired);
-    assert_eq!(log.ledger.lookup(id(1, 1)), Lookup::Expired);
-    assert_eq!(log.ledger.lookup(id(2, 1)), Lookup::NotYet);
-    let s = log.open(5000);
-    assert_eq!(log.apply(&in_session(s, 1, 1)), applied(3));
+    assert_eq!(log.ledger.lookup(proposal_id(1, 1)), Lookup::NotYet);
+    assert_eq!(
+        log.apply(&session_request(2, 1, 1)),
+        Settlement::SessionExpired
+    );
+    assert_eq!(log.ledger.lookup(proposal_id(1, 1)), Lookup::Expired);
+    assert_eq!(log.ledger.lookup(proposal_id(2, 1)), Lookup::NotYet);
+    let s = log.open_session(5000);
+    assert_eq!(log.apply(&session_request(s, 1, 1)), applied_at(3));
 }
 
 #[test]
-fn suppressed_indexes_are_forgotten_with_the_log() {
+fn compaction_drops_suppressed_indexes() {
     let mut log = Log::new();
-    let s = log.open(5000);
+    let s = log.open_session(5000);
     for _ in 2..=6 {
-        log.apply(&in_session(s, 1, 1));
+        log.apply(&session_request(s, 1, 1));
     }
-    log.apply(&in_session(s, 2, 1));
-    log.apply(&in_session(s, 2, 1));
+    log.apply(&session_request(s, 2, 1));
+    log.apply(&session_request(s, 2, 1));
     assert_eq!(suppressed(&log), [3, 4, 5, 6, 8]);
     assert_eq!(log.ledger.suppressed.ranges.len(), 2);
     log.ledger.forget_before(LogIndex(5));
@@ -182,8 +224,8 @@ fn suppressed_indexes_are_forgotten_with_the_log() {
     assert_eq!(suppressed(&log), [8]);
     // The log can begin after the last applied entry, for example after an installed snapshot.
     log.ledger.forget_before(LogIndex(10));
-    log.apply(&in_session(s, 2, 1));
-    log.apply(&in_session(s, 2, 1));
+    log.apply(&session_request(s, 2, 1));
+    log.apply(&session_request(s, 2, 1));
     assert_eq!(suppressed(&log), [10]);
 }
 
@@ -195,10 +237,10 @@ fn the_digest_reveals_every_difference() {
         log.append(kind, data.clone(), answer);
         log.ledger.digest()
     };
-    let plain = |command| envelope(&Request::Plain { command }, 5);
+    let plain = |command| encode_envelope(&Request::Plain { command }, 5);
     let (a, b) = (
-        plain(Bytes::from_static(b"a")),
-        plain(Bytes::from_static(b"b")),
+        plain_request(Bytes::from_static(b"a")),
+        plain_request(Bytes::from_static(b"b")),
     );
     let command = EntryKind::Command;
     let digests = [
@@ -227,43 +269,43 @@ fn calls_in_the_wrong_order_change_nothing() {
     let noop = |index| Entry::new(Term(3), LogIndex(index), EntryKind::Noop, Bytes::new());
     for index in [0, 1, 3] {
         let gap = OutOfOrder::Gap {
-            applied: at(1),
-            entry: at(index),
+            applied: log_id(1),
+            entry: log_id(index),
         };
         assert_eq!(log.ledger.begin(&noop(index)), Err(gap));
     }
-    let nothing_runs = OutOfOrder::NotApplying { applied: at(1) };
+    let nothing_runs = OutOfOrder::NotApplying { applied: log_id(1) };
     assert_eq!(
         log.ledger.record_response(empty_response()),
         Err(nothing_runs)
     );
     assert_eq!(log.ledger, before);
 
-    let data = envelope(&plain(b"a"), 9);
+    let data = encode_envelope(&plain_request(b"a"), 9);
     let entry = Entry::new(Term(3), LogIndex(2), EntryKind::Command, data);
     assert_eq!(
         log.ledger.begin(&entry),
         Ok(ApplyStep::Run { command: b"a" })
     );
-    assert_eq!(log.ledger.applied(), at(1));
+    assert_eq!(log.ledger.applied(), log_id(1));
     let still_runs = OutOfOrder::StillApplying {
-        running: at(2),
-        entry: at(3),
+        running: log_id(2),
+        entry: log_id(3),
     };
     assert_eq!(log.ledger.begin(&noop(3)), Err(still_runs));
     log.ledger.record_response(empty_response()).unwrap();
-    assert_eq!(log.ledger.applied(), at(2));
+    assert_eq!(log.ledger.applied(), log_id(2));
 }
 
 #[test]
 fn a_malformed_entry_does_not_stop_the_log() {
     let mut log = Log::new();
-    let s = log.open(5000);
+    let s = log.open_session(5000);
     for data in [&b""[..], b"garbage", &[2; 33][..32]] {
         let data = Bytes::copy_from_slice(data);
         let settled = log.append(EntryKind::Command, data, empty_response());
         assert_eq!(settled, Some(Settlement::Malformed));
     }
-    assert_eq!(log.apply(&in_session(s, 1, 1)), applied(5));
+    assert_eq!(log.apply(&session_request(s, 1, 1)), applied_at(5));
     assert_eq!(log.ledger.time_ms(), 1000);
 }

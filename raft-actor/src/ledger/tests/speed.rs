@@ -1,4 +1,4 @@
-//! Measures how long the ledger takes for an entry:
+//! Measures how long the ledger takes to process one entry:
 //!
 //! `cargo test --release -p raft-actor --lib ledger::tests::speed -- --ignored --nocapture`
 
@@ -17,15 +17,15 @@ fn measure(
 ) -> Duration {
     let mut log = Log::new();
     for _ in 0..sessions {
-        log.open(60_000);
+        log.open_session(60_000);
     }
     let entry = |i| {
-        let data = envelope(&request(i), 1000 + i / 100);
+        let data = encode_envelope(&request(i), 1000 + i / 100);
         let index = LogIndex(sessions + 1 + i);
         Entry::new(Term(3), index, EntryKind::Command, data)
     };
     let entries: Vec<_> = (0..ENTRIES).map(entry).collect();
-    // The fastest run counts, because other programs may slow down the others.
+    // Report the fastest repetition, because other processes on the machine may slow some repetitions down.
     let mut each = Duration::MAX;
     for run in entries.chunks(ENTRIES_PER_RUN) {
         let start = Instant::now();
@@ -54,8 +54,8 @@ fn requests_of_256_bytes(sessions: u64, outstanding: u64) -> impl Fn(u64) -> Req
     move |i| {
         let sequence = 1 + i / sessions;
         Request::InSession {
-            id: id(1 + i % sessions, sequence),
-            low: sequence.saturating_sub(outstanding),
+            id: proposal_id(1 + i % sessions, sequence),
+            lowest_pending: sequence.saturating_sub(outstanding),
             command: Bytes::from_static(&[7; 256]),
         }
     }
@@ -65,7 +65,7 @@ fn requests_of_256_bytes(sessions: u64, outstanding: u64) -> impl Fn(u64) -> Req
 #[ignore = "measures; by itself and in release"]
 fn an_entry_takes_less_than_a_microsecond() {
     let some = Ok(Bytes::from_static(b"an answer of 24 bytes ok"));
-    let plain = |_| plain(&[7; 256]);
+    let plain = |_| plain_request(&[7; 256]);
     let all = [
         measure("plain", 0, plain, &some),
         measure(

@@ -33,19 +33,19 @@ fn a_version_applies_after_its_switch_and_never_decreases() {
 #[test]
 fn a_switch_advances_the_log_time() {
     let mut log = Log::new();
-    let session = log.open(1000);
-    log.at(5000);
+    let session = log.open_session(1000);
+    log.at_time(5000);
     switch(&mut log, versions(1, 0));
     assert_eq!((log.ledger.time_ms(), log.ledger.sessions()), (5000, 0));
-    let expired = log.apply(&in_session(session, 1, 1));
+    let expired = log.apply(&session_request(session, 1, 1));
     assert_eq!(expired, Settlement::SessionExpired);
 }
 
-/// Programs of the first release support only format 1. Their error for other formats names the format.
+/// The first release supports only format 1. It refuses other formats with an error that names the format.
 #[test]
 fn the_first_format_is_used_until_the_first_switch() {
     let mut log = Log::new();
-    log.open(1000);
+    log.open_session(1000);
     let before = log.ledger.encode();
     assert_eq!(before[0], 1);
     switch(&mut log, versions(1, 7));
@@ -64,7 +64,7 @@ fn the_encoding_of_a_switch_does_not_change() {
     assert_eq!(data[..], expected);
     assert!(Request::decode(&data).is_err());
     let entry = |kind, data| Entry::new(Term(1), LogIndex(1), kind, data);
-    let found = |entry| Versions::switched_by(&entry);
+    let found = |entry| Versions::from_switch_entry(&entry);
     let longer = Bytes::from([&data[..], b"of a later version"].concat());
     for data in [&data, &longer] {
         let switch = entry(EntryKind::Command, data.clone());

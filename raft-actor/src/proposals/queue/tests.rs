@@ -27,7 +27,7 @@ const ID: ProposalId = ProposalId {
 };
 const LEADER: NodeId = NodeId(2);
 const OTHER: NodeId = NodeId(3);
-/// Longer than any timeout or pause.
+/// A duration that is longer than any timeout or retry delay.
 const HOUR: Duration = Duration::from_secs(60 * 60);
 
 type Caller = Receiver<Result<Committed, ProposeError>>;
@@ -46,12 +46,12 @@ fn propose(view: &View, queue: &Rc<ProposalQueue>, message: Propose) -> Caller {
     caller
 }
 
-/// A proposal with an id from the node's own session, of which `copies` copies may be in a log.
+/// Creates a proposal with an id from the node's own session. `copies` is how many copies of it may be in a log.
 fn proposed(copies: u32) -> (View, ProposalRouter, Proposal, Caller) {
-    proposed_as(Propose::new("x"), copies)
+    proposal_from(Propose::new("x"), copies)
 }
 
-fn proposed_as(message: Propose, copies: u32) -> (View, ProposalRouter, Proposal, Caller) {
+fn proposal_from(message: Propose, copies: u32) -> (View, ProposalRouter, Proposal, Caller) {
     let (view, mut router, queue) = node();
     let caller = propose(&view, &queue, message);
     let (mut gathered, now) = (queue.take(), view.now.instant);
@@ -62,10 +62,10 @@ fn proposed_as(message: Propose, copies: u32) -> (View, ProposalRouter, Proposal
     (view, router, proposal, caller)
 }
 
-/// A proposal that was sent to [`LEADER`] as request 1.
+/// Creates a proposal and forwards it to [`LEADER`] as request 1.
 fn forwarded(message: Propose) -> (View, ProposalRouter, Caller) {
-    let (view, mut router, proposal, caller) = proposed_as(message, 0);
-    router.wait(proposal);
+    let (view, mut router, proposal, caller) = proposal_from(message, 0);
+    router.wait_for_leader(proposal);
     router.mark_forwarded(LEADER, 1);
     (view, router, caller)
 }
@@ -78,7 +78,7 @@ fn unknown(cause: UnknownCause, id: Option<ProposalId>) -> ProposeError {
     ProposeError::Unknown { cause, id }
 }
 
-/// The error that the caller has received so far.
+/// The error that the caller has received, if any.
 fn error_of(caller: &mut Caller) -> Option<ProposeError> {
     caller.try_recv().ok().map(Result::unwrap_err)
 }
@@ -89,7 +89,7 @@ fn a_proposal_gets_a_new_id_only_if_no_other_copy_can_have_been_applied() {
         let (view, mut router, proposal, mut caller) = proposed(copies);
         let (at, settlement) = (LogId::ZERO, Settlement::SessionExpired);
         router.settled(proposal, Settled { at, settlement }, &view);
-        assert_eq!(router.must_open_session(), expected.is_none());
+        assert_eq!(router.begin_opening_session(), expected.is_none());
         assert_eq!(caller.try_recv().ok(), expected.map(Err));
     }
 }
@@ -104,7 +104,7 @@ fn a_proposal_is_refused_as_busy_only_if_no_copy_can_be_applied() {
 
         // The same holds if the proposal was forwarded, and the leader is busy.
         let (view, mut router, proposal, mut caller) = proposed(copies);
-        router.wait(proposal);
+        router.wait_for_leader(proposal);
         router.mark_forwarded(NodeId(2), 1);
         let (request, outcome) = (1, ForwardOutcome::Busy);
         let answers = vec![Answer { request, outcome }];
@@ -122,14 +122,14 @@ fn a_proposal_is_refused_as_busy_only_if_no_copy_can_be_applied() {
 #[test]
 fn a_proposal_is_not_finally_refused_while_another_copy_can_be_applied() {
     let (view, mut router, proposal, mut caller) = proposed(2);
-    let (at, settlement) = (LogId::ZERO, Settlement::BeyondWindow { low: 0 });
+    let (at, settlement) = (LogId::ZERO, Settlement::BeyondWindow { lowest_pending: 0 });
     router.settled(proposal, Settled { at, settlement }, &view);
     let error = caller.try_recv().unwrap().unwrap_err();
     assert!(!error.is_certainly_not_applied(), "{error}");
 }
 
 #[test]
-fn a_broken_connection_repeats_only_proposals_with_an_id() {
+fn only_proposals_with_an_id_are_resent_after_a_disconnect() {
     let lost = unknown(UnknownCause::ConnectionLost(LEADER), None);
     for (message, expected) in [(Propose::new("x"), None), (without_id(), Some(lost))] {
         let (view, mut router, mut caller) = forwarded(message);
@@ -162,7 +162,7 @@ fn a_proposal_is_superseded_only_if_it_has_no_other_copy_and_is_not_repeated() {
         (Propose::new("x"), 1, true, Some(ProposeError::Superseded)),
         (Propose::new("x"), 2, true, Some(ended)),
     ] {
-        let (mut view, mut router, proposal, mut caller) = proposed_as(message, copies);
+        let (mut view, mut router, proposal, mut caller) = proposal_from(message, copies);
         if is_closing {
             view.life = Lifecycle::Closing;
         }
@@ -178,7 +178,7 @@ fn a_timeout_leaves_the_outcome_unknown_if_a_copy_was_sent() {
     let no_leader = ProposeError::NoLeader { waited: HOUR };
     for (copies, expected) in [(0, no_leader), (1, timed_out.clone())] {
         let (view, mut router, proposal, mut caller) = proposed(copies);
-        router.wait(proposal);
+        router.wait_for_leader(proposal);
         router.expire(view.now.instant + HOUR, false);
         assert_eq!(error_of(&mut caller), Some(expected));
     }
@@ -192,7 +192,7 @@ fn a_shutdown_leaves_the_outcome_unknown_if_a_copy_was_sent() {
     let ended = unknown(UnknownCause::NodeEnded, Some(ID));
     for (copies, expected) in [(0, ProposeError::ShuttingDown), (1, ended.clone())] {
         let (view, mut router, proposal, mut caller) = proposed(copies);
-        router.wait(proposal);
+        router.wait_for_leader(proposal);
         router.refuse_waiting(view.now.instant);
         assert_eq!(error_of(&mut caller), Some(expected));
     }
@@ -204,11 +204,14 @@ fn a_shutdown_leaves_the_outcome_unknown_if_a_copy_was_sent() {
 #[test]
 fn an_unknown_outcome_is_not_acknowledged_so_that_it_can_be_resolved() {
     let timed_out = unknown(UnknownCause::TimedOut, Some(ID));
-    for (error, low) in [(timed_out, 1), (ProposeError::Busy, 2)] {
+    for (error, lowest_pending) in [(timed_out, 1), (ProposeError::Busy, 2)] {
         let (view, mut router, proposal, _) = proposed(1);
         proposal.answer(Err(error), view.now.instant);
         let mut next_ids = router.own_session.next_ids(view.now.instant, 1).unwrap();
-        assert_eq!(next_ids.next().unwrap().ticket.low(), low);
+        assert_eq!(
+            next_ids.next().unwrap().ticket.lowest_pending(),
+            lowest_pending
+        );
     }
 }
 
@@ -219,15 +222,15 @@ fn proposals_wait_for_one_session_unless_the_cluster_has_no_room_for_it() {
     let (mut gathered, now) = (queue.take(), view.now.instant);
     router.assign_ids(&mut gathered, Some(0), now);
     assert!(gathered.is_empty());
-    assert!(router.must_open_session());
-    assert!(!router.must_open_session());
+    assert!(router.begin_opening_session());
+    assert!(!router.begin_opening_session());
     router.own_session_opened(Err(ProposeError::TooManySessions), now);
     router.assign_ids(&mut gathered, Some(0), now);
     assert_eq!(gathered.len(), 1);
 }
 
 #[test]
-fn forwarding_continues_however_much_a_leader_has_refused_or_lost() {
+fn refused_or_lost_proposals_do_not_block_forwarding() {
     let (mut view, mut router, mut caller) = forwarded(Propose::new(vec![0; 1 << 20]));
     for request in 1..20 {
         if request % 2 == 0 {
@@ -247,15 +250,15 @@ fn forwarding_continues_however_much_a_leader_has_refused_or_lost() {
 fn long_commands_are_forwarded_in_separate_frames() {
     let (_, mut router, _) = node();
     for _ in 0..2 {
-        router.wait(proposed_as(Propose::new(vec![0; 1 << 20]), 0).2);
+        router.wait_for_leader(proposal_from(Propose::new(vec![0; 1 << 20]), 0).2);
     }
     assert_eq!(router.next_forward().0, 1);
 }
 
 #[test]
-fn the_proposal_of_a_peer_is_returned_to_it_instead_of_being_passed_on() {
+fn a_forwarded_proposal_is_refused_instead_of_forwarded_again() {
     let (view, mut peer, proposal, _) = proposed(0);
-    peer.wait(proposal);
+    peer.wait_for_leader(proposal);
     let (_, Frame::Forward(sent)) = peer.next_forward() else {
         panic!("proposals are forwarded");
     };
@@ -286,7 +289,7 @@ fn a_batch_wakes_the_node_and_has_all_outcomes_even_if_it_is_dropped() {
 }
 
 #[test]
-fn a_node_that_ends_refuses_proposals_at_once() {
+fn a_stopping_node_refuses_proposals_immediately() {
     let (view, _, queue) = node();
     let refusal = || error_of(&mut propose(&view, &queue, Propose::new("x").with_id(ID)));
     assert_eq!((queue.is_open(), refusal()), (true, None));

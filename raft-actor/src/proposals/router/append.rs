@@ -1,11 +1,11 @@
 //! Moves proposals into the log of the leader, and refuses commands that are too long for a member of the cluster.
 //!
-//! Each node sends its peers its [`Config::max_command_bytes`](crate::Config::max_command_bytes). A leader refuses what
-//! is longer than the smallest limit of itself and the members that are connected. So a higher limit takes effect when
-//! the last member has it, and a lower one when the first member has it.
+//! Each node sends its peers its [`Config::max_command_bytes`](crate::Config::max_command_bytes). A leader refuses
+//! commands that exceed its own limit or that of any connected member. So raising the limit takes effect once every
+//! member has the new value, and lowering it takes effect as soon as one member does.
 //!
 //! A member that runs the first release does not send its limit. In that release, all nodes had to have the same limit,
-//! so this node's own limit counts for it.
+//! so such a member is assumed to have the same limit as this node.
 //!
 //! The limits are for new commands only. Every node accepts the entries that are in the log, whatever their length, so
 //! that nodes with different limits can lead and follow each other.
@@ -21,18 +21,18 @@ impl<P: Ports> Group<P> {
     /// Appends all queued proposals to the log, or forwards them to the leader, unless they are held back for batching.
     pub(crate) fn flush(&mut self) {
         let now = self.view.now.instant;
-        if self.holds_proposals() {
+        if self.should_hold_proposals() {
             return;
         }
         let mut gathered = self.queue.take();
         let library = self.library_of_new_entries();
         self.router.assign_ids(&mut gathered, library, now);
-        if matches!(self.view.life, Lifecycle::Running(_)) && self.router.must_open_session() {
+        if matches!(self.view.life, Lifecycle::Running(_)) && self.router.begin_opening_session() {
             let to = ReplyTo::Node(self.ports.own_session_reply());
-            gathered.extend(self.queue.open_for_node(to, now));
+            gathered.extend(self.queue.own_session_proposal(to, now));
         }
         gathered.append(&mut self.router.from_peers);
-        if self.view.leads() && !self.router.is_avoided(self.view.id, now) {
+        if self.view.leads() && !self.router.is_backing_off_from(self.view.id, now) {
             move_to_front(&mut self.router.waiting, &mut gathered);
             if !gathered.is_empty() {
                 self.append(gathered);
@@ -47,7 +47,7 @@ impl<P: Ports> Group<P> {
         }
     }
 
-    /// Appends `proposals` to the log of this node, which leads.
+    /// Appends `proposals` to this node's log. The node must be the leader.
     fn append(&mut self, proposals: Vec<Proposal>) {
         let mut proposals = self.refuse_too_large(proposals);
         if proposals.is_empty() {
@@ -73,12 +73,14 @@ impl<P: Ports> Group<P> {
             }
             // The proposals are not in the log. They wait until the leadership transfer has ended.
             Some(Proposed::Rejected(Rejection::Transferring { .. })) => {
-                self.router.avoid(self.view.id, self.view.now.instant);
+                self.router
+                    .back_off_from(self.view.id, self.view.now.instant);
                 let refused = self.router.wait_or_refuse(proposals, None);
                 self.answer_peers(refused);
             }
-            // `None` means that the node has failed in this step. Then nothing that it appended was sent. The other
-            // rejections cannot occur: `flush` calls this only if the node leads, and they do not answer a proposal.
+            // `None` means that the node failed in this step, so nothing that it appended was sent. The listed
+            // rejections cannot occur: `flush` calls this function only on a leader, and the others do not apply to
+            // proposals.
             Some(Proposed::Rejected(
                 Rejection::NotLeader { .. }
                 | Rejection::ReadTimedOut
@@ -96,15 +98,15 @@ impl<P: Ports> Group<P> {
         }
     }
 
-    /// Times out the proposals in this node's log. If the node has stopped leading and cannot serve requests, sends the
-    /// others to the next leader, which answers sooner than this node's state machine.
+    /// Times out expired proposals in this node's log. If the node has stopped leading and cannot serve requests, sends
+    /// the remaining proposals to the next leader, which can answer sooner than this node's state machine.
     fn expire_appended(&mut self) {
         let now = self.view.now.instant;
         let is_stuck = self.view.leading().is_none() && !self.view.can_serve(self.view.id);
         let Some(mut waiting) = self.backlog.proposals().try_lock() else {
             return;
         };
-        let late = waiting.expired(now);
+        let late = waiting.take_expired(now);
         let again = is_stuck.then(|| waiting.take(Proposal::may_be_sent_again));
         drop(waiting);
         for proposal in again.into_iter().flatten() {
@@ -117,7 +119,7 @@ impl<P: Ports> Group<P> {
         self.answer_peers(answers.collect());
     }
 
-    /// Fails the proposals whose deadline has passed, and tries again to send those that wait.
+    /// Fails the proposals whose deadline has passed, and retries sending the proposals that are still waiting.
     pub(crate) fn expire_proposals(&mut self) {
         let is_forming = matches!(self.view.life, Lifecycle::Forming { .. });
         self.router.expire(self.view.now.instant, is_forming);
@@ -166,12 +168,12 @@ impl<P: Ports> Group<P> {
             )
         });
         let own = (self.router.max_command_bytes, None);
-        // `None` sorts first: a member with the same limit as this node is not named.
+        // `None` sorts first, so a member with the same limit as this node is not returned.
         limits.fold(own, Ord::min)
     }
 }
 
-/// The longest command, in bytes, that a member with these abilities accepts. There is no limit if it has not sent one.
+/// The size of the longest command that a member accepts, in bytes. Unlimited if the member has not sent a limit.
 fn max_command_bytes_of(abilities: Option<Abilities>) -> usize {
     match abilities.unwrap_or_default().max_command_bytes {
         0 => usize::MAX,
@@ -187,7 +189,7 @@ mod tests {
     use crate::Config;
 
     #[test]
-    fn a_member_without_a_limit_has_that_of_this_node() {
+    fn a_member_without_a_limit_uses_the_local_limit() {
         let mut abilities = Abilities::default();
         assert_eq!(max_command_bytes_of(Some(abilities)), usize::MAX);
         assert_eq!(max_command_bytes_of(None), usize::MAX);

@@ -6,7 +6,7 @@ use crate::proposals::queue::MAX_TIMEOUT;
 use crate::view::Urgency;
 
 impl<P: Ports> Group<P> {
-    /// Forwards the waiting proposals to the leader, as far as its queue has room.
+    /// Forwards as many waiting proposals as fit in the send queue to the leader.
     pub(super) fn forward(&mut self, leader: NodeId) {
         let now = self.view.now.instant;
         let Some(peer) = self.view.peers.get(&leader).filter(|peer| peer.connected) else {
@@ -48,8 +48,8 @@ impl<P: Ports> Group<P> {
 }
 
 impl ProposalRouter {
-    /// Accepts the proposals that a peer has forwarded, unless `refusal` is the answer to all. Returns the answers to
-    /// those that are refused.
+    /// Accepts the proposals that a peer has forwarded. If `refusal` is set, refuses them all with that answer instead.
+    /// Returns the answers for the refused proposals.
     pub(crate) fn receive(
         &mut self,
         from: NodeId,
@@ -105,12 +105,12 @@ fn admit(
 /// sends the proposals again. If there is no connection, the peer sends them again when it is reconnected.
 #[derive(Default)]
 pub(crate) struct AnswerSender {
-    /// The requests whose answers were dropped: the last [`MAX_IN_FLIGHT`] of each peer.
+    /// For each peer, the last [`MAX_IN_FLIGHT`] request numbers whose answers were dropped.
     dropped: BTreeMap<NodeId, Vec<u64>>,
 }
 
 impl AnswerSender {
-    /// Sends `answers`, and reports those that earlier calls have dropped.
+    /// Sends `answers`, and tells peers which answers were dropped by earlier calls.
     pub(crate) fn send(
         &mut self,
         mut answers: BTreeMap<NodeId, Vec<PeerAnswer>>,
@@ -136,7 +136,7 @@ impl AnswerSender {
     }
 }
 
-/// Sends `answers` in as many frames as necessary. Returns the requests of those for which the queue had no room.
+/// Sends `answers` in as many frames as needed. Returns the request numbers of answers that did not fit in the queue.
 fn send_answers(
     answers: Vec<PeerAnswer>,
     mut send: impl FnMut(Frame) -> Result<(), NotSent>,
@@ -178,7 +178,7 @@ fn response_len(answer: &PeerAnswer) -> usize {
     }
 }
 
-/// The same answers, without responses that may be too long for a frame.
+/// Removes from `answers` the responses that may be too long for a frame.
 fn without_response(mut answers: Vec<PeerAnswer>) -> Vec<PeerAnswer> {
     for answer in &mut answers {
         if response_len(answer) >= MAX_FRAME_BYTES
@@ -225,7 +225,7 @@ mod tests {
     }
 
     #[test]
-    fn a_response_that_fits_no_frame_is_the_only_one_left_out() {
+    fn only_the_oversized_response_is_omitted() {
         let mut answers = vec![
             committed(1, 1),
             committed(2, MAX_FRAME_LEN + 1),
@@ -239,7 +239,7 @@ mod tests {
     }
 
     #[test]
-    fn a_peer_learns_once_which_answers_were_dropped() {
+    fn dropped_answers_are_reported_to_the_peer_once() {
         let mut sender = AnswerSender::default();
         let answers = [(PEER, vec![committed(1, 1)])].into();
         sender.send(answers, |_, _| Err(NotSent::Full));

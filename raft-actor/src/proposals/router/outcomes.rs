@@ -1,4 +1,4 @@
-//! Decides whether a proposal is answered or sent again, when a copy of it has an outcome or may never have one.
+//! Decides whether to answer or resend a proposal, once a copy of it has an outcome or may have been lost.
 
 use raft_core::LogId;
 
@@ -10,8 +10,8 @@ use crate::proposals::outcome::{Settled, from_not_applied, from_response};
 use crate::view::GroupView;
 
 impl ProposalRouter {
-    /// Handles proposals that this node cannot append. Local ones wait for a leader. Returns the refusals for those
-    /// that peers have forwarded.
+    /// Handles proposals that this node cannot append. Local proposals wait for a leader. Proposals that peers have
+    /// forwarded are refused, and the answers for those peers are returned.
     pub(crate) fn wait_or_refuse(
         &mut self,
         proposals: Vec<Proposal>,
@@ -24,14 +24,14 @@ impl ProposalRouter {
                     let outcome = ForwardOutcome::NotLeader { leader };
                     refused.push((node, PeerAnswer { request, outcome }));
                 }
-                _ => self.wait(proposal),
+                _ => self.wait_for_leader(proposal),
             }
         }
         refused
     }
 
-    /// Refuses proposals with `Busy`, because the log accepts no more at the moment. Those that may have a copy in
-    /// another log wait instead, because they may still be applied. Returns the answers for peers.
+    /// Refuses proposals with `Busy`, because the log is not accepting entries. A proposal that may have a copy in
+    /// another log waits instead, because that copy may still be applied. Returns the answers for peers.
     pub(crate) fn refuse_as_busy(
         &mut self,
         proposals: Vec<Proposal>,
@@ -42,7 +42,7 @@ impl ProposalRouter {
             if proposal.copies == 0 {
                 answers.extend(proposal.answer(Err(ProposeError::Busy), now));
             } else {
-                self.wait(proposal);
+                self.wait_for_leader(proposal);
             }
         }
         answers
@@ -90,11 +90,11 @@ impl ProposalRouter {
                 ForwardOutcome::Busy if proposal.copies == 1 => {
                     proposal.answer(Err(ProposeError::Busy), now);
                 }
-                // This copy is certainly not in the leader's log.
+                // This copy of the proposal is definitely not in the leader's log.
                 ForwardOutcome::Busy | ForwardOutcome::NotLeader { .. } => {
                     proposal.copies -= 1;
-                    self.avoid(from, now);
-                    self.wait(proposal);
+                    self.back_off_from(from, now);
+                    self.wait_for_leader(proposal);
                 }
                 ForwardOutcome::Superseded => self.superseded(proposal, view),
                 ForwardOutcome::Unknown => {
@@ -109,7 +109,7 @@ impl ProposalRouter {
         for returned in proposals {
             match returned {
                 Returned::Superseded(proposal) => self.superseded(proposal, view),
-                Returned::Unsure(proposal) => {
+                Returned::MayBeApplied(proposal) => {
                     self.may_be_applied(proposal, UnknownCause::NodeEnded, view)
                 }
                 Returned::Settled(proposal, settled) => self.settled(proposal, settled, view),
@@ -137,7 +137,7 @@ impl ProposalRouter {
             && let Request::InSession { id, command, .. } = &proposal.request
         {
             self.own_session.expired(id.session);
-            if proposal.copies == 1 && takes_proposals(view) {
+            if proposal.copies == 1 && accepts_proposals(view) {
                 proposal.request = Request::Plain {
                     command: command.clone(),
                 };
@@ -148,26 +148,26 @@ impl ProposalRouter {
         proposal.answer(Ok(settled), view.now.instant);
     }
 
-    /// Handles a proposal of which one copy was overwritten in the log.
+    /// Handles a proposal after one of its copies was overwritten in the log.
     pub(crate) fn superseded<L>(&mut self, mut proposal: Proposal, view: &GroupView<L>) {
         proposal.copies -= 1;
-        let resend = !matches!(proposal.request, Request::Plain { .. }) && takes_proposals(view);
+        let resend = !matches!(proposal.request, Request::Plain { .. }) && accepts_proposals(view);
         match proposal.copies {
-            _ if resend => self.wait(proposal),
+            _ if resend => self.wait_for_leader(proposal),
             0 => drop(proposal.answer(Err(ProposeError::Superseded), view.now.instant)),
             _ => self.may_be_applied(proposal, UnknownCause::NodeEnded, view),
         }
     }
 
-    /// Handles a proposal of which a copy may be in a log. It is sent again if that is safe.
+    /// Handles a proposal that may have a copy in some node's log. The proposal is resent if that is safe.
     pub(crate) fn may_be_applied<L>(
         &mut self,
         proposal: Proposal,
         cause: UnknownCause,
         view: &GroupView<L>,
     ) {
-        if proposal.may_be_sent_again() && takes_proposals(view) {
-            return self.wait(proposal);
+        if proposal.may_be_sent_again() && accepts_proposals(view) {
+            return self.wait_for_leader(proposal);
         }
         proposal.answer_unknown(cause, view.now.instant);
     }
@@ -178,21 +178,21 @@ impl ProposalRouter {
         opened: Result<SessionId, ProposeError>,
         now: Instant,
     ) -> bool {
-        // With a session, they get ids. If the cluster has no room for one, they are sent without ids. After other
-        // errors, the next tick tries again: a busy leader would refuse each attempt at once, and endless attempts
-        // would occupy this thread.
+        // If the session was opened, the waiting proposals get ids. If the cluster has no room for a session, they are
+        // sent without ids. After any other error, retry only at the next tick: a busy leader would refuse each
+        // attempt at once, and an endless retry loop would occupy this thread.
         let may_send = matches!(opened, Ok(_) | Err(ProposeError::TooManySessions));
         match opened {
             Ok(session) => {
                 tracing::debug!(%session, "opened a session");
                 self.own_session.opened(session, now);
             }
-            Err(error) => self.own_session.failed(error, now),
+            Err(error) => self.own_session.record_open_failure(error, now),
         }
         may_send
     }
 }
 
-fn takes_proposals<L>(view: &GroupView<L>) -> bool {
+fn accepts_proposals<L>(view: &GroupView<L>) -> bool {
     matches!(view.life, Lifecycle::Running(_))
 }
