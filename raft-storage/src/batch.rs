@@ -4,7 +4,7 @@
 //! - Writing a batch has the same result as carrying out everything that was pushed into it, in order.
 //! - A store carries out the parts in this order: term and vote; replacement of the log; truncation; the entries, which
 //!   follow the remaining ones without a gap; the snapshot and the new start of the log.
-//! - Whatever a later push removes again is not in the batch.
+//! - Entries that a later push removes are dropped from the batch.
 
 use std::sync::Arc;
 
@@ -17,7 +17,8 @@ pub struct Batch {
     /// The new start of the log, if a snapshot has replaced it.
     replaced: Option<LogId>,
     truncate_from: Option<LogIndex>,
-    /// The appended entries, shared with `raft_core`, and how many of each slice still count.
+    /// The slices of appended entries, shared with `raft_core`. Each has the number of its entries that remain after
+    /// later truncations.
     appended: Vec<(Arc<[Entry]>, usize)>,
     snapshot: Option<(SnapshotMeta, LogId)>,
 }
@@ -29,8 +30,7 @@ impl Batch {
         Self::default()
     }
 
-    /// Adds a snapshot after everything that is in the batch. The other parts of the same write have to be pushed after
-    /// it.
+    /// Adds a snapshot to the end of the batch. The other parts of the same write must be pushed after the snapshot.
     pub fn push_snapshot(&mut self, write: SnapshotWrite) {
         let SnapshotWrite {
             snapshot,
@@ -45,8 +45,8 @@ impl Batch {
         self.snapshot = Some((snapshot, log_start));
     }
 
-    /// Adds a write after everything that is in the batch: the new term and vote, the first entry to remove together
-    /// with all later ones, and the entries to append after that.
+    /// Adds a write to the end of the batch. A write consists of the new term and vote, the index from which the log is
+    /// truncated, and the entries to append after the truncation.
     pub fn push(
         &mut self,
         hard_state: Option<HardState>,
@@ -93,7 +93,7 @@ impl Batch {
         self.replaced
     }
 
-    /// Returns the first entry to remove. It can be after the end of the log; then nothing is removed.
+    /// Returns the index of the first entry to remove. If the index is past the end of the log, nothing is removed.
     #[must_use]
     pub fn truncate_from(&self) -> Option<LogIndex> {
         self.truncate_from
@@ -106,7 +106,7 @@ impl Batch {
             .flat_map(|(entries, count)| &entries[..*count])
     }
 
-    /// Returns the entries to append in the slices in which they arrived, with the number of entries that count.
+    /// Returns the slices in which the entries arrived, each with the number of its entries that are to be appended.
     pub(crate) fn runs(&self) -> impl Iterator<Item = (&Arc<[Entry]>, usize)> {
         self.appended
             .iter()
@@ -149,7 +149,7 @@ mod tests {
             .collect()
     }
 
-    fn names(batch: &Batch) -> Vec<(u64, u64)> {
+    fn entry_ids(batch: &Batch) -> Vec<(u64, u64)> {
         batch
             .entries()
             .map(|entry| (entry.id.term.0, entry.id.index.0))
@@ -162,7 +162,7 @@ mod tests {
         batch.push(None, None, entries(1, 5..=7));
         batch.push(None, None, entries(1, 8..=9));
         batch.push(None, Some(LogIndex(7)), entries(2, 7..=7));
-        assert_eq!(names(&batch), [(1, 5), (1, 6), (2, 7)]);
+        assert_eq!(entry_ids(&batch), [(1, 5), (1, 6), (2, 7)]);
         assert_eq!(batch.truncate_from(), None, "nothing on disk is cut");
     }
 
@@ -171,7 +171,7 @@ mod tests {
         let mut batch = Batch::new();
         batch.push(None, Some(LogIndex(6)), entries(1, 6..=7));
         batch.push(None, Some(LogIndex(4)), entries(2, 4..=4));
-        assert_eq!(names(&batch), [(2, 4)]);
+        assert_eq!(entry_ids(&batch), [(2, 4)]);
         assert_eq!(batch.truncate_from(), Some(LogIndex(4)));
     }
 
@@ -181,7 +181,7 @@ mod tests {
         batch.push(None, Some(LogIndex(3)), entries(1, 3..=3));
         batch.push(None, Some(LogIndex(3)), [].into());
         batch.push(None, Some(LogIndex(5)), [].into());
-        assert_eq!(names(&batch), []);
+        assert_eq!(entry_ids(&batch), []);
         assert_eq!(batch.truncate_from(), Some(LogIndex(3)));
     }
 
@@ -201,7 +201,7 @@ mod tests {
         batch.push(None, None, entries(1, 21..=23));
         batch.push(None, Some(LogIndex(21)), entries(2, 21..=22));
         batch.push_snapshot(snapshot(21, false));
-        assert_eq!(names(&batch), [(2, 21), (2, 22)]);
+        assert_eq!(entry_ids(&batch), [(2, 21), (2, 22)]);
         assert_eq!(batch.truncate_from(), None, "there is nothing to cut");
         assert_eq!(batch.replaced(), Some(LogId::new(Term(1), LogIndex(20))));
         let (snapshot, log_start) = batch.snapshot().unwrap();
@@ -209,7 +209,7 @@ mod tests {
     }
 
     #[test]
-    fn the_last_term_and_vote_count() {
+    fn the_last_term_and_vote_win() {
         let vote = |term, node: Option<u64>| HardState {
             term: Term(term),
             voted_for: node.map(NodeId),

@@ -1,7 +1,7 @@
-//! The names that parts of the API had before they were renamed. Programs that use them compile with a warning.
+//! The old names of renamed API items. Applications that use them compile with a warning.
 //!
-//! Invariant: nothing else in this repository uses them, except for the programs in `tests/released`. Those of
-//! `offline` are in that module.
+//! Invariant: nothing else in this repository uses these names, except for the programs in `tests/released`. The old
+//! names for `offline` are defined in that module.
 
 use crate::{
     DurableState, DurableWrites, LogStorage, LogStorageHandle, LogStore, MetadataUpdate,

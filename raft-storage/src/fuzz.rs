@@ -54,15 +54,15 @@ pub fn stored(data: &[u8]) {
     }
 }
 
-/// Replays segments like a start, and reads every extent of the resulting index. An intact log must be accepted, and
-/// one that is accepted must contain what was written.
+/// Replays segments as on startup, and reads every extent of the resulting index. An intact log must be accepted, and
+/// an accepted log must contain what was written.
 ///
 /// Checksums cannot be guessed, so the input is a list of steps of four bytes. They append items, end frames, begin
 /// segments, and damage or shorten what was written.
 pub fn segments(data: &[u8]) {
     let mut files: Vec<Vec<u8>> = vec![Vec::new()];
     let (mut change, mut claim, mut is_intact) = (Change::new(), FrameId::default(), true);
-    // The log according to the frames, and with the items of the next frame: the first entry and the size of each run.
+    // The first index and the size of each run. `written` covers the finished frames, and `log` also the pending items.
     let (mut written, mut log) = (Vec::new(), Vec::<(u64, u64)>::new());
     let mut shortened = None;
     for &[step, a, b, c] in data.as_chunks().0.iter().take(200) {
@@ -95,7 +95,7 @@ pub fn segments(data: &[u8]) {
                 (file[place], is_intact) = (file[place] ^ c, false)
             }
             7 => shortened = Some((segment as usize - 1, place)),
-            // Any bytes as items, in a frame with valid checksums.
+            // Write arbitrary bytes as the items of a frame with valid checksums.
             8 => {
                 let at = Position::start_of(segment).plus(file.len());
                 let mut bytes = [&[0; frame::HEADER_LEN], &data[place.min(data.len())..]].concat();
@@ -116,11 +116,11 @@ pub fn segments(data: &[u8]) {
     }
     let mut replay = Replay::default();
     for (segment, file) in (1..).zip(&files) {
-        replay.segment(segment, file);
+        replay.read_segment(segment, file);
     }
     replay.finish(claim, LogIndex::ZERO);
     let mut found = Vec::new();
-    for extent in replay.index.since(LogIndex::ZERO) {
+    for extent in replay.index.iter_from(LogIndex::ZERO) {
         let range = extent.bytes.start as usize..extent.bytes.end as usize;
         for run in extent.runs(&files[extent.segment as usize - 1][range], LogIndex::ZERO) {
             found.push(run.map(|(run, _)| (run.first.index.0, run.count.into())));
@@ -241,7 +241,7 @@ fn snapshot(bytes: &[u8], fix_checksums: bool) {
         fix_snapshot_checksums(&mut file);
     }
     let info = |source: &SnapshotReader| source.info().clone();
-    let Some(source) = in_memory(&file) else {
+    let Some(source) = open_from_bytes(&file) else {
         return;
     };
     let info = info(&source);
@@ -256,7 +256,7 @@ fn snapshot(bytes: &[u8], fix_checksums: bool) {
     assert_eq!(state, info.bytes);
     assert!(source.read_chunk(info.chunks()).is_err());
     assert!(source.read_chunk(u64::MAX).is_err());
-    // Encoded again, the header and the trailer are the same.
+    // Encoding the header and the trailer again gives the same bytes.
     let header = format::header(&info);
     let read = format::read_header(&header[12..]).map(|read| (read.meta, read.cluster, read.id));
     assert_eq!(read, Ok((info.meta.clone(), info.cluster, info.id)));
@@ -266,12 +266,12 @@ fn snapshot(bytes: &[u8], fix_checksums: bool) {
     );
 }
 
-fn in_memory(bytes: &[u8]) -> Option<SnapshotReader> {
+fn open_from_bytes(bytes: &[u8]) -> Option<SnapshotReader> {
     use rustix::fs::{MemfdFlags, memfd_create};
     let file = memfd_create("snapshot", MemfdFlags::CLOEXEC).expect("a file in memory");
     let file = File::from(file);
     file.write_all_at(bytes, 0).expect("a write to memory");
-    SnapshotReader::of(file, Path::new("snapshot")).ok()
+    SnapshotReader::from_file(file, Path::new("snapshot")).ok()
 }
 
 /// Corrects the checksums of a snapshot file with one chunk, if it has the parts that contain them.
@@ -331,7 +331,7 @@ fn list(flags: u8, bytes: &[u8], fix_checksums: bool) {
     let ScanResult { end, invalid_at } = scanned(&list);
     let len = list.len() as u64;
     assert!(end <= len && invalid_at.is_none_or(|invalid_at| (end..len).contains(&invalid_at)));
-    // Truncated after its last complete record, the list contains nothing else.
+    // After it is truncated at its last complete record, the list contains no invalid data.
     let invalid_at = None;
     assert_eq!(
         scanned(&list[..end as usize]),

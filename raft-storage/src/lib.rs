@@ -9,7 +9,7 @@
 //!   either [kind of store](StoreKind). [`MemoryDisk`] is a store for tests, which can simulate a power failure.
 //! - [`Snapshots`] replace the beginning of the log. They are stored next to the log, and are written and read in
 //!   chunks.
-//! - [`StoreState`] and [`SnapshotFiles`] are parts for a store of your own.
+//! - [`StoreState`] and [`SnapshotFiles`] are building blocks for a custom store.
 //! - [`suite`] contains the tests that every store must pass.
 //!
 //! Invariants:
@@ -64,9 +64,9 @@ pub use snapshot::{
 pub use store::{Identity, LogReader, LogStore, MetadataUpdate, OpenedStore};
 pub use store_state::StoreState;
 
-/// The first byte of a command that switches the cluster to versions which the first release does not support. Programs
-/// of the first release would misunderstand the commands after it. So they refuse a folder whose log contains one, and
-/// name the reason.
+/// The first byte of a command that switches the cluster to versions which the first release does not support. The
+/// first release would misinterpret the commands after the switch. So it refuses a folder whose log contains such a
+/// command, and reports the reason.
 pub const VERSION_SWITCH: u8 = 6;
 
 #[cfg(test)]

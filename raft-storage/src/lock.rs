@@ -1,4 +1,4 @@
-//! Locking without an error for a panic in another thread.
+//! Helpers for locks that ignore poisoning.
 
 use std::sync::{LockResult, Mutex, MutexGuard, PoisonError};
 

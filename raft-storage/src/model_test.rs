@@ -1,7 +1,7 @@
-//! Random sequences of writes, snapshots and restarts. They compare every store with the simplest correct one, a
-//! vector, and so also with each other.
+//! Runs random sequences of writes, snapshots and restarts. Each store is compared with a simple model that keeps the
+//! log in a vector, and so indirectly with the other stores.
 //!
-//! `SEQUENCES` is their number (default: 500; the long form has 10,000).
+//! The environment variable `SEQUENCES` sets the number of sequences (default: 500; the long test run uses 10,000).
 
 use std::{cell::RefCell, collections::BTreeMap, ops::Range, sync::Arc};
 
@@ -20,15 +20,15 @@ const NODE: NodeId = NodeId(1);
 
 #[derive(Clone, Debug)]
 enum Op {
-    /// Several writes as one batch.
+    /// Writes several changes as one batch.
     Write(Vec<Push>),
-    /// The position of a named reader.
+    /// Sets or deletes the position of a named reader.
     Cursor { name: u8, at: Option<u64> },
-    /// The known members, and sometimes the owner of the store, which can only be set once.
+    /// Sets the known members, and sometimes the owner of the store, which can only be set once.
     Known { voters: u8, node: bool },
-    /// Whether the store is closed properly or only dropped.
+    /// Reopens the store. `close` says whether it is closed properly first, or only dropped.
     Reopen { close: bool },
-    /// A read with this limit in bytes, from an index in the log or slightly outside of it.
+    /// Reads up to `bytes_max` bytes, from an index in the log or slightly outside of it.
     Read { from: Index, bytes_max: usize },
 }
 
@@ -38,14 +38,14 @@ struct Push {
     vote: bool,
     snapshot: Option<Snapshot>,
     /// The index at which to truncate. It can be slightly after the end of the log.
-    cut: Option<Index>,
+    truncate_at: Option<Index>,
     /// The lengths of the entries to append.
     append: Vec<usize>,
 }
 
 #[derive(Clone, Debug)]
 enum Snapshot {
-    /// A snapshot that ends at the first entry. The log then starts after the second one.
+    /// A snapshot that ends at `last`. The log then starts after `start`.
     Taken { last: Index, start: Index },
     /// A snapshot that replaces the log, and ends at an entry that the log lacks.
     Installed { at: Index },
@@ -69,11 +69,11 @@ fn push() -> impl Strategy<Value = Push> {
         prop::option::weighted(0.25, any::<Index>()),
         append,
     )
-        .prop_map(|(raises_term, vote, snapshot, cut, append)| Push {
+        .prop_map(|(raises_term, vote, snapshot, truncate_at, append)| Push {
             raises_term,
             vote,
             snapshot,
-            cut,
+            truncate_at,
             append,
         })
 }
@@ -186,11 +186,11 @@ impl Model {
         if let Some(write) = write {
             batch.push_snapshot(write);
         }
-        let cut = push.cut.map(|cut| {
+        let truncate_at = push.truncate_at.map(|truncate_at| {
             let may_go = self.last().index.0 - self.covered() + 3;
-            self.covered() + 1 + cut.index(may_go as usize) as u64
+            self.covered() + 1 + truncate_at.index(may_go as usize) as u64
         });
-        if let Some(from) = cut {
+        if let Some(from) = truncate_at {
             let kept = from - self.start.index.0 - 1;
             self.log.truncate(kept as usize);
         }
@@ -209,7 +209,7 @@ impl Model {
             })
             .collect();
         self.log.extend_from_slice(&append);
-        batch.push(changed, cut.map(LogIndex), append);
+        batch.push(changed, truncate_at.map(LogIndex), append);
         needed
     }
 
@@ -353,7 +353,7 @@ fn memory() -> Disk {
     Box::new(move |node| disk.open(node))
 }
 
-/// The size of the segments changes with each start, so that their borders are anywhere.
+/// Returns a segment store whose segment size changes with each restart, so that the segment boundaries vary.
 fn segments() -> Disk {
     let dir = tempfile::tempdir().unwrap();
     let sizes = RefCell::new([SEGMENT_BYTES, 64 << 10, 512].into_iter().cycle());
@@ -405,6 +405,6 @@ fn rocksdb_and_the_memory_disk_equal_the_model() {
 
 #[cfg(feature = "rocksdb")]
 #[test]
-fn rocksdb_and_the_memory_disk_equal_the_model_the_other_half() {
+fn rocksdb_and_the_memory_disk_equal_the_model_part_2() {
     sequences(1, 2, || vec![memory(), rocksdb()]);
 }

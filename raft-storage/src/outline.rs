@@ -2,8 +2,8 @@
 //! snapshot covers.
 //!
 //! Invariants:
-//! - The log contains the entries after `start`. The order is `start`, `covered`, `last`. The last entry that the
-//!   snapshot covers is in the log, or is its start.
+//! - The log contains the entries after `start`, and `start <= covered <= last`. So the last entry that the snapshot
+//!   covers is either in the log or equal to `start`.
 //! - `terms` contains the first entry of each term in the log. Both terms and indexes increase.
 //! - `last` has the term of the last item of `terms`. If the log is empty, `last` is `start`, and `terms` is empty.
 
@@ -11,7 +11,7 @@ use raft_core::{HardState, LogId, LogIndex, Term};
 
 use crate::{Batch, InvalidWrite};
 
-/// The outline of a log.
+/// A summary of a log: its bounds, the first entry of each term, and the last entry that the snapshot covers.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct LogOutline {
     start: LogId,
@@ -49,7 +49,7 @@ impl LogOutline {
         self.last
     }
 
-    /// Returns the id of the entry at `index`, if this is the start or in the log.
+    /// Returns the id of the entry at `index`, or `None` if that entry is neither `start` nor in the log.
     pub(crate) fn id_at(&self, index: LogIndex) -> Option<LogId> {
         if index == self.start.index {
             return Some(self.start);
@@ -89,7 +89,7 @@ impl LogOutline {
         self.last = LogId::new(first.term, last);
     }
 
-    /// Removes all entries up to `start`, which the log contains.
+    /// Removes all entries up to and including `start`, which must be in the log.
     fn compact(&mut self, start: LogId) {
         let after = self
             .terms
@@ -107,7 +107,11 @@ impl LogOutline {
     }
 
     /// Returns the outline after `batch`, or an error if the batch contradicts the log, or the `stored` term and vote.
-    pub(crate) fn after(&self, stored: HardState, batch: &Batch) -> Result<Self, InvalidWrite> {
+    pub(crate) fn after_batch(
+        &self,
+        stored: HardState,
+        batch: &Batch,
+    ) -> Result<Self, InvalidWrite> {
         if let Some(to) = batch.hard_state() {
             let back = to.term < stored.term
                 || to.term == stored.term

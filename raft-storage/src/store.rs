@@ -17,21 +17,20 @@ use crate::{Batch, InvalidWrite, OpenError, Snapshots, StorageError};
 
 /// A log on disk, with the term and the vote. One thread writes it, and [`LogReader`]s read it on other threads.
 pub trait LogStore: Send + 'static {
-    /// Makes `batch` durable as a whole, or nothing of it. An empty batch needs no sync, because everything before it
-    /// is already durable.
+    /// Makes `batch` durable atomically. An empty batch needs no sync, because everything before it is already durable.
     ///
     /// # Errors
     /// Every error is final: all later calls return it again, except for [`reader`](Self::reader).
     fn write(&mut self, batch: &Batch) -> Result<(), StorageError>;
 
-    /// Makes data durable that a node stores in addition to its log.
+    /// Durably stores the data that a node keeps in addition to its log.
     ///
     /// # Errors
     /// As for [`write`](Self::write). A node or a cluster that differs from the stored one is refused, and so are
     /// invalid [members](MetadataUpdate::known) and [cursors](MetadataUpdate::cursors).
     fn record(&mut self, record: &MetadataUpdate) -> Result<(), StorageError>;
 
-    /// Syncs data for which no acknowledgement waits. Call this about every half second, even if nothing is written.
+    /// Syncs data that no acknowledgement depends on. Call this about every half second, even if nothing is written.
     ///
     /// # Errors
     /// As for [`write`](Self::write).
@@ -56,8 +55,8 @@ pub trait LogStore: Send + 'static {
 
 /// Reads entries from a [`LogStore`] while it is being written.
 pub trait LogReader: Send + Sync + 'static {
-    /// Returns the entries from `from` on, without a gap and at least one, up to `through` or the end of the log. The
-    /// entry with which the sum of [`Entry::size_bytes`] reaches `bytes_max` is the last one.
+    /// Returns consecutive entries from `from` up to `through` or the end of the log, and at least one entry. The read
+    /// stops after the entry that makes the total [`Entry::size_bytes`] reach `bytes_max`.
     ///
     /// # Errors
     /// [`Compacted`](StorageError::Compacted), [`Missing`](StorageError::Missing) and
@@ -169,7 +168,7 @@ pub(crate) fn has_departed(node: Option<NodeId>, known: Option<&Configuration>) 
         .is_some_and(|(node, known)| known.has_departed(node))
 }
 
-/// Ids start at 1. Where one is stored, 0 means that there is none.
+/// Rejects the node id 0, which is stored to mean "no node".
 pub(crate) fn check_id(node: Option<NodeId>) -> Result<(), InvalidWrite> {
     match node {
         Some(NodeId(0)) => Err(ChangeError::NodeIdZero.into()),

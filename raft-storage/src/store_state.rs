@@ -2,7 +2,7 @@
 //!
 //! Invariants:
 //! - A call that returns an error changes nothing.
-//! - `configurations` contains exactly the entries of this kind that are in the log.
+//! - `configurations` contains exactly the configuration entries that are in the log.
 
 use std::{collections::BTreeMap, path::Path, path::PathBuf, sync::Arc};
 
@@ -23,7 +23,7 @@ use crate::{
     store::{check_id, check_node, random_incarnation},
 };
 
-/// The name of the encoded state, in its checksum and in errors.
+/// The name of the encoded state. It is included in the checksum, and appears in error messages.
 const RECORD: &str = "state";
 
 /// Everything that a [`LogStore`] keeps besides its entries and snapshots, and the rules for changing it.
@@ -73,7 +73,7 @@ impl StoreState {
         records::encode(RECORD.as_bytes(), self)
     }
 
-    /// Counts a start. From now on, the store belongs to `node`, if that is given. Call this once when the store is
+    /// Increments the number of starts, and makes `node` the owner if it is given. Call this once when the store is
     /// opened, and make the state durable before you return the store.
     ///
     /// # Errors
@@ -128,7 +128,7 @@ impl StoreState {
     /// # Errors
     /// [`Refused`](StorageError::Refused) if the batch contradicts the log, the term or the vote.
     pub fn write(&mut self, batch: &Batch) -> Result<(), StorageError> {
-        let after = self.outline.after(self.hard_state, batch);
+        let after = self.outline.after_batch(self.hard_state, batch);
         self.outline = after.map_err(StorageError::Refused)?;
         self.hard_state = batch.hard_state().unwrap_or(self.hard_state);
         if batch.replaced().is_some() {
@@ -174,7 +174,7 @@ impl StoreState {
     /// same write.
     ///
     /// # Errors
-    /// Those of `LogReader::read`, and the first one in `stored`.
+    /// The errors of `LogReader::read`, and the first error that `stored` yields.
     pub fn read(
         &self,
         from: LogIndex,
@@ -325,7 +325,7 @@ mod tests {
     use super::*;
     use crate::suite::batch_of;
 
-    fn used() -> StoreState {
+    fn used_state() -> StoreState {
         let mut state = StoreState::load("here", None).unwrap();
         state.incarnation = Some(Incarnation(7));
         state.start(Some(NodeId(2))).unwrap();
@@ -356,8 +356,11 @@ mod tests {
 
     #[test]
     fn the_encoding_is_stable_and_detects_damage() {
-        let mut bytes = used().encode();
-        assert_eq!(StoreState::load("here", Some(&bytes)).unwrap(), used());
+        let mut bytes = used_state().encode();
+        assert_eq!(
+            StoreState::load("here", Some(&bytes)).unwrap(),
+            used_state()
+        );
         assert_eq!(
             crc32c::crc32c(&bytes),
             0xebf1_627b,
@@ -374,7 +377,7 @@ mod tests {
         for kept in [&[3, 5][..], &[3]] {
             let all = batch_of(1, 3..=5);
             let stored = all.entries().filter(|e| kept.contains(&e.id.index.0));
-            let read = used().read(LogIndex(3), LogIndex(5), 1000, stored.cloned().map(Ok));
+            let read = used_state().read(LogIndex(3), LogIndex(5), 1000, stored.cloned().map(Ok));
             let error = read.unwrap_err().to_string();
             assert!(error.starts_with("here: entry 4 is missing"), "{error}");
         }

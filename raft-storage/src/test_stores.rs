@@ -17,7 +17,7 @@ thread_local! {
     static STORE: Cell<StoreKind> = Cell::default();
 }
 
-/// Returns the stores of this build. In each round of a loop over them, [`open`] creates folders with that store.
+/// Iterates over the kinds of store in this build. In each iteration, [`open`] creates folders of the current kind.
 pub(crate) fn each_store() -> impl Iterator<Item = StoreKind> {
     let stores = [StoreKind::Segments, StoreKind::RocksDb].into_iter();
     let stores = stores.filter(|store| store.check_available(Path::new("")).is_ok());
@@ -34,7 +34,7 @@ pub(crate) fn open(dir: &Path, node: Option<NodeId>) -> Result<OpenedStore, Open
     }
 }
 
-/// Changes the database of a closed folder, without the rules of the store and without its mark file.
+/// Edits the database of a closed folder directly, bypassing the store's checks and the mark file.
 pub(crate) fn rewrite(dir: &Path, edit: impl FnOnce(&dyn Database, &mut Change)) {
     let mark = Mark::read(dir).unwrap().unwrap();
     let db = database::open(dir, &mark, Purpose::Start).unwrap();

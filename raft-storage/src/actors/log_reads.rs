@@ -1,6 +1,6 @@
 //! The actor that reads old entries, on a thread of its own, so that reads do not delay writes.
 //!
-//! Invariant: it changes nothing, so it can be ended and started again at any time.
+//! Invariant: the actor changes no data, so it can be stopped and restarted at any time.
 
 use std::sync::Arc;
 
@@ -14,7 +14,7 @@ use crate::{LogReader, StorageError};
 pub struct LogReads {
     reader: Arc<dyn LogReader>,
     /// Whether the last message was a request. If so, the mailbox may contain more.
-    has_read: bool,
+    last_was_request: bool,
     has_own_thread: bool,
 }
 
@@ -36,7 +36,7 @@ impl LogReads {
     fn new(reader: Arc<dyn LogReader>, has_own_thread: bool) -> Self {
         Self {
             reader,
-            has_read: false,
+            last_was_request: false,
             has_own_thread,
         }
     }
@@ -46,10 +46,10 @@ impl Actor for LogReads {
     type Context = Context<Self>;
 
     fn stopping(&mut self, ctx: &mut Self::Context) -> Running {
-        if !std::mem::take(&mut self.has_read) {
+        if !std::mem::take(&mut self.last_was_request) {
             return Running::Stop;
         }
-        // Actix handles 256 messages at a time, and asks again after the next ones.
+        // Actix handles 256 messages at a time, and calls `stopping` again after the next batch.
         ctx.address().do_send(Wake);
         Running::Continue
     }
@@ -77,11 +77,11 @@ impl Handler<Wake> for LogReads {
 #[derive(Clone, Copy, Debug, Message)]
 #[rtype(result = "Result<Vec<Entry>, StorageError>")]
 pub struct ReadEntries {
-    /// The first entry.
+    /// The index of the first entry to read.
     pub from: LogIndex,
-    /// The last entry.
+    /// The index of the last entry to read.
     pub through: LogIndex,
-    /// The limit in bytes: the entry with which the sum of [`Entry::size_bytes`] reaches it is the last one.
+    /// The size limit in bytes. The read stops after the entry that makes the total [`Entry::size_bytes`] reach it.
     pub bytes_max: usize,
 }
 
@@ -89,7 +89,7 @@ impl Handler<ReadEntries> for LogReads {
     type Result = Result<Vec<Entry>, StorageError>;
 
     fn handle(&mut self, read: ReadEntries, _: &mut Self::Context) -> Self::Result {
-        self.has_read = true;
+        self.last_was_request = true;
         self.reader.read(read.from, read.through, read.bytes_max)
     }
 }

@@ -1,14 +1,14 @@
 //! The actor that writes the log, usually on a thread of its own.
 //!
-//! It blocks during the sync. Writes that arrive in the meantime wait in its mailbox and become the next batch: a group
-//! commit without a timer. A batch ends when the mailbox is empty, when the batch is large enough, or after the 256
-//! messages that actix handles in a row.
+//! The actor blocks during a sync. Writes that arrive in the meantime wait in its mailbox and become the next batch.
+//! This is a group commit without a timer. A batch ends when the mailbox is empty, when the batch is large enough, or
+//! after the 256 messages that actix handles in a row.
 //!
 //! Invariants:
 //! - [`WithheldMessages::release`](raft_core::WithheldMessages::release) is called in one place, after the sync.
 //! - Writes are carried out and confirmed in order. A [`WriteResult`] also confirms all earlier writes.
-//! - A failure is reported once. After it, nothing is written, confirmed or released. There is no supervisor that
-//!   restarts the actor: to continue, open the store again.
+//! - A failure is reported once. After a failure, nothing is written, confirmed or released. No supervisor restarts
+//!   the actor. To continue, open the store again.
 //!
 //! Limits: `raft_core` limits the number and size of the writes that wait here.
 
@@ -31,8 +31,8 @@ const MAX_BATCH_BYTES: usize = 4 << 20;
 /// How often [`LogStore::settle`] is called.
 const SETTLE_INTERVAL: Duration = Duration::from_millis(500);
 
-/// Slower writes are logged. This is the usual minimum election timeout.
-const SLOW_WRITE: Duration = Duration::from_millis(500);
+/// Writes that take longer than this are logged. The value is the usual minimum election timeout.
+const SLOW_WRITE_THRESHOLD: Duration = Duration::from_millis(500);
 
 /// The actor that writes the log. Send it a [`Write`] with `do_send`: if the future of a `send` is dropped, the message
 /// is withdrawn, which must not happen to a vote.
@@ -41,10 +41,10 @@ pub struct LogStorage {
     store: Option<Box<dyn LogStore>>,
     listener: Box<dyn WriteListener>,
     pending: PendingWrites,
-    /// Whether a [`Flush`] is on its way.
+    /// Whether a [`Flush`] has been sent and not handled yet.
     flush_scheduled: bool,
     settled_at: Instant,
-    failed: Option<StorageError>,
+    failure: Option<StorageError>,
     has_own_thread: bool,
 }
 
@@ -55,13 +55,13 @@ pub struct LogStorageHandle {
     pub addr: Addr<LogStorage>,
 }
 
-/// Makes all of this durable, in order. The result is reported to the [`WriteListener`].
+/// Asks the actor to make these writes durable, in order. The result is reported to the [`WriteListener`].
 #[derive(Debug, Message)]
 #[rtype(result = "()")]
 pub struct Write(pub Vec<Persist>);
 
-/// Receives the results of writes, on the thread that writes and after the sync. The next batch waits until it returns.
-/// Every recipient of [`WriteResult`] is a listener.
+/// Receives the result of each write after its sync, on the writing thread. The next batch waits until the listener
+/// returns. Every recipient of [`WriteResult`] is a listener.
 pub trait WriteListener: Send {
     /// Handles a result. After an error, there are no more results.
     fn hear(&mut self, result: WriteResult);
@@ -80,7 +80,7 @@ impl WriteListener for Recipient<WriteResult> {
     }
 }
 
-/// The result of writes.
+/// Reports which writes are durable, or why a write failed.
 #[derive(Clone, Debug, Message)]
 #[rtype(result = "()")]
 pub struct WriteResult(pub Result<DurableWrites, StorageError>);
@@ -94,14 +94,15 @@ pub struct DurableWrites {
     pub messages: Vec<(NodeId, DurableMessage)>,
 }
 
-/// Writes everything that is waiting, closes the store, and ends the actor and its thread. When the response arrives,
-/// even if it is an error, the data folder can be opened again. A [`MailboxError`](actix::MailboxError) means that the
-/// actor had ended before; then the folder can be opened, too.
+/// Writes all pending data, closes the store, and stops the actor and its thread. Once the response arrives, even if
+/// it is an error, the data folder can be opened again. A [`MailboxError`](actix::MailboxError) means that the actor
+/// had already stopped. The folder can be opened in that case, too.
 #[derive(Clone, Copy, Debug, Message)]
 #[rtype(result = "Result<(), StorageError>")]
 pub struct Close;
 
-/// The actor sends this to itself. As a notification, it can overtake messages in the mailbox.
+/// Tells the actor to write the pending batch. The actor sends this to itself as a notification, which can overtake
+/// messages in the mailbox.
 #[derive(Message)]
 #[rtype(result = "()")]
 struct Flush;
@@ -141,9 +142,9 @@ impl LogStorage {
     /// Starts the actor on a thread of its own. It reports the result of every write to `listener`. This needs a
     /// running actor system.
     ///
-    /// The actor ends after a [`Close`], when its last address is dropped, when the listener no longer needs it, and
-    /// with the actor system. In each case, the store is closed properly. Waiting writes are carried out first, except
-    /// at the end of the system: then the listener receives [`StorageError::Ended`].
+    /// The actor stops after a [`Close`], when its last address is dropped, when the listener no longer needs results,
+    /// or when the actor system stops. In each case, the store is closed properly. Pending writes are carried out
+    /// first, unless the actor system stops. In that case, the listener receives [`StorageError::Ended`].
     #[must_use]
     pub fn start(
         store: Box<dyn LogStore>,
@@ -179,7 +180,7 @@ impl LogStorage {
             pending: PendingWrites::default(),
             flush_scheduled: false,
             settled_at: Instant::now(),
-            failed: None,
+            failure: None,
             has_own_thread,
         }
     }
@@ -191,7 +192,7 @@ impl LogStorage {
             return;
         };
         let began = Instant::now();
-        // The timer has to wait for 256 messages, each of which can be a full batch.
+        // Under load, the timer can be delayed by 256 messages, and each of them can be a full batch.
         if began >= self.settled_at + SETTLE_INTERVAL {
             self.settle();
         }
@@ -202,7 +203,7 @@ impl LogStorage {
             return;
         }
         let took = began.elapsed();
-        if took >= SLOW_WRITE {
+        if took >= SLOW_WRITE_THRESHOLD {
             // During the write, the node logs a warning itself, unless this actor runs on the node's thread.
             if self.has_own_thread {
                 tracing::debug!(?took, "a write of the log took long");
@@ -224,12 +225,12 @@ impl LogStorage {
         let _ = self.call_store(|store| store.settle());
     }
 
-    /// Calls the store. The first error or panic is reported, and is followed by no further call.
+    /// Calls the store. The first error or panic is reported, and the store is not called again after that.
     fn call_store(
         &mut self,
         call: impl FnOnce(&mut dyn LogStore) -> Result<(), StorageError>,
     ) -> Result<(), StorageError> {
-        if let Some(error) = &self.failed {
+        if let Some(error) = &self.failure {
             return Err(error.clone());
         }
         let Some(store) = &mut self.store else {
@@ -238,7 +239,7 @@ impl LogStorage {
         let result = catch_panic(|| call(store.as_mut()));
         if let Err(error) = &result {
             tracing::error!(%error, "the log can no longer be written");
-            self.failed = Some(error.clone());
+            self.failure = Some(error.clone());
             self.report(Err(error.clone()));
         }
         result
@@ -258,17 +259,17 @@ impl LogStorage {
             drop(store);
             Ok(())
         });
-        if let (Err(error), None) = (&closed, &self.failed) {
+        if let (Err(error), None) = (&closed, &self.failure) {
             tracing::warn!(%error, "the store did not close cleanly");
         }
-        self.failed.clone().map_or(closed.and(dropped), Err)
+        self.failure.clone().map_or(closed.and(dropped), Err)
     }
 
-    /// Ends the actor if the listener no longer needs it, or if its last address was dropped. The latter alone does not
-    /// end an actor with a timer.
+    /// Stops the actor if the listener no longer needs results, or if the actor's last address was dropped. Actix does
+    /// not stop an actor that has a timer when its last address is dropped.
     fn end_if_unneeded(&mut self, ctx: &mut Context<Self>) {
         if !self.listener.is_there() || !ctx.connected() {
-            // The mailbox may still contain writes, which come first.
+            // The mailbox may still contain writes, which must be handled before the actor stops.
             ctx.address().do_send(Close);
         }
     }
@@ -302,7 +303,7 @@ impl Actor for LogStorage {
 
     fn stopped(&mut self, _: &mut Self::Context) {
         // Without a `Close`, writes may remain in the mailbox.
-        if self.store.is_some() && self.failed.is_none() {
+        if self.store.is_some() && self.failure.is_none() {
             self.report(Err(StorageError::Ended));
         }
         let _ = self.close();
@@ -315,7 +316,7 @@ impl Actor for LogStorage {
 impl Drop for LogStorage {
     /// If this actor panics or its thread ends, the node must not mistake this for a slow disk.
     fn drop(&mut self) {
-        if self.store.is_some() && self.failed.is_none() {
+        if self.store.is_some() && self.failure.is_none() {
             self.report(Err(StorageError::Ended));
         }
     }
@@ -325,7 +326,7 @@ impl Handler<Write> for LogStorage {
     type Result = ();
 
     fn handle(&mut self, Write(persists): Write, ctx: &mut Self::Context) {
-        if self.failed.is_some() {
+        if self.failure.is_some() {
             return;
         }
         for persist in persists {

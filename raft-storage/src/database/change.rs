@@ -1,6 +1,6 @@
 //! One atomic change of a database, as a list of encoded items.
 //!
-//! Segments store these bytes as they are, so a command is copied only once on its way to the file. An item is:
+//! The segment store writes these bytes unchanged, so a command is copied only once on its way to the file. An item is:
 //!
 //! ```text
 //! 0      kind
@@ -9,21 +9,21 @@
 //! 7..    key, value
 //! ```
 //!
-//! Every key begins with the number of its group.
+//! Every key begins with the number of its Raft group.
 
 use raft_core::{Entry, LogIndex, Term};
 
 use super::segments::frame::HEADER_LEN;
 use crate::format::run;
 
-// In a segment, lower numbers begin padding and the headers of frames.
+// Item kinds start at 16, because in a segment, lower values mark the start of padding or of a frame header.
 const RECORD: u8 = 16;
 const DELETE_RECORD: u8 = 17;
 const RUN: u8 = 18;
 const DELETE_RUNS: u8 = 19;
 
 const ITEM_HEADER_LEN: usize = 7;
-/// The most memory that is kept for the next change.
+/// The maximum buffer capacity that is kept for reuse by the next change.
 const MAX_KEPT_BYTES: usize = 8 << 20;
 
 /// One step of a change.
@@ -33,11 +33,11 @@ pub(crate) enum Item<'b> {
     Record { key: &'b [u8], value: &'b [u8] },
     /// Deletes a record.
     DeleteRecord { key: &'b [u8] },
-    /// Adds a run after the last one.
+    /// Appends a run of entries to the log.
     Run { first: LogIndex, value: &'b [u8] },
-    /// Deletes the runs that start at `from` or later. `last` is the last entry of the log.
+    /// Deletes the runs of entries that start at `from` or later. `last` is the last index of the log.
     DeleteRuns { from: LogIndex, last: LogIndex },
-    /// An item that only a newer version understands: of another kind, or with entries of another group.
+    /// An item that only a newer version understands. Its kind is unknown, or its entries belong to another Raft group.
     Unknown,
 }
 
@@ -66,9 +66,9 @@ impl<'b> Item<'b> {
     }
 }
 
-/// Items that are carried out in order.
+/// An atomic change of a database: a list of items that are applied in order.
 pub(crate) struct Change {
-    /// Space for the header of a frame, and the items.
+    /// The space reserved for a frame header, followed by the encoded items.
     pub(super) bytes: Vec<u8>,
 }
 
@@ -105,7 +105,7 @@ impl Change {
         self.push(DELETE_RECORD, key, |_| {});
     }
 
-    /// Adds a run that is already encoded.
+    /// Adds a run of entries that is already encoded.
     pub(crate) fn put_run(&mut self, first: LogIndex, value: &[u8]) {
         self.push(RUN, &run::key(first), |out| out.extend_from_slice(value));
     }

@@ -3,24 +3,24 @@
 //! RocksDB appends a record to this list and syncs it whenever a file is added or removed. If the power fails before
 //! the sync, the last record can be incomplete: some of its sectors were written, and others not. RocksDB accepts a
 //! list whose last record is too short. But if the record has its full length and a hole in it, RocksDB considers the
-//! list damaged and refuses to open the database. An ordinary power failure would then end the node.
+//! list damaged and refuses to open the database. After an ordinary power failure, the node could then not restart.
 //!
-//! So this module truncates the list after its last complete record, in a second folder with links to the files. The
-//! database with this list is then checked like any other. If it contains everything that the mark file claims, nothing
-//! depended on the incomplete record, and the list itself is truncated. Otherwise, it was real damage, something is
-//! missing, and the folder is not changed.
+//! So this module creates a temporary folder with links to the database files, and truncates the list there after its
+//! last complete record. That database is then checked like any other. If it contains everything that the mark file
+//! requires, nothing depended on the incomplete record, and the original list is truncated. Otherwise, the list is
+//! really damaged, data is missing, and the data folder is left unchanged.
 //!
 //! The list has the format of RocksDB's log files: blocks of 32 KiB, which contain records with a checksum (4 bytes), a
 //! length (2), a type (1) and data, in little-endian order. A record that does not fit into its block is divided into
 //! parts.
 //!
-//! Invariant: RocksDB never reads a list that was not completely scanned before. Its reader (11.8) neither reports nor
-//! skips the header types of recycled log files (5 to 8, 11, 131) if the records before it had other types: it reads
-//! the same header forever. A single flipped bit can result in such a type.
+//! Invariant: this module scans the whole list before RocksDB reads it. RocksDB's reader (version 11.8) loops forever
+//! on a header with one of the record types of recycled log files (5 to 8, 11, 131) if the earlier records had other
+//! types. A single flipped bit can produce such a type.
 //!
-//! Log files have the same format and the same reader, but ours start with these types (`set_recycle_log_file_num`),
-//! and then the reader skips all of them. Damage cannot change this, because a damaged record does not match its
-//! checksum, and only a valid record of another type would.
+//! Write-ahead log files use the same format and reader, but are not affected. Ours start with the recycled types
+//! (`set_recycle_log_file_num`), and in such a file the reader can skip all of these types. Damage cannot change this:
+//! only a valid record of another type could, and a damaged record does not match its checksum.
 
 use std::{
     fs::{self, File, OpenOptions},
@@ -36,7 +36,7 @@ pub(crate) const FULL: u8 = 1;
 const FIRST: u8 = 2;
 const MIDDLE: u8 = 3;
 const LAST: u8 = 4;
-/// The most bytes that are read from `CURRENT`. The name of a list is always shorter.
+/// The maximum number of bytes read from the file `CURRENT`. The name of a MANIFEST is always shorter.
 const MAX_CURRENT_LEN: u64 = 64;
 
 /// Checks that RocksDB can read the database's list of files.
@@ -75,7 +75,7 @@ fn current_manifest(database: &Path) -> Result<(PathBuf, String), StorageError> 
 
 fn scan_file(path: &Path) -> Result<ScanResult, StorageError> {
     match File::open(path).and_then(scan) {
-        Ok(scanned) => Ok(scanned),
+        Ok(scan_offsets) => Ok(scan_offsets),
         Err(error) if error.kind() == io::ErrorKind::NotFound => {
             Err(damaged(path.to_owned(), Damage::Absent))
         }
@@ -95,31 +95,31 @@ fn damaged(path: PathBuf, damage: Damage) -> StorageError {
 pub(crate) struct TornManifest {
     manifest: PathBuf,
     name: String,
-    /// The end of the last complete record.
+    /// The byte offset at which the last complete record ends.
     end: u64,
-    /// The folder for a second database that consists of links.
+    /// The temporary folder for a copy of the database that consists of links to the original files.
     links: PathBuf,
 }
 
 impl TornManifest {
-    /// Returns the database's MANIFEST if it contains invalid data. `links` is a folder that can exist as
-    /// long as this value.
+    /// Returns the database's MANIFEST if it contains invalid data. `links` is the path of a temporary folder, which is
+    /// deleted when the returned value is dropped.
     ///
     /// # Errors
-    /// Those of [`check`], if there is no list that could be truncated.
+    /// The errors of [`check`], if there is no MANIFEST that could be truncated.
     pub(crate) fn find(database: &Path, links: PathBuf) -> Result<Option<Self>, StorageError> {
         let (manifest, name) = current_manifest(database)?;
-        let scanned = scan_file(&manifest)?;
-        Ok(scanned.invalid_at.map(|_| Self {
+        let scan_offsets = scan_file(&manifest)?;
+        Ok(scan_offsets.invalid_at.map(|_| Self {
             manifest,
             name,
-            end: scanned.end,
+            end: scan_offsets.end,
             links,
         }))
     }
 
-    /// Creates a database of links to the same files, with the truncated list.
-    pub(crate) fn link(&self) -> io::Result<&Path> {
+    /// Creates a temporary database that has a truncated MANIFEST and links to the other files.
+    pub(crate) fn link_files(&self) -> io::Result<&Path> {
         remove(&self.links)?;
         make_private_folder(&self.links)?;
         let database = self.manifest.parent().unwrap_or(Path::new("."));
@@ -152,7 +152,7 @@ impl TornManifest {
 
 impl Drop for TornManifest {
     fn drop(&mut self) {
-        // If this fails, the next start deletes the folder.
+        // If this fails, the folder is deleted at the next restart.
         let _ = remove(&self.links);
     }
 }
@@ -168,10 +168,10 @@ pub(crate) fn remove(links: &Path) -> io::Result<()> {
 /// Where the complete records of a MANIFEST end, and where invalid data begins.
 #[derive(Debug, PartialEq)]
 pub(crate) struct ScanResult {
-    /// The end of the last record before which all records are complete.
+    /// The byte offset up to which all records are complete.
     pub(crate) end: u64,
-    /// The position of something after it that is not a record. This does not include a record that merely ends too
-    /// early: RocksDB accepts it, and in a folder that is in use, it may just be being written.
+    /// The byte offset of invalid data after `end`. A record that is merely too short is not invalid: RocksDB accepts
+    /// it, and a running node may still be writing it.
     pub(crate) invalid_at: Option<u64>,
 }
 
@@ -183,7 +183,7 @@ pub(crate) fn scan(mut file: impl Read) -> io::Result<ScanResult> {
     loop {
         read_block(&mut file, &mut block)?;
         let mut at = 0;
-        // If less than a header is left, it is padding, or the start of a header.
+        // A remainder that is shorter than a header is either padding or an incomplete header.
         while let Some((header, rest)) = block[at..].split_at_checked(HEADER_LEN) {
             let invalid_at = ScanResult {
                 end,
@@ -270,8 +270,8 @@ mod tests {
         record
     }
 
-    /// Returns the end of the complete records in `list`, and the position of anything else.
-    fn scanned(list: &[u8]) -> (usize, Option<usize>) {
+    /// Returns the offset at which the complete records in `list` end, and the offset of any invalid data.
+    fn scan_offsets(list: &[u8]) -> (usize, Option<usize>) {
         let ScanResult { end, invalid_at } = scan(list).unwrap();
         (end as usize, invalid_at.map(|at| at as usize))
     }
@@ -281,29 +281,29 @@ mod tests {
         let mut list = record(FULL, b"one");
         let first = list.len();
         list.extend(record(FULL, b"two"));
-        assert_eq!(scanned(&list), (list.len(), None));
+        assert_eq!(scan_offsets(&list), (list.len(), None));
         for cut in first..list.len() {
-            assert_eq!(scanned(&list[..cut]), (first, None), "cut at {cut}");
+            assert_eq!(scan_offsets(&list[..cut]), (first, None), "cut at {cut}");
         }
         for hole in first..list.len() {
             let mut torn = list.clone();
             torn[hole] ^= 0xff;
-            let (end, invalid_at) = scanned(&torn);
+            let (end, invalid_at) = scan_offsets(&torn);
             assert_eq!(end, first, "byte {hole}");
-            // With one of the two bytes of the length, the record still fits into its block, but not into the file.
+            // If one of the two length bytes is damaged, the record still fits into its block, but not into the file.
             assert!(
                 invalid_at == Some(first) || hole == first + 4,
                 "byte {hole}"
             );
         }
-        // Space that was never written, of any length.
+        // The list is followed by varying amounts of space that was never written.
         list.truncate(first);
         for zeros in [3, 10, BLOCK_LEN, 3 * BLOCK_LEN] {
             list.resize(first + zeros, 0);
-            assert_eq!(scanned(&list), (first, None));
+            assert_eq!(scan_offsets(&list), (first, None));
         }
         *list.last_mut().unwrap() = 1;
-        assert_eq!(scanned(&list), (first, Some(first)));
+        assert_eq!(scan_offsets(&list), (first, Some(first)));
     }
 
     #[test]
@@ -313,9 +313,13 @@ mod tests {
             let mut next = list.clone();
             next.extend(record(kind, b"two"));
             let expected = (kind != FIRST).then_some(list.len());
-            assert_eq!(scanned(&next), (list.len(), expected), "kind {kind}");
+            assert_eq!(scan_offsets(&next), (list.len(), expected), "kind {kind}");
             next.pop();
-            assert_eq!(scanned(&next), (list.len(), expected), "short, kind {kind}");
+            assert_eq!(
+                scan_offsets(&next),
+                (list.len(), expected),
+                "short, kind {kind}"
+            );
         }
     }
 
@@ -328,7 +332,7 @@ mod tests {
         }
         let len = record(FULL, b"part").len();
         let bytes = list(&whole);
-        assert_eq!(scanned(&bytes), (bytes.len(), None));
+        assert_eq!(scan_offsets(&bytes), (bytes.len(), None));
         for kinds in [
             [FIRST, FULL],
             [FIRST, FIRST],
@@ -338,7 +342,7 @@ mod tests {
         ] {
             let bytes = list(&kinds);
             let end = if kinds[0] == FULL { len } else { 0 };
-            assert_eq!(scanned(&bytes), (end, Some(len)), "{kinds:?}");
+            assert_eq!(scan_offsets(&bytes), (end, Some(len)), "{kinds:?}");
         }
     }
 
@@ -350,17 +354,17 @@ mod tests {
         list.extend(record(FIRST, &vec![2; fits]));
         assert_eq!(list.len(), BLOCK_LEN);
         list.extend(record(MIDDLE, &[3; BLOCK_LEN - HEADER_LEN]));
-        assert_eq!(scanned(&list), (first, None));
+        assert_eq!(scan_offsets(&list), (first, None));
         // The last part ends so close to the end of its block that the next record starts in the next block.
         list.extend(record(LAST, &[4; BLOCK_LEN - HEADER_LEN - 3]));
         let second = list.len();
-        assert_eq!(scanned(&list), (second, None));
+        assert_eq!(scan_offsets(&list), (second, None));
         list.extend([0; 3]);
         list.extend(record(FULL, b"next"));
-        assert_eq!(scanned(&list), (list.len(), None));
+        assert_eq!(scan_offsets(&list), (list.len(), None));
         // A part is never longer than the rest of its block.
         let third = list.len();
         list.extend(record(FULL, &vec![5; BLOCK_LEN]));
-        assert_eq!(scanned(&list), (third, Some(third)));
+        assert_eq!(scan_offsets(&list), (third, Some(third)));
     }
 }

@@ -1,7 +1,7 @@
-//! The database of a data folder: RocksDB, or segments. Everything else in a data folder is the same for both.
+//! The database of a data folder: either RocksDB or segment files. The rest of the folder is the same for both.
 //!
-//! A database stores a few records by their keys, and the runs of the log by their first entries. It does not know
-//! what a valid log is: the rules are in [`folder::store`](crate::folder::store).
+//! A database stores a few records by key. It stores the log as runs of consecutive entries, keyed by their first
+//! index. It does not validate the log: those rules are in [`folder::store`](crate::folder::store).
 //!
 //! Invariants:
 //! - A [`Change`] is atomic, and durable when [`Database::write`] returns.
@@ -31,8 +31,8 @@ use segments::{FrameId, Segments};
 /// How a data folder stores the log. Both stores give the same guarantees, and the nodes of a cluster can use different
 /// ones.
 ///
-/// The default is RocksDB if the feature `rocksdb` is on, and otherwise segments. As text, they are `rocksdb` and
-/// `segments`.
+/// The default is RocksDB if the feature `rocksdb` is enabled, and segments otherwise. The names for parsing and
+/// display are `rocksdb` and `segments`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 pub enum StoreKind {
@@ -45,7 +45,7 @@ pub enum StoreKind {
 }
 
 impl StoreKind {
-    /// Fails if this program cannot use the store for the data folder `dir`.
+    /// Fails if this build does not include this kind of store. `dir` is the data folder named in the error.
     pub(crate) fn check_available(self, dir: &Path) -> Result<(), OpenError> {
         if self == Self::RocksDb && cfg!(not(feature = "rocksdb")) {
             let dir = dir.to_owned();
@@ -90,9 +90,9 @@ impl FromStr for StoreKind {
 /// The values of the records, by their keys.
 pub(crate) type Records = BTreeMap<Vec<u8>, Vec<u8>>;
 
-/// A part of the log.
+/// A part of the log, as returned by a scan.
 pub(crate) enum LogPart<'v> {
-    /// A run with a valid header and checksum, and its value.
+    /// A run of entries with a valid header and checksum, and its encoded bytes.
     Run(Run, &'v [u8]),
     /// A damaged value. The error contains its position.
     Damaged(StorageError),
@@ -100,7 +100,7 @@ pub(crate) enum LogPart<'v> {
     Unreadable {
         /// The first entry of the range.
         from: LogIndex,
-        /// The last entry, or `None` if nothing after the range can be read.
+        /// The last index of the range, or `None` if nothing after the range can be read.
         through: Option<LogIndex>,
         /// The error of the failed read.
         cause: StorageError,
@@ -110,7 +110,7 @@ pub(crate) enum LogPart<'v> {
 /// The result of a write.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Written {
-    /// The frame that was written, which the mark file records next. It is zero for RocksDB.
+    /// The frame that was written, to be recorded in the mark file. Always zero for RocksDB.
     pub(crate) frame: FrameId,
     /// Whether [`Database::maintain`] has work to do.
     pub(crate) needs_maintenance: bool,
@@ -121,7 +121,7 @@ pub(crate) trait Database: Send + Sync {
     /// Returns the folder of the database.
     fn path(&self) -> &Path;
 
-    /// Returns the damage that was found when the database was opened. What follows the damage can still be read.
+    /// Returns the damage that was found when the database was opened. The data after the damage can still be read.
     fn damage(&self) -> &[StorageError] {
         &[]
     }
@@ -129,9 +129,9 @@ pub(crate) trait Database: Send + Sync {
     /// Returns all records.
     fn records(&self) -> Result<Records, StorageError>;
 
-    /// Calls `each` with the parts of the log between `from` and `through`, until it returns false. The first and the
-    /// last run can contain other entries, too. All parts belong to the log of a single moment, but if the log is
-    /// truncated in the meantime, the scan may end early.
+    /// Calls `each` with the parts of the log between `from` and `through`, until `each` returns false. The first and
+    /// the last run can also contain entries outside this range. The scan sees the log as it was at a single moment,
+    /// but may end early if the log is truncated in the meantime.
     fn scan(&self, from: LogIndex, through: LogIndex, each: &mut dyn FnMut(LogPart<'_>) -> bool);
 
     /// Makes new segments smaller than usual, for tests.
@@ -141,17 +141,17 @@ pub(crate) trait Database: Send + Sync {
     /// folder must be locked.
     fn into_writable(self: Box<Self>) -> Result<Box<dyn Database>, StorageError>;
 
-    /// Writes all of the change or nothing, and returns when it is synced. After an error, it must not be called again.
+    /// Writes the change atomically, and returns once it is synced. Do not call this again after an error.
     fn write(&self, change: &mut Change) -> Result<Written, StorageError>;
 
     /// Reports failures that no write would notice.
     fn check(&self) -> Result<(), StorageError>;
 
-    /// Frees the space of runs that end before `first`, as far as whole files allow it. This is not a write: the runs
-    /// were hidden before, and after a crash, the next call frees them.
+    /// Deletes the files that only contain runs of entries that end before `first`. This need not be durable: the runs
+    /// are already unreachable, and after a crash, the next call frees them.
     fn drop_before(&self, first: LogIndex) -> Result<(), StorageError>;
 
-    /// Does background work, until `should_continue` returns false. Returns when it should be called again.
+    /// Does background work until `should_continue` returns false. Returns the delay until the next call.
     fn maintain(&self, should_continue: &dyn Fn() -> bool) -> Result<Duration, StorageError>;
 }
 
@@ -192,7 +192,7 @@ impl dyn Database + '_ {
         Ok(found)
     }
 
-    /// For `map_err`: adds the position to the damage of a run.
+    /// Returns a function for `map_err` that adds the position of `run` to a [`Damage`].
     pub(crate) fn damaged_run(&self, run: Run) -> impl Fn(Damage) -> StorageError {
         move |damage| self.damaged(StoredItem::Run(run.first.index), damage)
     }
@@ -207,14 +207,14 @@ pub(crate) enum Purpose {
     Start,
     /// For reading, while no node uses the database.
     Read,
-    /// For reading, while a node may write to the database. All files are opened at once, so that the node can delete
-    /// them.
+    /// For reading, while a node may write to the database. All files are opened up front, so that they stay readable
+    /// if the node deletes them.
     ReadInUse,
 }
 
 impl Purpose {
-    /// Returns the purpose of reading the data folder `dir` without locking it.
-    pub(crate) fn to_read(dir: &Path) -> Self {
+    /// Returns the `Purpose` to use for reading the data folder `dir` without locking it.
+    pub(crate) fn for_reading(dir: &Path) -> Self {
         match crate::folder::is_in_use(dir) {
             true => Self::ReadInUse,
             false => Self::Read,
@@ -222,7 +222,7 @@ impl Purpose {
     }
 }
 
-/// Opens the database of the data folder `dir`, whose mark file has this content, even if it is damaged.
+/// Opens the database of the data folder `dir`, even if the database is damaged. `mark` is the folder's mark record.
 pub(crate) fn open(
     dir: &Path,
     mark: &MarkRecord,

@@ -1,4 +1,4 @@
-//! What is damaged on a disk, and how.
+//! Types that describe which stored value is damaged, and how.
 
 use std::fmt;
 
@@ -59,10 +59,10 @@ pub enum Damage {
     NewerVersion {
         /// The format version of the value.
         found: u8,
-        /// The highest format version that this program supports.
+        /// The highest format version that this version of the library supports.
         known: u8,
     },
-    /// The value contains a log entry of this kind, which this program does not know.
+    /// The value contains a log entry of a kind that this version of the library does not know.
     #[error("contains an entry of the unknown kind {0}")]
     Kind(u8),
     /// The value should contain the members of the cluster, but cannot be decoded.
@@ -74,7 +74,7 @@ pub enum Damage {
         /// The index of the first missing entry.
         expected: LogIndex,
     },
-    /// The value was written after another entry than the one that is before it now, so one of the two is outdated.
+    /// The value was written after a different entry than the one that now precedes it, so one of the two is outdated.
     #[error("does not belong after the previous record: one of the two is outdated")]
     Unchained,
     /// The term is lower than that of the previous entry. In a valid log, terms never decrease.
@@ -95,7 +95,7 @@ pub enum Damage {
     /// The end of the value is missing or damaged.
     #[error("is incomplete: its end is missing or damaged")]
     Unfinished,
-    /// The value has a name that this program does not know.
+    /// The value has a name that this version of the library does not know.
     #[error("has a name that this program does not know")]
     Unknown,
     /// The file contains something other than a complete record.

@@ -8,9 +8,9 @@ pub enum InvalidWrite {
     /// The new entries do not directly follow the last one, or their term is lower.
     #[error("entry {found} does not follow entry {last}")]
     Gap {
-        /// The first entry that does not follow.
+        /// The first new entry that does not follow its predecessor.
         found: LogId,
-        /// The last entry before it.
+        /// The entry that precedes `found`.
         last: LogId,
     },
     /// The new term is lower than the stored one, or a node would vote twice in the same term.
@@ -27,7 +27,7 @@ pub enum InvalidWrite {
     /// The store belongs to another node. This cannot be changed.
     #[error("this data folder already belongs to node {is}, not to node {asked}")]
     OtherNode {
-        /// The node to which it belongs.
+        /// The node that owns the store.
         is: NodeId,
         /// The node that was given.
         asked: NodeId,
@@ -73,7 +73,7 @@ pub enum InvalidWrite {
         /// The last entry that the snapshot covers.
         last: LogId,
     },
-    /// The name of a cursor does not have 1 to 255 bytes.
+    /// The name of a cursor is empty or longer than 255 bytes.
     #[error("the name of a cursor must have 1 to 255 bytes, not {len}")]
     CursorName {
         /// The length of the name, in bytes.
@@ -82,7 +82,7 @@ pub enum InvalidWrite {
     /// The store already has as many cursors as it can store.
     #[error("there are already {max} cursors, which is the limit")]
     TooManyCursors {
-        /// The most cursors that a store can have.
+        /// The maximum number of cursors in a store.
         max: usize,
     },
 }

@@ -1,8 +1,8 @@
-//! Errors.
+//! The error types of this crate.
 //!
-//! An [`OpenError`] occurs when a node is started. It names the folder or file and the problem and, unless this is
-//! obvious, what to do. A [`StorageError`] occurs in a running node. After a failed write, it is final: each later call
-//! returns the same error. Both are cheap to clone, because actors send them to each other.
+//! An [`OpenError`] occurs when a node starts. It names the folder or file and the problem, and says what to do unless
+//! that is obvious. A [`StorageError`] occurs in a running node. After a failed write, every later call returns the
+//! same error. Both types are cheap to clone, because actors send them to each other.
 
 mod damage;
 mod invalid_write;
@@ -16,11 +16,11 @@ pub use damage::{Damage, StoredItem};
 pub use invalid_write::InvalidWrite;
 pub use open::{DurableState, OpenError};
 
-/// What to do if a folder has lost data. With its old id, the node could vote a second time.
+/// The advice for a folder that has lost data. If the node kept its old id, it could vote twice in a term.
 const REJOIN_ADVICE: &str = "if this folder was copied or moved, copy it again completely; otherwise, move it away and `join` the cluster \
                     again from the same address";
 
-/// The error of another library that caused an error. It is shared, so that errors can be cloned.
+/// An underlying error from another library. It is reference-counted, so that our errors can be cloned.
 pub type Cause = Arc<dyn std::error::Error + Send + Sync>;
 
 /// Why a log store failed.
@@ -56,7 +56,7 @@ pub enum StorageError {
         path: PathBuf,
         /// The stored value.
         item: StoredItem,
-        /// What is wrong with it.
+        /// What is wrong with the value.
         damage: Damage,
     },
     /// The data folder, or a file in it, was deleted, moved or replaced while the store was open.
@@ -76,7 +76,7 @@ pub enum StorageError {
     /// The first requested entry is not in the log yet.
     #[error("entry {index} is not in the log, which ends at {last}")]
     Missing {
-        /// The index of this entry.
+        /// The index of the requested entry.
         index: LogIndex,
         /// The index of the last entry in the log, or 0 if the log is empty.
         last: LogIndex,
@@ -120,7 +120,7 @@ pub enum StorageError {
 }
 
 impl StorageError {
-    /// Returns whether the database reports damaged data, and not that it lacks a resource.
+    /// Returns whether the database reports damaged data, as opposed to a lack of resources.
     pub(crate) fn is_corruption(&self) -> bool {
         #[cfg(feature = "rocksdb")]
         if let Self::Database { cause, .. } = self

@@ -17,7 +17,7 @@ use super::{REJOIN_ADVICE, StorageError};
 #[derive(Clone, Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum OpenError {
-    /// Another node uses the folder, in this or another process.
+    /// Another node is using the folder, in this or another process.
     #[error("data folder {} is in use by another process, or by another node in this process: stop that node, or use another \
              folder", dir.display())]
     Locked {
@@ -36,7 +36,7 @@ pub enum OpenError {
         dir: PathBuf,
         /// The node to which the folder belongs.
         belongs_to: NodeId,
-        /// The node that was started with it.
+        /// The node that tried to open the folder.
         asked: NodeId,
     },
     /// The folder is not a data folder, and contains other files.
@@ -113,10 +113,10 @@ pub enum OpenError {
         path: PathBuf,
         /// Its format version.
         found: u8,
-        /// The highest format version that this program supports.
+        /// The highest format version that this version of the library supports.
         known: u8,
     },
-    /// The folder uses RocksDB, or is new and should use it, but the program was built without the feature `rocksdb`.
+    /// The folder needs RocksDB, as its existing or requested store, but the feature `rocksdb` is not enabled.
     #[error("data folder {} needs the store rocksdb, but this program was built without the feature `rocksdb`: build it \
              with this feature, or use the store segments. A `raftctl` with this feature can convert an existing folder", dir.display())]
     #[non_exhaustive]
@@ -162,7 +162,7 @@ pub enum OpenError {
     TooFewFiles {
         /// How many files the process can have open in total.
         limit: u64,
-        /// How many more files it can open.
+        /// How many more files the process can open.
         free: u64,
         /// How many more files the node needs.
         needed: u64,
@@ -174,7 +174,7 @@ pub enum OpenError {
     )]
     #[non_exhaustive]
     TooFewThreads {
-        /// How many more threads it can start.
+        /// How many more threads the process can start.
         free: u64,
         /// How many more threads the node needs.
         needed: u64,
@@ -197,7 +197,7 @@ fn repair_advice(cause: &StorageError) -> String {
     }
 }
 
-/// What to do about an error that may not be the fault of the folder.
+/// Returns advice for an error that may have a cause outside the data folder.
 fn advice(cause: &StorageError) -> &'static str {
     if let StorageError::Io {
         action: "create",
@@ -227,7 +227,7 @@ fn advice(cause: &StorageError) -> &'static str {
     }
 }
 
-/// What to do if a folder cannot be created because its path is wrong.
+/// Returns advice for a folder that cannot be created because its path is wrong.
 fn path_advice(cause: &io::Error) -> Option<&'static str> {
     match cause.kind() {
         ErrorKind::NotADirectory => {
@@ -249,9 +249,9 @@ fn path_advice(cause: &io::Error) -> Option<&'static str> {
 pub struct DurableState {
     /// How often the data folder was opened by a node.
     pub starts: u64,
-    /// How often data other than the log was written: the cluster, its members and cursors.
+    /// The number of writes of data other than the log: the cluster id, the members and the cursors.
     pub records: u64,
-    /// The latest term, and the vote in it.
+    /// The latest term, and the node's vote in that term.
     pub hard_state: HardState,
     /// An entry that the log contains.
     pub position: LogId,
@@ -284,7 +284,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_refusal_by_the_system_says_what_to_do_about_its_cause() {
+    fn operating_system_errors_include_advice() {
         for (error, advice) in [
             (Errno::ROFS, "mount this file system with write access"),
             (Errno::ACCESS, "give this user write access"),

@@ -9,7 +9,7 @@ use std::{
 
 use crate::StorageError;
 
-/// Returns the options to open a file for writing. If it is missing, it is created, and only this user has access.
+/// Returns the options to open a file for writing. A missing file is created with access for the current user only.
 pub(crate) fn private_file() -> OpenOptions {
     let mut options = OpenOptions::new();
     options.write(true).create(true).mode(0o600);
@@ -33,10 +33,10 @@ pub(crate) fn remove_file(path: &Path) -> Result<(), StorageError> {
     }
 }
 
-/// A path, with the device and the inode of the file that it led to.
+/// A path, with the device and inode numbers of the file that it originally referred to.
 ///
-/// It detects that a file was deleted or replaced while the store is open. Writes to an open file succeed even then,
-/// but the next start would not find them.
+/// This detects a file that was deleted or replaced while the store is open. Writes to such a file still succeed, but
+/// they would be lost at the next restart.
 pub(crate) struct WatchedFile(PathBuf, (u64, u64));
 
 impl WatchedFile {

@@ -26,7 +26,7 @@ pub(crate) const MIN_THREADS: usize = 12;
 /// # Errors
 /// [`OpenError::TooFewFiles`] and [`OpenError::TooFewThreads`].
 pub(crate) fn check(dir: &Path) -> Result<(), OpenError> {
-    let free = free_files(dir);
+    let free = available_files(dir);
     if free < MIN_FILES {
         return Err(OpenError::TooFewFiles {
             limit: files_limit(),
@@ -34,7 +34,7 @@ pub(crate) fn check(dir: &Path) -> Result<(), OpenError> {
             needed: MIN_FILES as u64,
         });
     }
-    let free = free_threads();
+    let free = available_threads();
     if free < MIN_THREADS {
         return Err(OpenError::TooFewThreads {
             free: free as u64,
@@ -44,14 +44,14 @@ pub(crate) fn check(dir: &Path) -> Result<(), OpenError> {
     Ok(())
 }
 
-/// Returns how many more files can be opened, but at most as many as a node needs.
-fn free_files(dir: &Path) -> usize {
+/// Returns how many more files can be opened, counting only up to the number that a node needs.
+fn available_files(dir: &Path) -> usize {
     let more = std::iter::from_fn(|| File::open(dir).ok());
     more.take(MIN_FILES).collect::<Vec<_>>().len()
 }
 
-/// Returns how many more threads can be started, but at most as many as a node needs.
-fn free_threads() -> usize {
+/// Returns how many more threads can be started, counting only up to the number that a node needs.
+fn available_threads() -> usize {
     let gate = Mutex::new(());
     thread::scope(|scope| {
         let closed = gate.lock();
@@ -70,15 +70,15 @@ pub(crate) fn files_limit() -> u64 {
 
 /// Raises the limit of open files as far as the user of this process is allowed to, and returns the new limit.
 ///
-/// This is for programs like `raftctl`, because reading the folder of a running node opens all its files at once.
-/// A library does not change the limits of the program that uses it.
+/// This is meant for tools like `raftctl`, because reading the folder of a running node opens all its files at once.
+/// The library never changes the application's limits on its own.
 pub fn raise_files_limit() -> u64 {
     let Rlimit { maximum, .. } = getrlimit(Resource::Nofile);
     let raised = Rlimit {
         current: maximum,
         maximum,
     };
-    // If this is not allowed, the limit stays as it is. A later error names it if it is too low.
+    // If this is not permitted, the limit stays unchanged. If the limit is too low, a later error reports it.
     let _ = setrlimit(Resource::Nofile, raised);
     files_limit()
 }

@@ -1,23 +1,24 @@
 //! The mark file, a small file next to the database that records how much the database must contain.
 //!
 //! A database that has lost its last writes looks like one that a power failure has interrupted. A mark inside the
-//! database would be lost with them. So it is a separate file, which only this module writes. It contains the node, the
-//! id of the folder, the kind of its store, the number of starts, the term and the vote, and a position in the log.
+//! database would be lost together with those writes. So the mark is a separate file, which only this module writes. It
+//! contains the node id, the folder id, the kind of store, the number of starts, the term, the vote and a log position.
+//! The mark *claims* this state: a database that contains less has lost data.
 //!
-//! There are two slots of 512 bytes, each in a page of its own, with a sequence number and a checksum. The slot with
-//! the higher number counts.
+//! The file has two slots of 512 bytes, each in its own page, with a sequence number and a checksum. The slot with the
+//! higher sequence number is the current one.
 //!
 //! Invariants:
-//! - Everything that the mark claims was synced in the database before. It is written after the sync of the database,
-//!   and lowered in both slots before the log is truncated. There is one exception: if the owner is known when the
-//!   folder is created, it is written here first. If the folder gets its owner later, the database is written first,
-//!   and the next start completes a mark without an owner.
+//! - The mark only claims data that is already synced in the database. The mark is written after the database is
+//!   synced, and is lowered in both slots before the log is truncated. There is one exception: an owner that is known
+//!   when the folder is created is written to the mark first. If the folder gets its owner later, the database is
+//!   written first, and a restart adds the owner to a mark that lacks it.
 //! - Changes of the term, the vote and the number of starts are synced at once. The position is only written, so it
 //!   survives the end of the process but not a power failure. It is synced after [`SYNC_INTERVAL`], when the store is
 //!   closed, and after the first frame of a segment, so that the loss of the newest segment is always noticed.
-//! - The mark of a RocksDB folder has version 1, so that older programs can open it. All others have version 3.
+//! - The mark of a RocksDB folder has version 1, so that older releases can open it. All others have version 3.
 //! - Between two syncs, only one slot is written, and never the one that was synced last. So a power failure damages at
-//!   most one slot. If both are damaged, there is another cause.
+//!   most one slot. If both slots are damaged, a power failure is not the cause.
 
 use std::{
     fs::{self, File, OpenOptions},
@@ -40,8 +41,8 @@ use crate::{
     },
 };
 
-/// How long a written position waits for its sync at most, if [`Mark::settle`] is called as often. This is half of the
-/// documented second.
+/// The maximum time for which a written position stays unsynced, provided that [`Mark::settle`] is called at this
+/// interval. This is half of the documented limit of one second.
 pub(crate) const SYNC_INTERVAL: Duration = Duration::from_millis(500);
 
 /// The name of the file within the data folder.
@@ -57,7 +58,7 @@ pub(crate) const MAGIC: &[u8] = b"raftmark";
 /// The content of the mark file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct MarkRecord {
-    /// The node to which the folder belongs, or `None` if it does not belong to one yet, which is stored as 0.
+    /// The node that owns the folder, or `None` if it has no owner yet. `None` is stored as 0.
     pub(crate) node: Option<NodeId>,
     /// The id of the folder.
     pub(crate) incarnation: Incarnation,
@@ -66,7 +67,7 @@ pub(crate) struct MarkRecord {
     pub(crate) store: StoreKind,
     /// A frame that the segments must contain. Its number never decreases.
     pub(crate) frame: FrameId,
-    /// If the folder is disabled, the random id of the conversion that has disabled it.
+    /// If a conversion has disabled the folder, the random id of that conversion.
     pub(crate) conversion: Option<u64>,
 }
 
@@ -83,8 +84,8 @@ impl MarkRecord {
         }
     }
 
-    /// Returns whether missing parts of the folder can be created, because no start was recorded and nothing was
-    /// claimed. (A backup was never started either, but its mark file claims something.)
+    /// Returns whether the folder is still being created, so that missing parts may be added. This is the case if the
+    /// mark records no start and no data. (A backup has no recorded start either, but its mark records data.)
     pub(crate) fn is_fresh(&self) -> bool {
         self.claim == DurableState::default()
     }
@@ -100,12 +101,12 @@ pub(crate) struct Mark {
     /// The slot that the next write overwrites. The other slot was synced last.
     writable_slot: usize,
     unsynced_since: Option<Instant>,
-    /// The segment of the frame that was claimed at the last sync.
+    /// The segment that contains the frame which the mark recorded at its last sync.
     synced_segment: u64,
 }
 
 impl Mark {
-    /// Creates the mark file of a new folder, durably and as a whole.
+    /// Creates the mark file of a new folder, durably and atomically.
     pub(crate) fn create(dir: &Path, record: MarkRecord) -> Result<Self, StorageError> {
         let (path, path_new) = (dir.join(FILE), dir.join(NEW_FILE));
         let file = private_file().read(true).truncate(true).open(&path_new);
@@ -139,8 +140,8 @@ impl Mark {
             Err(error) => return Err(StorageError::io("open", &path)(error).into()),
         };
         let (sequence, record, slot) = newest_slot(&file, &path)?;
-        // The current slot may only be in the page cache, if the process that wrote it has ended. It has to be synced
-        // before the other one is written.
+        // If the process that wrote the current slot was killed, the slot may only be in the page cache. Sync it before
+        // the other slot is overwritten.
         file.sync_data().map_err(StorageError::io("sync", &path))?;
         Ok(Some(Self {
             file,
@@ -176,7 +177,7 @@ impl Mark {
         self.record
     }
 
-    /// Sets a frame that is synced in the database. The next write of the mark file records it.
+    /// Sets the last frame that is synced in the database. The frame is saved with the next write of the mark file.
     pub(crate) fn set_frame(&mut self, frame: FrameId) {
         self.record.frame = frame;
     }
@@ -187,7 +188,7 @@ impl Mark {
         self.write_and_sync_later()
     }
 
-    /// Records the number of changes to records that are synced in the database.
+    /// Saves the number of record changes that are synced in the database.
     pub(crate) fn write_records(&mut self, records: u64) -> Result<(), StorageError> {
         self.record.claim.records = records;
         self.write_and_sync_later()
@@ -206,8 +207,8 @@ impl Mark {
         self.sync()
     }
 
-    /// Records the owner of the folder and what is synced in the database, and syncs both slots. So a single damaged
-    /// slot loses nothing. This is too slow for each write.
+    /// Records the owner of the folder and what is synced in the database. Both slots are synced, so that nothing is
+    /// lost if one slot is damaged. This is too slow to do on every write.
     pub(crate) fn write_both(
         &mut self,
         node: Option<NodeId>,
@@ -218,7 +219,7 @@ impl Mark {
     }
 
     /// Lowers the position to `position`, durably and in both slots. Otherwise, if one slot is damaged later, the other
-    /// one could claim entries that were removed correctly.
+    /// slot could require entries that were legitimately truncated.
     pub(crate) fn lower_position(&mut self, position: LogId) -> Result<(), StorageError> {
         if self.record.claim.position.index <= position.index {
             return Ok(());
@@ -270,7 +271,7 @@ impl Mark {
     }
 }
 
-/// Returns the bytes of a slot: a magic number, and a value with a checksum that is padded with zeros.
+/// Returns the bytes of a slot: a magic number, followed by a checksummed value that is padded with zeros.
 pub(crate) fn encode(sequence: u64, record: &MarkRecord) -> Vec<u8> {
     let mut value = Vec::with_capacity(SLOT_LEN);
     let is_version_1 = record.store == StoreKind::RocksDb && record.conversion.is_none();
@@ -296,7 +297,7 @@ fields!(DurableState {
 });
 fields!(FrameId { segment, number });
 
-/// Returns the current slot: its sequence number, its content, and which of the two it is.
+/// Returns the sequence number, the content and the index of the current slot.
 fn newest_slot(file: &File, path: &Path) -> Result<(u64, MarkRecord, usize), OpenError> {
     let mut best: Option<(u64, MarkRecord, usize)> = None;
     for (slot, at) in SLOT_OFFSETS.into_iter().enumerate() {

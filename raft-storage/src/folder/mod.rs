@@ -1,7 +1,7 @@
-//! The data folder, which is created durably, private and locked.
+//! Creates the data folder durably, restricts access to it, and locks it.
 //!
 //! Invariants:
-//! - A folder that was opened is on disk with all its parent folders, and no other node uses it.
+//! - Once a folder is open, it is durable together with all its parent folders, and no other node is using it.
 //! - A folder that contains unrelated files is not changed.
 
 pub(crate) mod files;
@@ -45,9 +45,9 @@ pub(crate) const DATABASE: &str = "db";
 /// A locked data folder. The lock is released when this is dropped, and when the process ends for any reason.
 pub(crate) struct Folder {
     dir: PathBuf,
-    /// `None` if the folder is only read.
+    /// `None` if the folder is opened read-only.
     _lock: Option<File>,
-    /// The snapshots of a folder that is only read. They are opened at once, because a node may delete them.
+    /// The snapshots of a read-only folder. They are opened up front, because a running node may delete them.
     snapshots: BTreeMap<LogId, Arc<SnapshotReader>>,
 }
 
@@ -84,7 +84,7 @@ impl Folder {
         })
     }
 
-    /// Returns a folder that is only read, and not locked. A node may be writing to it.
+    /// Opens a folder read-only, without locking it. A node may be writing to the folder.
     pub(crate) fn unlocked(dir: &Path) -> Self {
         let files = SnapshotFiles::new(dir, None, None);
         // An error is reported when the snapshot is needed.
@@ -128,7 +128,7 @@ impl Folder {
                     "other users had access to data folder {dir}: changed its mode from {mode:o} to 700"
                 );
             }
-            // An earlier version has given the database the permissions of the parent folder.
+            // Earlier versions created the database with the permissions of the parent folder.
             Access::Unchanged(_) => drop(restrict_access(&self.database())?),
         }
         Ok(())
@@ -163,15 +163,15 @@ impl Folder {
     }
 }
 
-/// Whether other users have access to a folder, with its previous mode.
+/// Whether other users have access to a folder. The values are the folder's original permission bits.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Access {
     /// Other users had no access.
     None,
     /// Other users had access, which was removed.
     Removed(u32),
-    /// Other users have access. Only the owner of the folder can change this, or the file system does not support
-    /// modes.
+    /// Other users still have access, because this process does not own the folder, or the file system does not
+    /// support permissions.
     Unchanged(u32),
 }
 
@@ -198,7 +198,7 @@ fn restrict_access(dir: &Path) -> Result<Access, StorageError> {
     }
 }
 
-/// Returns whether a path exists. An error means that this is unknown, for example because this user has no access.
+/// Returns whether a path exists. Fails if that cannot be determined, for example because access is denied.
 pub(crate) fn exists(path: &Path) -> io::Result<bool> {
     match path.try_exists() {
         // A part of the path is a file, so there is nothing below it.
@@ -207,7 +207,7 @@ pub(crate) fn exists(path: &Path) -> io::Result<bool> {
     }
 }
 
-/// Creates a folder to which only this user has access, unless it exists.
+/// Creates a folder that only the current user can access. An existing folder is left unchanged.
 pub(crate) fn make_private_folder(dir: &Path) -> io::Result<()> {
     match DirBuilder::new().mode(0o700).create(dir) {
         Err(error) if error.kind() == ErrorKind::AlreadyExists => check_is_folder(dir),
@@ -215,10 +215,10 @@ pub(crate) fn make_private_folder(dir: &Path) -> io::Result<()> {
     }
 }
 
-/// Checks that an existing path leads to a folder. If not, the error says what is there: the error of the system would
-/// only be that it exists.
+/// Checks that an existing path refers to a folder. If not, the error says what is there instead. The operating
+/// system's error would only say that the path exists.
 fn check_is_folder(dir: &Path) -> io::Result<()> {
-    // This removes a slash at the end, with which a link would be followed.
+    // Remove any trailing slash, which would cause a symbolic link to be followed.
     let dir = dir.components().as_path();
     match fs::metadata(dir) {
         Ok(found) if found.is_dir() => Ok(()),
@@ -239,20 +239,20 @@ fn try_lock(lock: &File) -> Result<(), rustix::io::Errno> {
     flock(lock, FlockOperation::NonBlockingLockExclusive)
 }
 
-/// Whether a process uses a data folder.
+/// Whether a process is using a data folder.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum FolderUse {
-    /// No process uses it.
+    /// No process is using the data folder.
     Free,
-    /// A process uses it. The value is its process id, if the system reports it.
+    /// A process is using the data folder. The value is the process id, if the operating system reports it.
     By(Option<u32>),
 }
 
-/// Returns which process uses a data folder. This does not prevent a node from starting: the lock is held for a moment
-/// at most, and the node tries again.
+/// Returns which process is using a data folder. This call does not prevent a node from starting: it holds the lock
+/// only for a moment, and a starting node retries.
 ///
 /// # Errors
-/// [`StorageError::Io`] if this is unknown, because this user has no access to the lock file.
+/// [`StorageError::Io`] if the current user has no access to the lock file.
 pub fn folder_use(dir: &Path) -> Result<FolderUse, StorageError> {
     let path = dir.join(LOCK);
     let lock = match File::open(&path) {
@@ -263,8 +263,8 @@ pub fn folder_use(dir: &Path) -> Result<FolderUse, StorageError> {
     if let Some(process) = lock_owner(&lock) {
         return Ok(FolderUse::By(Some(process)));
     }
-    // The list does not contain processes in other containers, and does not help for file systems that consist of
-    // several devices.
+    // The system's list of locks omits processes in other containers, and does not help on file systems that span
+    // several devices. So test the lock itself.
     match flock(&lock, FlockOperation::NonBlockingLockShared) {
         Ok(()) => Ok(FolderUse::Free),
         Err(rustix::io::Errno::WOULDBLOCK) => Ok(FolderUse::By(None)),
@@ -272,12 +272,12 @@ pub fn folder_use(dir: &Path) -> Result<FolderUse, StorageError> {
     }
 }
 
-/// Returns whether a process uses a data folder, or may do so.
+/// Returns true if a process is using the data folder, or if that cannot be determined.
 pub(crate) fn is_in_use(dir: &Path) -> bool {
     !matches!(folder_use(dir), Ok(FolderUse::Free))
 }
 
-/// Returns the error with which a node cannot lock its folder if the file system is read-only.
+/// If the file system is read-only, returns the error that a node would get when it locks the folder.
 ///
 /// Missing permissions are not reported, because the node may run as another user than this process.
 pub(crate) fn read_only_error(dir: &Path) -> Option<StorageError> {
@@ -302,7 +302,7 @@ fn lock_owner(lock: &File) -> Option<u32> {
     let (major, minor) = (rustix::fs::major(device), rustix::fs::minor(device));
     let file = format!("{major:02x}:{minor:02x}:{inode}");
     let list = fs::read_to_string("/proc/locks").ok()?;
-    // 1: FLOCK  ADVISORY  WRITE 4711 08:01:123456 0 EOF
+    // A line looks like this: `1: FLOCK  ADVISORY  WRITE 4711 08:01:123456 0 EOF`
     let mut held = list.lines().filter_map(|line| {
         let mut fields = line.split_whitespace().skip(1);
         let ours = fields.next()? == "FLOCK" && fields.nth(1)? == "WRITE";
@@ -352,7 +352,7 @@ fn cannot_be_synced(error: &io::Error) -> bool {
     )
 }
 
-/// Returns the parent folder. That of `a` is `.`.
+/// Returns the parent folder. The parent of a relative path like `a` is `.`.
 pub(crate) fn parent(dir: &Path) -> Option<&Path> {
     let parent = dir.parent()?;
     Some(if parent.as_os_str().is_empty() {
@@ -384,7 +384,7 @@ fn unrelated_file(dir: &Path) -> io::Result<Option<String>> {
         if [LOCK, DATABASE, mark::FILE, mark::NEW_FILE].contains(&name.as_str()) {
             return Ok(None);
         }
-        // The root folder of a file system contains this even if it is empty.
+        // Even an empty file system has `lost+found` in its root folder.
         if name != "lost+found" {
             unrelated.get_or_insert(name);
         }
@@ -446,7 +446,7 @@ mod tests {
         );
         drop(held);
         assert_eq!(folder_use(temp.path()).unwrap(), FolderUse::Free);
-        // Constant checks do not prevent a node from starting.
+        // Checking the folder continuously does not prevent a node from starting.
         let dir = temp.path().to_owned();
         let stop = std::sync::Arc::new(std::sync::atomic::AtomicBool::new(false));
         let asked = stop.clone();

@@ -8,18 +8,18 @@
 //!
 //! Invariants:
 //! - Every version has this frame, so that a newer version can be distinguished from damage.
-//! - Version 2 has the same frame and bodies as version 1. It marks runs of entries that programs which only support
-//!   version 1 would misunderstand, so that these programs refuse them. Version 3 does the same for the mark files of
-//!   segments and of converted folders. All other values have version 1.
+//! - Version 2 has the same frame and bodies as version 1. It marks runs of entries that older releases would
+//!   misinterpret, so that those releases refuse them. Version 3 does the same for the mark files of segment stores and
+//!   of converted folders. All other values have version 1.
 //! - A value that is found under another key does not match its checksum.
 
 use crate::Damage;
 
-/// The version of all values, except those that older programs must not read.
+/// The version of all values, except those that older releases must not read.
 pub(crate) const VERSION_1: u8 = 1;
-/// The version of runs with a switch of versions.
+/// The version of runs of entries that contain a [version switch](crate::VERSION_SWITCH).
 pub(crate) const VERSION_2: u8 = 2;
-/// The version of segments, and of the mark files that programs without them must refuse.
+/// The version of segment files, and of the mark files that releases without the segment store must refuse.
 pub(crate) const VERSION_3: u8 = 3;
 /// The length of everything before the body.
 pub(crate) const HEADER_LEN: usize = 5;
@@ -29,7 +29,7 @@ pub(crate) fn begin(out: &mut Vec<u8>) {
     begin_as(VERSION_1, out);
 }
 
-/// Like [`begin`], for a value that only programs with support for this version can read.
+/// Like [`begin`], but writes the given format version.
 pub(crate) fn begin_as(version: u8, out: &mut Vec<u8>) {
     out.push(version);
     out.extend_from_slice(&[0; 4]);

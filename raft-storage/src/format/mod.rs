@@ -1,4 +1,4 @@
-//! How log entries and other records are encoded on disk, whatever the store.
+//! The on-disk encoding of log entries and other records, shared by all stores.
 
 pub(crate) mod checksummed;
 pub(crate) mod records;
@@ -70,7 +70,7 @@ fields!(Incarnation { 0 });
 fields!(LogId { term, index });
 fields!(HardState { term, voted_for });
 
-/// A byte that is 1 if there is a value, followed by the value or by zeros.
+/// An `Option` is stored as a flag byte (1 for `Some`), followed by the value, or by zeros for `None`.
 impl<T: Field + Copy + Default> Field for Option<T> {
     fn write(&self, out: &mut Vec<u8>) {
         out.push(u8::from(self.is_some()));
@@ -94,7 +94,7 @@ impl Field for Configuration {
     }
 }
 
-/// Reads the owner of a folder. Ids start at 1, and 0 means that there is none.
+/// Reads the owner of a folder. Node ids start at 1, and 0 means that the folder has no owner.
 pub(crate) fn read_owner(input: &mut &[u8]) -> Result<Option<NodeId>, Damage> {
     Ok(Some(read(input)?).filter(|node| *node != NodeId(0)))
 }

@@ -52,7 +52,7 @@ pub(crate) fn find<T: Field>(records: &Records, name: &str) -> Result<Option<T>,
         .transpose()
 }
 
-/// Checks whether a record is what was written under its key. An error contains the name of the record.
+/// Checks that a record is intact and belongs to its key. An error contains the name of the record.
 pub(crate) fn check(key: &[u8], value: &[u8]) -> Result<(), (String, Damage)> {
     let (group, name) = match key.split_first_chunk() {
         Some((group, name)) => (u64::from_be_bytes(*group), String::from_utf8_lossy(name)),
@@ -73,7 +73,7 @@ pub(crate) fn check(key: &[u8], value: &[u8]) -> Result<(), (String, Damage)> {
     checked.map_err(|damage| (name.into_owned(), damage))
 }
 
-/// Appends `bytes` after their length.
+/// Appends `bytes` with a length prefix.
 pub(crate) fn put_bytes(out: &mut Vec<u8>, bytes: &[u8]) {
     (bytes.len() as u64).write(out);
     out.extend_from_slice(bytes);
@@ -82,7 +82,7 @@ pub(crate) fn put_bytes(out: &mut Vec<u8>, bytes: &[u8]) {
 /// The owner of a folder.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct FolderOwner {
-    /// `None` if the folder does not belong to a node yet, which is stored as 0.
+    /// The node that owns the folder, or `None` if it has no owner yet. `None` is stored as 0.
     pub(crate) node: Option<NodeId>,
     pub(crate) incarnation: Incarnation,
     pub(crate) starts: u64,
@@ -104,7 +104,7 @@ impl Field for FolderOwner {
     }
 }
 
-/// The data folder of each member. An earlier version stored only this.
+/// The id of each member's data folder. An earlier version stored nothing else about the members.
 pub(crate) type MemberFolders = BTreeMap<NodeId, Incarnation>;
 
 impl Field for MemberFolders {
@@ -130,11 +130,11 @@ pub(crate) struct SnapshotPointer {
     pub(crate) meta: SnapshotMeta,
     /// The last entry that was removed from the start of the log.
     pub(crate) log_start: LogId,
-    /// The id of the snapshot file and the size of its state. They distinguish it from other files with the same name.
+    /// The id of the snapshot file. Together with `bytes`, it distinguishes the file from others with the same name.
     pub(crate) id: u128,
     pub(crate) bytes: u64,
-    /// Runs that start before this index do not belong to the log. They can reappear when table files are dropped that
-    /// contained their deletion.
+    /// Runs that start before this index do not belong to the log. Such runs can reappear when the table files with
+    /// their tombstones are deleted.
     pub(crate) first_run: LogIndex,
 }
 
@@ -175,7 +175,7 @@ impl Field for SnapshotPointer {
     }
 }
 
-/// A configuration with which an operator has replaced all those in the log up to `through`.
+/// A configuration forced by an operator. It overrides all configurations in the log up to `through`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct ForcedConfiguration {
     pub(crate) through: LogIndex,

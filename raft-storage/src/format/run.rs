@@ -1,4 +1,4 @@
-//! The storage format of log entries, which are stored in runs.
+//! The storage format of log entries. Consecutive entries are stored together as a *run*.
 //!
 //! Storing each entry as a value of its own takes twice the CPU time. So a value contains a run of up to 64 entries or
 //! 64 KiB, whichever is reached first. A larger entry is stored alone. The key consists of the group and the index of
@@ -21,8 +21,8 @@
 //! - All entries of a run have the same term. Terms rarely change, and so the key and the first 20 bytes show where
 //!   each term starts. The table shows which entries are configurations. A restart needs no more than that.
 //! - Runs do not overlap, and there are no gaps between them.
-//! - A run with a [switch of versions](crate::VERSION_SWITCH) has version 2, so that programs of the first release
-//!   refuse the folder. They would misunderstand the commands after the switch.
+//! - A run that contains a [version switch](crate::VERSION_SWITCH) has format version 2, so that the first release
+//!   refuses the folder. That release would misinterpret the commands after the switch.
 
 use std::ops::Range;
 
@@ -33,7 +33,7 @@ use super::checksummed::{self, HEADER_LEN, VERSION_1, VERSION_2};
 use super::{Field, read};
 use crate::{Damage, VERSION_SWITCH};
 
-/// The group in all keys. There is only one at the moment.
+/// The Raft group number in all keys. There is only one group at the moment.
 pub(crate) const GROUP: u64 = 0;
 /// The maximum number of entries in a run.
 const MAX_RUN_ENTRIES: usize = 64;
@@ -49,7 +49,7 @@ pub(crate) fn key(first: LogIndex) -> [u8; 16] {
     key_in(GROUP, first)
 }
 
-/// Returns the first key after those of this group.
+/// Returns the first key after all keys of this Raft group.
 #[cfg(any(feature = "rocksdb", test))]
 pub(crate) fn key_of_next_group() -> [u8; 16] {
     key_in(GROUP + 1, LogIndex::ZERO)
@@ -65,14 +65,14 @@ pub(crate) fn first_of(key: &[u8]) -> Option<LogIndex> {
     Some(LogIndex(u64::from_be_bytes(index.try_into().ok()?)))
 }
 
-/// A run without its data.
+/// The header of a run of entries, without the entries' data.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Run {
-    /// The first entry.
+    /// The id of the first entry in the run.
     pub(crate) first: LogId,
-    /// The term of the entry before the first one. It connects the runs: if two logs contain the same entry, they have
-    /// the same entry before it. So an old run that reappears, because the table file with its deletion was lost, does
-    /// not match the run after it.
+    /// The term of the entry before this run. It links the run to the previous one, because two logs that contain the
+    /// same entry also agree on the entry before it. If an old run reappears because the table file with its tombstone
+    /// was lost, it does not match the run that follows.
     pub(crate) term_before: Term,
     /// The number of entries, at least one.
     pub(crate) count: u32,
@@ -85,7 +85,7 @@ impl Run {
     }
 }
 
-/// Divides the entries into runs, and calls `each` with each of them.
+/// Divides the entries into runs, and calls `each` once per run.
 pub(crate) fn split<'e>(
     entries: impl Iterator<Item = &'e Entry>,
     mut each: impl FnMut(&[&'e Entry]),
@@ -155,15 +155,15 @@ pub(crate) fn header(first: LogIndex, value: &[u8]) -> Result<Run, Damage> {
     })
 }
 
-/// Returns the index of the last entry of a run, without checking the value. If it is damaged, this is any valid index
-/// from `first` on.
+/// Returns the index of the last entry of a run, without checking the value. If the value is damaged, the result is an
+/// arbitrary valid index that is at least `first`.
 pub(crate) fn unchecked_last(first: LogIndex, value: &[u8]) -> LogIndex {
     let count = u32::read(&mut value.get(HEADER_LEN + COUNT_OFFSET..).unwrap_or_default());
     let others = count.map_or(0, |count| count.saturating_sub(1));
     LogIndex(first.0.saturating_add(others.into())).min(LogIndex::LIMIT)
 }
 
-/// Decodes the entries of a run, starting at `from`, until `each` returns false. They share the memory of the value.
+/// Decodes the entries of a run, starting at `from`, until `each` returns false. The entries share `value`'s memory.
 pub(crate) fn decode(
     run: Run,
     value: &Bytes,
@@ -250,9 +250,9 @@ mod tests {
         assert_eq!(value[HEADER_LEN..], *body);
     }
 
-    /// An older program would ignore the switch.
+    /// An older release would ignore the version switch.
     #[test]
-    fn a_switch_of_versions_is_refused_by_older_programs() {
+    fn older_releases_refuse_a_version_switch() {
         let version = |data: &[u8]| {
             let entries = [entry(1, 4, b"x".to_vec()), entry(1, 5, data.to_vec())];
             let mut value = Vec::new();

@@ -38,7 +38,7 @@ pub struct MemoryDisk {
 #[derive(Default)]
 struct SharedDisk {
     disk: Mutex<Disk>,
-    /// Notified when `held`, `waiting` or `crashes` change.
+    /// Notified when `syncs_held`, `write_waiting` or `crashes` change.
     changed: Condvar,
 }
 
@@ -52,8 +52,8 @@ struct Disk {
     in_use: bool,
     crashes: u64,
     syncs: u64,
-    held: bool,
-    waiting: bool,
+    syncs_held: bool,
+    write_waiting: bool,
     writes_until_failure: Option<u64>,
 }
 
@@ -74,7 +74,7 @@ impl MemoryDisk {
 
     /// Opens the disk as a log store. A node does this itself when it starts.
     ///
-    /// From then on, the disk belongs to `node`. With `None`, the disk is opened whether it belongs to a node or not.
+    /// From then on, the disk belongs to `node`. With `None`, the disk is opened regardless of its owner.
     ///
     /// # Errors
     /// [`Locked`](OpenError::Locked) if another store has the disk open, [`WrongNode`](OpenError::WrongNode) if it
@@ -104,7 +104,7 @@ impl MemoryDisk {
         let mut disk = self.shared.lock();
         disk.crashes += 1;
         disk.in_use = false;
-        disk.held = false;
+        disk.syncs_held = false;
         disk.writes_until_failure = None;
         self.shared.changed.notify_all();
     }
@@ -120,19 +120,22 @@ impl MemoryDisk {
     /// Makes the disk hang: from now on, no write is synced before [`release`](Self::release). If the disk
     /// [crashes](Self::crash) before that, the waiting write is lost.
     pub fn hold(&self) {
-        self.shared.lock().held = true;
+        self.shared.lock().syncs_held = true;
     }
 
     /// Ends [`hold`](Self::hold): syncs the waiting write, and lets further ones complete.
     pub fn release(&self) {
-        self.shared.lock().held = false;
+        self.shared.lock().syncs_held = false;
         self.shared.changed.notify_all();
     }
 
     /// Blocks the current thread until a write waits because of [`hold`](Self::hold).
     pub fn wait_until_held(&self) {
         let disk = self.shared.lock();
-        let waits = self.shared.changed.wait_while(disk, |disk| !disk.waiting);
+        let waits = self
+            .shared
+            .changed
+            .wait_while(disk, |disk| !disk.write_waiting);
         drop(unpoisoned(waits));
     }
 

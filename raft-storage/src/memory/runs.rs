@@ -61,7 +61,7 @@ impl EntryRuns {
     }
 
     /// Returns the entries from `from` on.
-    pub(super) fn since(&self, from: LogIndex) -> impl Iterator<Item = &Entry> {
+    pub(super) fn iter_from(&self, from: LogIndex) -> impl Iterator<Item = &Entry> {
         let at = self.runs.partition_point(|run| run.last() < from);
         let runs = self.runs.range(at..);
         runs.flat_map(move |run| &run.all[run.position_of(from)..run.to])
@@ -78,7 +78,7 @@ impl EntryRuns {
     }
 
     /// Removes all entries up to and including `through`.
-    pub(super) fn cut(&mut self, through: LogIndex) {
+    pub(super) fn compact(&mut self, through: LogIndex) {
         let whole = self.runs.partition_point(|run| run.last() <= through);
         self.removed.extend(self.runs.drain(..whole));
         if let Some(run) = self.runs.front_mut() {
@@ -91,7 +91,7 @@ impl EntryRuns {
         self.removed.append(&mut self.runs);
     }
 
-    /// Frees removed entries, slice by slice, until there were at least `count`.
+    /// Frees removed entries, one slice at a time, until at least `count` entries are freed.
     pub(super) fn free(&mut self, count: usize) {
         let mut gone = 0;
         while gone < count
@@ -132,8 +132,12 @@ mod tests {
         let log = log();
         assert_eq!(indexes(log.iter()), (1..9).collect::<Vec<_>>());
         for from in 0..12 {
-            let since = (from.max(1)..9).collect::<Vec<_>>();
-            assert_eq!(indexes(log.since(LogIndex(from))), since, "from {from}");
+            let expected = (from.max(1)..9).collect::<Vec<_>>();
+            assert_eq!(
+                indexes(log.iter_from(LogIndex(from))),
+                expected,
+                "from {from}"
+            );
         }
     }
 
@@ -143,7 +147,7 @@ mod tests {
             for from in 1..12 {
                 let mut log = log();
                 log.truncate(LogIndex(from));
-                log.cut(LogIndex(cut));
+                log.compact(LogIndex(cut));
                 let left = (cut + 1..from.min(9)).collect::<Vec<_>>();
                 assert_eq!(
                     indexes(log.iter()),

@@ -8,15 +8,15 @@ use super::{Disk, SharedDisk};
 use crate::lock::unpoisoned;
 use crate::{Batch, InvalidWrite, LogReader, LogStore, MetadataUpdate, Snapshots, StorageError};
 
-/// Each write frees at least this many of the entries that were removed from the start of the log, and twice as many as
-/// it adds.
+/// The minimum number of compacted entries that each write frees. A write also frees at least twice as many entries
+/// as it appends.
 const MIN_FREED_ENTRIES: usize = 64;
 
-/// Access to the disk until it crashes.
+/// A handle to the disk. It becomes invalid when the disk crashes.
 #[derive(Clone)]
 struct DiskHandle {
     shared: Arc<SharedDisk>,
-    /// The number of crashes when the disk was opened.
+    /// The disk's crash count at the time it was opened.
     crashes: u64,
 }
 
@@ -29,8 +29,8 @@ impl DiskHandle {
         Ok(disk)
     }
 
-    /// Waits until the next write can be durable, and then returns the disk.
-    fn synced(&self) -> Result<MutexGuard<'_, Disk>, StorageError> {
+    /// Waits until the disk allows the next write to be synced, and then returns the disk.
+    fn wait_for_sync(&self) -> Result<MutexGuard<'_, Disk>, StorageError> {
         let mut disk = self.disk()?;
         if let Some(left) = disk.writes_until_failure {
             disk.writes_until_failure = (left > 1).then(|| left - 1);
@@ -38,12 +38,12 @@ impl DiskHandle {
                 return Err(StorageError::Injected);
             }
         }
-        if disk.held {
-            disk.waiting = true;
+        if disk.syncs_held {
+            disk.write_waiting = true;
             self.shared.changed.notify_all();
-            let waits = |disk: &mut Disk| disk.held && disk.crashes == self.crashes;
+            let waits = |disk: &mut Disk| disk.syncs_held && disk.crashes == self.crashes;
             disk = unpoisoned(self.shared.changed.wait_while(disk, waits));
-            disk.waiting = false;
+            disk.write_waiting = false;
         }
         if disk.crashes != self.crashes {
             return Err(StorageError::Crashed);
@@ -55,35 +55,35 @@ impl DiskHandle {
 
 pub(super) struct MemoryStore {
     handle: DiskHandle,
-    /// The reason why nothing more is written.
-    failed: Option<StorageError>,
+    /// The error that has disabled further writes.
+    failure: Option<StorageError>,
 }
 
 impl MemoryStore {
-    /// Opens a disk that has crashed this number of times.
+    /// Creates a store for a disk whose current crash count is `crashes`.
     pub(super) fn new(shared: Arc<SharedDisk>, crashes: u64) -> Self {
         Self {
             handle: DiskHandle { shared, crashes },
-            failed: None,
+            failure: None,
         }
     }
 
-    /// Runs a call that writes. If it fails, no further call is run.
+    /// Runs a write operation. If it fails, all later operations are refused.
     fn run_write(
         &mut self,
         call: impl FnOnce(&Self) -> Result<(), StorageError>,
     ) -> Result<(), StorageError> {
-        if self.failed.is_none() {
-            self.failed = call(self).err();
+        if self.failure.is_none() {
+            self.failure = call(self).err();
         }
-        self.failed.clone().map_or(Ok(()), Err)
+        self.failure.clone().map_or(Ok(()), Err)
     }
 
     fn try_write(&self, batch: &Batch) -> Result<(), StorageError> {
         if batch.is_empty() {
             return self.handle.disk().map(drop);
         }
-        let disk = &mut *self.handle.synced()?;
+        let disk = &mut *self.handle.wait_for_sync()?;
         if let Some((SnapshotMeta { last, .. }, _)) = batch.snapshot()
             && !disk.snapshots.contains_key(last)
         {
@@ -104,7 +104,7 @@ impl MemoryStore {
         }
         disk.log.free(2 * count + MIN_FREED_ENTRIES);
         if let Some((meta, log_start)) = batch.snapshot() {
-            disk.log.cut(log_start.index);
+            disk.log.compact(log_start.index);
             disk.snapshots
                 .retain(|last, _| *last == meta.last || last.index > meta.last.index);
         }
@@ -118,7 +118,7 @@ impl LogStore for MemoryStore {
     }
 
     fn record(&mut self, record: &MetadataUpdate) -> Result<(), StorageError> {
-        self.run_write(|store| store.handle.synced()?.state.record(record))
+        self.run_write(|store| store.handle.wait_for_sync()?.state.record(record))
     }
 
     fn reader(&self) -> Arc<dyn LogReader> {
@@ -131,12 +131,12 @@ impl LogStore for MemoryStore {
 
     fn close(&mut self) -> Result<(), StorageError> {
         if let Ok(mut disk) = self.handle.disk()
-            && !matches!(self.failed, Some(StorageError::Closed))
+            && !matches!(self.failure, Some(StorageError::Closed))
         {
             disk.in_use = false;
         }
-        let failed = self.failed.replace(StorageError::Closed);
-        failed.map_or(Ok(()), Err)
+        let failure = self.failure.replace(StorageError::Closed);
+        failure.map_or(Ok(()), Err)
     }
 }
 
@@ -146,11 +146,11 @@ impl Drop for MemoryStore {
     }
 }
 
-/// Access to the disk while the store is open.
+/// A handle to the disk that is valid only while the store is open.
 #[derive(Clone)]
 pub(super) struct StoreView {
     handle: DiskHandle,
-    /// The number of starts when the disk was opened.
+    /// The disk's start count at the time the store was opened.
     starts: u64,
 }
 
@@ -181,7 +181,7 @@ impl LogReader for StoreView {
         bytes_max: usize,
     ) -> Result<Vec<Entry>, StorageError> {
         let disk = self.disk()?;
-        let stored = disk.log.since(from).cloned().map(Ok);
+        let stored = disk.log.iter_from(from).cloned().map(Ok);
         disk.state.read(from, through, bytes_max, stored)
     }
 }

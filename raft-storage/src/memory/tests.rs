@@ -1,4 +1,4 @@
-//! The memory disk during crashes and failures.
+//! Tests of the memory disk with crashes and failed writes.
 
 use std::thread;
 

@@ -6,7 +6,7 @@
 //!
 //! Invariants:
 //! - The backup contains everything that was acknowledged before the call.
-//! - A backup is complete and durable as soon as it has its name. Before that, it has a temporary name.
+//! - A backup is written under a temporary name, and is renamed once it is complete and durable.
 //! - The number of starts is 0, because the backup was never started. So peers that remember the node refuse the backup
 //!   if somebody starts it instead of the original folder. They only remember this while they are running, so never
 //!   rely on it.
@@ -71,7 +71,7 @@ pub struct BackupSummary {
 }
 
 impl BackupSummary {
-    pub(super) fn of((_, found, owner): &CheckedDatabase) -> Self {
+    pub(super) fn from_database((_, found, owner): &CheckedDatabase) -> Self {
         let (start, last) = (found.outline.start(), found.outline.last());
         Self {
             node: owner.node,
@@ -95,8 +95,8 @@ pub fn backup(dir: &Path, to: &Path) -> Result<BackupSummary, OfflineError> {
     copy_folder(&source, to, mark, |_| 0)
 }
 
-/// Copies a folder to `to`, and checks the copy. `mark` determines its store and whether it is disabled, and `starts`
-/// its number of starts, given that of the original.
+/// Copies a folder to `to`, and checks the copy. `mark` determines the copy's kind of store and whether the copy is
+/// disabled. `starts` maps the original's number of starts to the copy's.
 pub(super) fn copy_folder(
     FolderSnapshot { view, snapshot }: &FolderSnapshot,
     to: &Path,
@@ -123,7 +123,7 @@ pub(super) fn copy_folder(
     mark.claim = found.claim(starts);
     Mark::create(&temporary.dir, mark)?;
     let checked = open_checked(&Folder::unlocked(&temporary.dir), mark, Purpose::Read);
-    let summary = BackupSummary::of(&checked.map_err(|error| error.in_folder(to))?);
+    let summary = BackupSummary::from_database(&checked.map_err(|error| error.in_folder(to))?);
     temporary.finish(to)?;
     Ok(summary)
 }
@@ -152,7 +152,7 @@ pub(super) fn check_outside(dir: &Path, to: &Path) -> Result<(), OfflineError> {
     Ok(())
 }
 
-/// Returns the last frame of the copy.
+/// Copies the database, and returns the last frame that was written to the copy.
 fn copy_database(
     from: &dyn Database,
     found: &DatabaseContent,
@@ -213,7 +213,7 @@ impl TemporaryFolder {
         name.push(format!(".temporary-{}", std::process::id()));
         let dir = target.with_file_name(name);
         if dir.exists() {
-            // An earlier process with the same id was killed.
+            // The folder was left behind by a killed process that had the same process id.
             fs::remove_dir_all(&dir).map_err(StorageError::io("remove", &dir))?;
         }
         let created = DirBuilder::new().mode(0o700).create(&dir);
@@ -222,7 +222,7 @@ impl TemporaryFolder {
     }
 
     fn finish(mut self, target: &Path) -> Result<(), OfflineError> {
-        // This can only replace an empty folder.
+        // A rename can only replace an empty folder.
         match fs::rename(&self.dir, target) {
             Ok(()) => self.kept = true,
             Err(error) if error.kind() == ErrorKind::DirectoryNotEmpty => {

@@ -1,11 +1,11 @@
 //! Reads a data folder that may be in use, as it was at a single moment.
 //!
-//! The node may delete files while they are being opened, which looks like damage. So a bad result is not final.
+//! A running node may delete files while they are being opened, which looks like damage. So a failed read is retried.
 //!
 //! RocksDB finds the table files of a database in its manifest, and the log files in the folder. In between, a running
 //! node may have written the content of a log file into a table file that is not in this manifest yet, and deleted the
-//! log file. The data would then have a gap or end early. So the result only counts if all log files that existed
-//! before still exist afterwards.
+//! log file. The data would then have a gap or end early. So a result is only accepted if all log files that existed
+//! before the read still exist afterwards.
 
 use std::{
     fs,
@@ -62,7 +62,7 @@ pub(super) fn read_consistently<T>(
         let result = once();
         let moved = !logs.iter().all(|log| log.exists());
         let used = used_before || is_in_use(dir);
-        // If no node uses a folder, its problems are permanent. Otherwise, the node may just have been writing.
+        // If no node is using the folder, its problems are permanent. Otherwise, a concurrent write may be the cause.
         if !moved && (is_acceptable(&result) || !used || tried == MAX_ATTEMPTS) {
             return Ok(result);
         }
@@ -73,7 +73,7 @@ pub(super) fn read_consistently<T>(
     Err(OfflineError::Moving { dir, tries })
 }
 
-/// Reads and checks a data folder like a node that opens it.
+/// Reads and checks a data folder in the same way as a starting node.
 pub(super) fn view(dir: &Path) -> Result<FolderView, OfflineError> {
     check_is_data_folder(dir)?;
     Ok(read_consistently(dir, || inspect(dir), Result::is_ok)??)
@@ -115,10 +115,10 @@ pub(super) fn snapshot_of(view: &FolderView) -> Result<Option<Arc<SnapshotReader
     snapshot.transpose()
 }
 
-/// Opens the database of a folder that a node may refuse, if there is one. If the mark file cannot be read, the files
-/// show the kind of the store.
+/// Opens the database of a folder, if there is one, even if a node would refuse the folder. If the mark file cannot be
+/// read, the kind of store is inferred from the files.
 pub(super) fn open_unchecked(dir: &Path) -> Result<Option<Box<dyn Database>>, OpenError> {
-    let (mut purpose, mut mark) = (Purpose::to_read(dir), Mark::read(dir).ok().flatten());
+    let (mut purpose, mut mark) = (Purpose::for_reading(dir), Mark::read(dir).ok().flatten());
     for store in [StoreKind::RocksDb, StoreKind::Segments] {
         if mark.is_none() && store.exists_in(dir)? {
             (purpose, mark) = (
@@ -142,8 +142,8 @@ fn files(dir: &Path, extension: &str) -> Vec<PathBuf> {
         .collect()
 }
 
-/// Checks that this process can open enough files to read the folder. If a node is running, these are all table files
-/// or segments at once, because the node may delete any of them. Otherwise, a few are enough.
+/// Checks that this process can open enough files to read the folder. If a node is running, all table files or segments
+/// must be open at once, because the node may delete any of them. Otherwise, a few open files are enough.
 fn check_files(dir: &Path) -> Result<(), OfflineError> {
     let tables = match is_in_use(dir) {
         true => (files(dir, "sst").len() + files(dir, SEGMENT).len()) as u64,
@@ -160,9 +160,9 @@ fn check_files(dir: &Path) -> Result<(), OfflineError> {
 /// A range of log entries.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct EntryRange {
-    /// The first entry. If it is missing, the range starts with the first entry in the log.
+    /// The index of the first entry. If the log lacks this entry, the range starts with the first entry in the log.
     pub from: LogIndex,
-    /// The last entry. If it is missing, the range ends with the log.
+    /// The index of the last entry. If the log lacks this entry, the range ends at the end of the log.
     pub through: LogIndex,
 }
 

@@ -8,8 +8,8 @@
 //! 3. The copy is enabled.
 //!
 //! Invariants:
-//! - At no time can both folders be started, not even by older programs.
-//! - A disabled folder leads to at most one enabled folder: its copy. An original is never enabled again.
+//! - At no time can both folders be started, not even by older releases.
+//! - Each disabled folder results in at most one enabled folder, its copy. An original is never enabled again.
 
 use std::path::Path;
 
@@ -81,7 +81,7 @@ pub fn convert(dir: &Path, to: &Path) -> Result<BackupSummary, OfflineError> {
     let copy = Folder::open(to)?;
     let mut new = open_mark(to)?;
     let checked = open_checked(&copy, new.record(), Purpose::Read);
-    let summary = BackupSummary::of(&checked.map_err(|error| error.in_folder(to))?);
+    let summary = BackupSummary::from_database(&checked.map_err(|error| error.in_folder(to))?);
     if original.conversion.is_none() {
         new.write_conversion(id)?;
     }

@@ -1,4 +1,4 @@
-//! The names that parts of this module had before they were renamed. Programs that use them compile with a warning.
+//! The old names of renamed items in this module. Applications that use them compile with a warning.
 
 use super::{
     BackupSummary, CheckedCounts, DatabaseStatus, EntryRange, ExportSummary, FolderStatus,

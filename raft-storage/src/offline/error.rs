@@ -33,7 +33,7 @@ pub enum OfflineError {
     /// A node would not open this folder, either.
     #[error(transparent)]
     Open(Box<OpenError>),
-    /// A running node changed its files during every attempt.
+    /// A running node changed its files during every attempt to read them.
     #[error(
         "the node that runs on {} replaced its files during each of {tries} attempts to read them: try again",
         dir.display()
@@ -110,7 +110,7 @@ pub enum OfflineError {
         file: PathBuf,
         /// The damaged part.
         item: StoredItem,
-        /// What is wrong with it.
+        /// What is wrong with the damaged part.
         damage: Damage,
     },
     /// The snapshot does not contain the id of its cluster.
@@ -209,7 +209,7 @@ impl From<OpenError> for OfflineError {
     }
 }
 
-/// Describes why a path is not a data folder. It is computed for the message, because the error has no field for it.
+/// Describes why a path is not a data folder. This runs when the error is displayed, as the error has no such field.
 fn describe_path(dir: &Path) -> String {
     match (fs::metadata(dir), fs::read_link(dir)) {
         (Ok(found), _) if found.is_dir() => {

@@ -98,7 +98,7 @@ fn open_current(dir: &Path) -> Result<(Arc<SnapshotReader>, SnapshotInfo), Offli
         ..source.info().clone()
     };
     if info != *source.info() {
-        // The exported bytes differ, so this is another snapshot.
+        // The exported bytes differ from the stored file, so the export needs a new snapshot id.
         info.id = random_id()?;
     }
     Ok((source, info))
@@ -164,7 +164,7 @@ impl TemporaryFile {
                     let path = target.to_owned();
                     return Err(OfflineError::Exists { path });
                 }
-                // This file system does not support the flag. The check that the target is missing was done before.
+                // This file system does not support the no-replace flag. The target was already found to be missing.
                 Err(error) if error.raw_os_error() == Some(22) => fs::rename(&self.path, target),
                 renamed => renamed,
             }

@@ -24,7 +24,7 @@ pub struct Import {
     pub info: SnapshotInfo,
     /// What happens to the log.
     pub effect: ImportEffect,
-    /// The new term of the node, without a vote, if the snapshot has a higher term than the node.
+    /// The node's new term, if the snapshot has a higher term than the node. The node has no vote in the new term.
     pub raises_term: Option<Term>,
     /// The state of the folder when the import was planned.
     node: Option<raft_core::NodeId>,
@@ -37,10 +37,10 @@ pub struct Import {
 pub enum ImportEffect {
     /// The log contains the last entry of the snapshot, and will start after it.
     Begins {
-        /// How many entries remain after it.
+        /// The number of log entries that remain after the snapshot.
         keeps: u64,
     },
-    /// The log does not contain this entry. It is deleted, and a new one starts after the snapshot.
+    /// The log does not contain the snapshot's last entry. The log is deleted, and a new one starts after the snapshot.
     Replaces {
         /// The last entry that is deleted.
         last: LogId,
@@ -109,14 +109,14 @@ impl Import {
         })
     }
 
-    /// Carries out the import: the file is copied into the folder, durably, and then a single write refers to it and
-    /// changes the log. After a crash, the folder is either unchanged or complete.
+    /// Carries out the import. The file is copied durably into the folder, and then a single write records the snapshot
+    /// and updates the log. After a crash, the import has either happened completely or not at all.
     ///
-    /// The folder is opened like by its node, which counts as a start. This is harmless, because the number of starts
-    /// only has to increase.
+    /// The folder is opened in the same way as by its node, which increments the number of starts. This is harmless,
+    /// because that number only has to increase.
     ///
     /// # Errors
-    /// Those of [`plan`](Self::plan), and [`OfflineError::Moving`] if the folder has changed since then.
+    /// The errors of [`plan`](Self::plan), and [`OfflineError::Moving`] if the folder has changed since the plan.
     pub fn carry_out(&self) -> Result<(), OfflineError> {
         let opened = open_folder(&self.dir, self.node, StoreKind::default())?;
         let mut store = opened.store;

@@ -3,17 +3,17 @@
 //! This has to be done on the folder of each remaining node, with the same voters. No entry is added to the log,
 //! because two nodes must never have different entries with the same term and index. A single batch writes:
 //!
-//! - the record `forced`: these voters decide, whatever the log contains up to its current end.
-//! - the same configuration as the known members, and for the snapshot, if there is one. It contains what this folder
-//!   knows about the voters, and prevents the ids of all other members from being used again.
+//! - the record `forced`, which makes these nodes the voters, regardless of the configurations now in the log.
+//! - the same configuration as the known members, and as the configuration of the snapshot, if there is one. It
+//!   contains what this folder knows about the voters, and prevents the ids of all other members from being reused.
 //! - a new cluster id, which is computed from the old one and the voters. Nodes that were recovered with the same list
 //!   have the same id. A node that was not recovered, or that returns later, belongs to another cluster. A single
 //!   voter draws a random id instead, so that two restores of one backup are different clusters.
-//! - for a backup, its first start, so that it no longer counts as a backup.
+//! - if the folder is a backup, its first start, so that the folder is no longer treated as a backup.
 //!
-//! The other folders are not visible from here. If only some of the remaining nodes have a membership change in their
-//! logs, the others would receive it after the point up to which they ignore configurations. So [`Recovery::changes`]
-//! returns the changes in this log, for a comparison.
+//! A recovery cannot see the other nodes' folders. If only some of the remaining nodes have a membership change in
+//! their logs, the others would later receive it at an index where they no longer ignore configurations. So
+//! [`Recovery::changes`] lists the changes in this log, for the operator to compare between the nodes.
 
 use std::{
     collections::BTreeSet,
@@ -81,11 +81,11 @@ impl Recovery {
     /// See [`OfflineError`]. For example, one of the voters is not a member. Returns [`OpenError::Locked`] while the
     /// node is running.
     pub fn plan(dir: &Path, voters: &BTreeSet<NodeId>) -> Result<Self, OfflineError> {
-        Self::of(dir, &view_stopped(dir)?, voters, ClusterId(random_id()?))
+        Self::plan_from_view(dir, &view_stopped(dir)?, voters, ClusterId(random_id()?))
     }
 
-    /// `random` becomes the cluster id of a single voter.
-    fn of(
+    /// Plans the recovery. `random` becomes the new cluster id if there is only one voter.
+    fn plan_from_view(
         dir: &Path,
         view: &FolderView,
         voters: &BTreeSet<NodeId>,
@@ -106,8 +106,8 @@ impl Recovery {
         let in_snapshot = state.pointer.as_ref().map(|p| &*p.meta.configuration);
         let in_effect = found.configurations.last().map(|(_, last)| last);
         let in_effect = in_effect.or(in_snapshot.filter(|c| !c.voters.is_empty()));
-        // Nodes that joined after the members were last stored are only in the log. In a log that is behind, its own
-        // node can be missing.
+        // Nodes that joined after the members were last stored appear only in the log. A log that is behind may not
+        // list its own node yet.
         let mut members = known.members();
         let in_log = in_effect.iter().flat_map(|c| c.members());
         members.extend(in_log.filter(|id| !known.has_departed(*id)));
@@ -124,7 +124,7 @@ impl Recovery {
         let before = in_effect.unwrap_or(&known);
         let both = before.voters.union(&before.voters_outgoing);
         let voters_before = both.copied().collect();
-        let configuration = reduced(before, &known, voters);
+        let configuration = reduce_to_voters(before, &known, voters);
         let forced = state.forced.as_ref();
         let through = forced.map_or(LogIndex::ZERO, |forced| forced.through);
         let changes = found.configurations.iter().map(|(at, _)| *at);
@@ -149,7 +149,7 @@ impl Recovery {
             configuration,
             last: found.outline.last(),
             covered: found.outline.covered(),
-            // The configuration of an earlier recovery has the index at which it ends, and is not a change.
+            // The configuration forced by an earlier recovery is listed at index `through`, but is not a change.
             changes: changes.filter(|at| *at > through).collect(),
             cluster_before,
             cluster,
@@ -160,7 +160,7 @@ impl Recovery {
     /// Carries out the recovery in a single synced write.
     ///
     /// # Errors
-    /// Those of [`plan`](Self::plan), and [`OfflineError::Moving`] if the folder has changed since then.
+    /// The errors of [`plan`](Self::plan), and [`OfflineError::Moving`] if the folder has changed since the plan.
     pub fn carry_out(&self) -> Result<RecoveryResult, OfflineError> {
         if self.done {
             return Ok(RecoveryResult::Before);
@@ -168,7 +168,7 @@ impl Recovery {
         let folder = Folder::open(&self.dir)?;
         let view =
             inspect_folder(folder, Purpose::Start).map_err(|error| error.in_folder(&self.dir))?;
-        if Self::of(&self.dir, &view, &self.voters, self.cluster)? != *self {
+        if Self::plan_from_view(&self.dir, &view, &self.voters, self.cluster)? != *self {
             let (dir, tries) = (self.dir.clone(), 1);
             return Err(OfflineError::Moving { dir, tries });
         }
@@ -219,19 +219,20 @@ impl Recovery {
     }
 }
 
-/// Returns the configuration `before`, reduced to these voters. If it does not describe them, because the cluster has
-/// never changed, their descriptions come from the `known` members.
-fn reduced(
+/// Returns the configuration `before`, reduced to these voters. If `before` has no details about the voters, because
+/// the membership has never changed, the details are taken from the `known` members.
+fn reduce_to_voters(
     before: &Configuration,
     known: &Configuration,
     voters: &BTreeSet<NodeId>,
 ) -> Configuration {
-    let [mut reduced, known] = [before, known].map(|c| c.reduced_to(voters.iter().copied()));
+    let [mut reduce_to_voters, known] =
+        [before, known].map(|c| c.reduced_to(voters.iter().copied()));
     for (id, member) in known.about {
-        reduced.about.entry(id).or_insert(member);
+        reduce_to_voters.about.entry(id).or_insert(member);
     }
-    reduced.last_id = reduced.last_id.max(known.last_id);
-    reduced
+    reduce_to_voters.last_id = reduce_to_voters.last_id.max(known.last_id);
+    reduce_to_voters
 }
 
 /// Returns the id of a cluster after a recovery with several voters. It is the 128-bit FNV-1a hash of the text

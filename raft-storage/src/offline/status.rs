@@ -29,7 +29,7 @@ use crate::{
     store::has_departed,
 };
 
-/// The status of a data folder. If something cannot be read, it is missing, and `refusal` contains the reason.
+/// The status of a data folder. Parts that cannot be read are `None`, and `refusal` contains the reason.
 #[derive(Clone, Debug)]
 pub struct FolderStatus {
     /// The path of the data folder.
@@ -75,21 +75,21 @@ pub struct DatabaseStatus {
     pub known: Option<Configuration>,
     /// The last entry that was removed from the start of the log.
     pub log_start: LogId,
-    /// The last entry.
+    /// The last entry in the log.
     pub last: LogId,
     /// The number of log entries.
     pub entries: u64,
-    /// The size of their data in bytes.
+    /// The total size of the log entries' data, in bytes.
     pub bytes: u64,
     /// The terms in the log.
     pub terms: Vec<TermRange>,
-    /// The configuration in effect, with its index. `None` if it is the list with which the nodes were started.
+    /// The configuration in effect, with its index. `None` if the initial list of peers is still in effect.
     pub configuration: Option<(LogIndex, Configuration)>,
-    /// The configuration with which an operator has replaced it.
+    /// The configuration that an operator has forced in a recovery, if any.
     pub forced: Option<ForcedStatus>,
     /// The positions of the named readers.
     pub cursors: BTreeMap<String, LogIndex>,
-    /// How often the cluster, its members or a cursor were written.
+    /// The number of writes of the cluster id, the members or a cursor.
     pub records: u64,
 }
 
@@ -116,7 +116,7 @@ pub struct TermRange {
 /// The configuration from a recovery after the loss of a majority.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ForcedStatus {
-    /// It replaces all configurations in the log up to this index.
+    /// The forced configuration overrides all configurations in the log up to this index.
     pub through: LogIndex,
     /// The members that the operator has chosen.
     pub configuration: Configuration,
@@ -192,7 +192,7 @@ fn status_once(dir: &Path) -> FolderStatus {
             None
         }
         Err(refusal) => {
-            // Read as much as possible nevertheless.
+            // A node would refuse the folder, but read as much of it as possible anyway.
             if let Ok(Some(db)) = open_unchecked(dir)
                 && let Ok(state) = NodeRecords::load(&*db)
             {
@@ -231,7 +231,7 @@ fn content_of(
         let LogPart::Run(run, value) = part else {
             return true;
         };
-        // If a run is damaged, everything before the damage counts. `refusal` reports the damage.
+        // If a run is damaged, only the entries before the damage are counted. `refusal` reports the damage.
         let _ = run::decode(
             run,
             &Bytes::copy_from_slice(value),
@@ -302,7 +302,7 @@ fn disk_use(dir: &Path) -> DiskUse {
     }
 }
 
-/// Files that are deleted in the meantime do not count.
+/// Returns the total size of the files in a folder, in bytes. Files that are deleted in the meantime are skipped.
 fn folder_size(dir: &Path) -> u64 {
     let files = fs::read_dir(dir).into_iter().flatten().flatten();
     let sizes = files.map(|file| match file.metadata() {

@@ -43,7 +43,7 @@ impl fmt::Display for Problem {
     }
 }
 
-/// How much was checked.
+/// The numbers of items that were checked and found intact.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct CheckedCounts {
     /// The number of intact log entries.
@@ -57,11 +57,11 @@ pub struct CheckedCounts {
 /// The result of a verification.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct VerificationReport {
-    /// How much is intact.
+    /// The numbers of intact entries, records and snapshot chunks.
     pub checked: CheckedCounts,
     /// All problems. If there are none, a node can open the folder.
     pub problems: Vec<Problem>,
-    /// Unusual things that are harmless.
+    /// Findings that are unusual but harmless.
     pub notes: Vec<Problem>,
 }
 
@@ -92,8 +92,8 @@ fn problem(file: &Path, item: impl fmt::Display, reason: impl fmt::Display) -> P
     }
 }
 
-/// Reads the whole folder and reports all problems, because it continues after each of them. The node can be running.
-/// If a problem may have been caused by the node's own writes, the folder is checked again.
+/// Reads the whole folder and reports all problems, not only the first one. The node can be running. If a problem may
+/// have been caused by the node's own writes, the folder is checked again.
 ///
 /// # Errors
 /// [`OfflineError::NotADataFolder`], [`OfflineError::Inaccessible`] and [`OfflineError::Moving`].
@@ -161,7 +161,7 @@ fn verify_mark(dir: &Path, report: &mut VerificationReport) {
     }
 }
 
-/// Returns the snapshot to which the database refers.
+/// Checks the records and the log, and returns the snapshot to which the database refers.
 fn verify_database(db: &dyn Database, report: &mut VerificationReport) -> Option<SnapshotPointer> {
     let path = db.path();
     for damage in db.damage() {
@@ -205,7 +205,7 @@ fn verify_log(
     let path = db.path();
     let start = pointer.map(|pointer| pointer.map(|p| p.log_start).unwrap_or_default());
     let first = start.map_or(LogIndex(1), |start| start.index.next());
-    // After a damaged run, the next one cannot be compared with it.
+    // The expected first index of the next run. It is unknown after a damaged run.
     let mut expected = start.map(|start| start.index.next());
     let mut term = start.unwrap_or_default().term;
     db.scan(first, LogIndex::MAX, &mut |part| {
@@ -287,7 +287,7 @@ fn verify_snapshots(
             Err(error) => report.add_error(&path, StoredItem::Snapshot, &error),
         }
     }
-    // At the start, a node deletes the snapshots to which its database does not refer.
+    // On startup, a node deletes the snapshots to which its database does not refer.
     match files.list() {
         Ok(whole) => {
             for last in whole.into_iter().filter(|last| Some(*last) != current) {

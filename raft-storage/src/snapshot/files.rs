@@ -3,8 +3,8 @@
 //! Invariants:
 //! - A file with the name of a snapshot is complete and durable: it was written under a temporary name, synced and
 //!   renamed, and then the folder was synced.
-//! - A file is deleted when a durable write refers to a newer one, and never before. At the start of a node, all files
-//!   are deleted to which the database does not refer.
+//! - A file is only deleted once a durable write refers to a newer one. When a node starts, it deletes all snapshot
+//!   files that the database does not refer to.
 
 use std::{
     collections::BTreeSet,
@@ -33,7 +33,7 @@ pub(crate) const FOLDER: &str = "snapshots";
 const COMPLETE_SUFFIX: &str = ".snap";
 pub(super) const PARTIAL_SUFFIX: &str = ".part";
 
-/// A snapshot file, as the database refers to it.
+/// The values by which the database identifies a snapshot file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct SnapshotFileId {
     pub(crate) last: LogId,
@@ -41,10 +41,10 @@ pub(crate) struct SnapshotFileId {
     pub(crate) bytes: u64,
 }
 
-/// [`Snapshots`] as files with checksums, in the subfolder `snapshots` of a folder. Clones refer to the same ones.
+/// Stores [`Snapshots`] as files with checksums, in the subfolder `snapshots`. Clones share the same snapshots.
 ///
-/// A store of your own calls [`load`](Self::load) when it is opened, [`before_write`](Self::before_write) and
-/// [`after_write`](Self::after_write) around its writes, and [`close`](Self::close) at its end.
+/// A custom store calls [`load`](Self::load) when it is opened, [`before_write`](Self::before_write) and
+/// [`after_write`](Self::after_write) around its writes, and [`close`](Self::close) when it is closed.
 #[derive(Clone, Debug)]
 pub struct SnapshotFiles {
     pub(super) dir: PathBuf,
@@ -97,8 +97,8 @@ impl SnapshotFiles {
         snapshot.map_or(Ok(()), |(meta, _)| self.reserve(meta.last).map(drop))
     }
 
-    /// Deletes the snapshots that `state` no longer needs, and notes its cluster for new ones. Call this whenever a
-    /// changed state is durable, also after a [`MetadataUpdate`](crate::MetadataUpdate).
+    /// Deletes the snapshots that `state` no longer needs, and remembers the cluster id for new snapshots. Call this
+    /// whenever a changed state is durable, including after a [`MetadataUpdate`](crate::MetadataUpdate).
     ///
     /// # Errors
     /// An error of the snapshot file or the operating system.
@@ -188,15 +188,15 @@ impl SnapshotFiles {
         })
     }
 
-    /// Deletes all snapshots except the one to which the database refers. This is for the start, when no snapshot is
-    /// being written.
+    /// Deletes all snapshots except the one to which the database refers. Call this only on startup, when no snapshot
+    /// is being written.
     pub(crate) fn remove_others(&self) -> Result<(), StorageError> {
         let current = self.state().current.map(|current| current.last);
         self.remove_where(|last| last.is_none_or(|last| Some(last) != current))
     }
 
-    /// Deletes files of this library. `should_remove` receives the last entry of a complete snapshot, or `None` for an
-    /// incomplete one.
+    /// Deletes the snapshot files for which `should_remove` returns true. Its argument is the last entry of a complete
+    /// snapshot, or `None` for an incomplete one.
     fn remove_where(
         &self,
         should_remove: impl Fn(Option<LogId>) -> bool,

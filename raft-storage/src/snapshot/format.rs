@@ -27,7 +27,7 @@ use crate::{
 };
 
 pub(crate) const MAGIC: &[u8; 8] = b"raftsnap";
-/// The maximum length of a header. A higher value is damage.
+/// The maximum length of a header in bytes. A file that states a greater length is damaged.
 pub(crate) const MAX_HEADER_LEN: usize = 1 << 20;
 /// The length of everything before the data of a chunk.
 pub(crate) const CHUNK_HEADER_LEN: usize = 8;

@@ -1,7 +1,7 @@
 //! Snapshots: the state that replaces the beginning of the log (paper §7). They are stored next to the log.
 //!
-//! A snapshot is written as a stream and read in chunks, so that it can be larger than the memory. This can happen on
-//! any thread, so that it stops neither the log nor the state machine.
+//! A snapshot is written as a stream and read in chunks, so it can be larger than the available memory. Any thread can
+//! write or read a snapshot, so neither the log nor the state machine is blocked.
 //!
 //! [`Snapshots::create`] returns a [`SnapshotSink`], which writes to a file with a temporary name.
 //! [`SnapshotSink::finish`] makes the file durable and gives it its name. Nothing refers to the snapshot yet. The
@@ -89,8 +89,8 @@ pub struct SnapshotInfo {
     pub meta: SnapshotMeta,
     /// The cluster to which the state belongs, if it was known.
     pub cluster: Option<ClusterId>,
-    /// A random number from the start of the snapshot. Two snapshots that end at the same entry can have different
-    /// bytes, so the transfer of one cannot be continued with the other.
+    /// A random id, chosen when the snapshot is created. Two snapshots that end at the same entry can have different
+    /// bytes, so the transfer of one cannot be resumed with the other.
     pub id: u128,
     /// The size of the state in bytes.
     pub bytes: u64,

@@ -26,11 +26,11 @@ impl SnapshotReader {
     /// Opens a snapshot file, which can be in any folder.
     pub(crate) fn open(path: &Path) -> Result<Self, StorageError> {
         let file = File::open(path).map_err(StorageError::io("open", path))?;
-        Self::of(file, path)
+        Self::from_file(file, path)
     }
 
     /// Like [`open`](Self::open), for a file that is already open.
-    pub(crate) fn of(file: File, path: &Path) -> Result<Self, StorageError> {
+    pub(crate) fn from_file(file: File, path: &Path) -> Result<Self, StorageError> {
         let mut source = Self {
             file,
             path: path.to_owned(),
@@ -49,13 +49,13 @@ impl SnapshotReader {
         }
     }
 
-    /// Returns how the database would refer to this file as the snapshot that ends at `last`.
+    /// Returns the id under which the database would record this file as the snapshot that ends at `last`.
     pub(super) fn file_id(&self, last: LogId) -> SnapshotFileId {
         let SnapshotInfo { id, bytes, .. } = self.info;
         SnapshotFileId { last, id, bytes }
     }
 
-    /// Checks that this is the snapshot to which the name and the database refer.
+    /// Checks that the file contains the snapshot that its name and the database refer to.
     pub(crate) fn check_matches(&self, current: &SnapshotFileId) -> Result<(), StorageError> {
         if self.file_id(self.info.meta.last) != *current {
             return Err(self.damaged(StoredItem::Snapshot, Damage::OtherName));

@@ -14,8 +14,8 @@ use super::{
 };
 use crate::{StorageError, folder::files::private_file, folder::sync_folder};
 
-/// A file is synced each time after this many bytes. If a large file is only synced at its end, the sync of the log has
-/// to wait for all of it, because file systems keep this order.
+/// The file is synced whenever this many bytes have been written. If a large file were only synced at the end, a sync
+/// of the log would have to wait for all its data, because file systems preserve the order of these writes.
 const SYNC_BYTES: u64 = 4 << 20;
 
 /// A snapshot file that is being written, under a temporary name.
@@ -26,8 +26,8 @@ pub(super) struct SnapshotWriter {
     /// `None` after the file was renamed or deleted.
     file: Option<File>,
     buffer: Vec<u8>,
-    unsynced: u64,
-    failed: Option<StorageError>,
+    unsynced_bytes: u64,
+    failure: Option<StorageError>,
 }
 
 impl SnapshotWriter {
@@ -48,8 +48,8 @@ impl SnapshotWriter {
             path,
             file: Some(file),
             buffer: Vec::with_capacity(CHUNK_BYTES),
-            unsynced: 0,
-            failed: None,
+            unsynced_bytes: 0,
+            failure: None,
             info,
         };
         let header = format::header(&sink.info);
@@ -67,10 +67,10 @@ impl SnapshotWriter {
         for part in parts {
             let written = self.file()?.write_all(part);
             written.map_err(StorageError::io("write", &path))?;
-            self.unsynced += part.len() as u64;
+            self.unsynced_bytes += part.len() as u64;
         }
-        if self.unsynced >= SYNC_BYTES {
-            self.unsynced = 0;
+        if self.unsynced_bytes >= SYNC_BYTES {
+            self.unsynced_bytes = 0;
             let synced = self.file()?.sync_data();
             synced.map_err(StorageError::io("sync", &path))?;
         }
@@ -112,8 +112,8 @@ impl SnapshotWriter {
         let path = self.path.clone();
         let synced = self.file()?.sync_all();
         synced.map_err(StorageError::io("sync", &path))?;
-        // The lock prevents the store from being closed in the meantime. After that, the folder may belong to another
-        // store.
+        // The lock prevents the store from being closed in the meantime. Once the store is closed, the folder may
+        // belong to another store.
         let state = self.files.state();
         if state.closed {
             return Err(StorageError::Closed);
@@ -129,7 +129,7 @@ impl SnapshotWriter {
         self.file = None;
         let synced = sync_folder(&self.files.dir);
         if synced.is_err() {
-            // Its name may not be durable.
+            // The rename may not be durable, so delete the file.
             let _ = fs::remove_file(&complete);
         }
         synced
@@ -138,16 +138,16 @@ impl SnapshotWriter {
 
 impl SnapshotSink for SnapshotWriter {
     fn write(&mut self, bytes: &[u8]) -> Result<(), StorageError> {
-        if let Some(error) = &self.failed {
+        if let Some(error) = &self.failure {
             return Err(error.clone());
         }
         let result = self.try_write(bytes);
-        self.failed = result.clone().err();
+        self.failure = result.clone().err();
         result
     }
 
     fn finish(mut self: Box<Self>) -> Result<SnapshotInfo, StorageError> {
-        if let Some(error) = &self.failed {
+        if let Some(error) = &self.failure {
             return Err(error.clone());
         }
         self.try_finish()?;
@@ -158,7 +158,7 @@ impl SnapshotSink for SnapshotWriter {
 impl Drop for SnapshotWriter {
     fn drop(&mut self) {
         if self.file.take().is_some() {
-            // If this fails, the next start deletes the file.
+            // If this fails, the file is deleted at the next restart.
             let _ = fs::remove_file(&self.path);
         }
     }

@@ -24,7 +24,7 @@ pub(super) fn truncation_within_a_run(disk: &Disk) {
     let mut store = store(disk);
     write(&mut *store, &batch_of(1, 1..=40));
     write(&mut *store, &batch_of(1, 41..=80));
-    write(&mut *store, &cut(17));
+    write(&mut *store, &truncation(17));
     assert_log(store, disk, &entries(1, 1..=16));
 }
 
@@ -33,16 +33,16 @@ pub(super) fn truncation_at_the_start_of_a_run(disk: &Disk) {
     write(&mut *store, &batch_of(1, 1..=5));
     write(&mut *store, &batch_of(1, 6..=9));
     write(&mut *store, &batch_of(1, 10..=10));
-    write(&mut *store, &cut(6));
+    write(&mut *store, &truncation(6));
     assert_log(store, disk, &entries(1, 1..=5));
 }
 
 pub(super) fn truncation_after_the_end(disk: &Disk) {
     let mut store = store(disk);
-    write(&mut *store, &cut(1));
+    write(&mut *store, &truncation(1));
     write(&mut *store, &batch_of(1, 1..=5));
-    write(&mut *store, &cut(6));
-    write(&mut *store, &cut(100));
+    write(&mut *store, &truncation(6));
+    write(&mut *store, &truncation(100));
     write(&mut *store, &batch_of(1, 6..=6));
     assert_log(store, disk, &entries(1, 1..=6));
 }
@@ -50,7 +50,7 @@ pub(super) fn truncation_after_the_end(disk: &Disk) {
 pub(super) fn truncation_of_all_entries(disk: &Disk) {
     let mut store = store(disk);
     write(&mut *store, &batch_of(1, 1..=70));
-    write(&mut *store, &cut(1));
+    write(&mut *store, &truncation(1));
     assert_log(store, disk, &[]);
 }
 
@@ -78,7 +78,7 @@ pub(super) fn terms_are_recovered(disk: &Disk) {
     batch.push(None, None, entries(6, 104..=104));
     batch.push(None, None, entries(7, 105..=110));
     write(store, &batch);
-    let mut batch = cut(104);
+    let mut batch = truncation(104);
     batch.push(None, None, entries(9, 104..=104));
     write(store, &batch);
     drop(opened);
@@ -109,16 +109,16 @@ pub(super) fn configurations_are_recovered(disk: &Disk) {
     assert_eq!(recovered(), [(71, three.clone()), (91, four.clone())]);
     let mut opened = open(disk);
     let store = &mut *opened.store;
-    write(store, &cut(92));
-    let mut batch = cut(91);
+    write(store, &truncation(92));
+    let mut batch = truncation(91);
     let follows = [configuration(2, 91, two.encode()), entry(2, 92)];
     batch.push(None, None, follows.into());
     write(store, &batch);
     drop(opened);
     assert_eq!(recovered(), [(71, three.clone()), (91, two)]);
-    write(&mut *self::store(disk), &cut(80));
+    write(&mut *self::store(disk), &truncation(80));
     assert_eq!(recovered(), [(71, three)]);
-    write(&mut *self::store(disk), &cut(71));
+    write(&mut *self::store(disk), &truncation(71));
     assert_eq!(recovered(), []);
 }
 

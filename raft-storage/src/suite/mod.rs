@@ -27,13 +27,13 @@ use crate::{
     OpenedStore, Snapshots, StorageError, StoredItem,
 };
 
-/// Opens the same disk each time it is called, for this node or, with `None`, for any owner. The store from the
-/// previous call is closed or dropped before.
+/// A function that opens the same disk on each call, for the given node or, with `None`, for any owner. The store from
+/// the previous call is closed or dropped first.
 pub type Disk = Box<dyn Fn(Option<NodeId>) -> Result<OpenedStore, OpenError>>;
 
 type Case = (&'static str, fn(&Disk));
 
-/// Runs every test, each on a new disk. If an assertion fails, the name of the test was printed before.
+/// Runs every test, each on a new disk. The name of each test is printed before it runs, to identify a failure.
 pub fn check(new_disk: impl Fn() -> Disk) {
     for (name, case) in CASES {
         eprintln!("case: {name}");
@@ -278,7 +278,7 @@ fn vote(term: u64, vote: Option<u64>) -> Batch {
     batch
 }
 
-fn cut(from: u64) -> Batch {
+fn truncation(from: u64) -> Batch {
     let mut batch = Batch::new();
     batch.push(None, Some(LogIndex(from)), [].into());
     batch

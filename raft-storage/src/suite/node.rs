@@ -171,7 +171,7 @@ pub(super) fn removed_node_is_recognised(disk: &Disk) {
         last_id: NodeId(last_id),
         ..known(nodes)
     };
-    // The id of a removed node is not higher than all that were assigned. That of a node which was never a member is.
+    // A removed node's id is at most the highest id ever assigned. A node that was never a member has a higher id.
     for (known, departed) in [
         (left(&[1, 2], 0), false),
         (left(&[1, 2, 3], 0), false),

@@ -14,7 +14,7 @@ fn state(len: usize) -> Vec<u8> {
     (0..len).map(|at| (at % 251 + at / 9973) as u8).collect()
 }
 
-fn take(snapshots: &dyn Snapshots, meta: &SnapshotMeta, state: &[u8]) {
+fn take_snapshot(snapshots: &dyn Snapshots, meta: &SnapshotMeta, state: &[u8]) {
     let mut sink = snapshots.create(meta).expect("is begun");
     for piece in state.chunks(7001) {
         sink.write(piece).expect("is written");
@@ -48,7 +48,7 @@ fn wait_until_gone(snapshots: &dyn Snapshots, last: LogId) {
     panic!("{last} is still there");
 }
 
-/// Returns a batch that refers to a snapshot. It replaces the log, or the log starts after `start` from then on.
+/// Returns a batch that refers to a snapshot. The snapshot either replaces the log, or compacts it up to `start`.
 fn snapshot_batch(last: LogId, start: LogId, replaces_log: bool) -> Batch {
     let mut batch = Batch::new();
     batch.push_snapshot(SnapshotWrite {
@@ -61,7 +61,7 @@ fn snapshot_batch(last: LogId, start: LogId, replaces_log: bool) -> Batch {
 
 /// Writes a short snapshot, and lets the log start after `start`.
 fn compact(store: &mut dyn LogStore, last: LogId, start: LogId) {
-    take(
+    take_snapshot(
         &*store.snapshots(),
         &meta(last.term.0, last.index.0),
         b"state",
@@ -71,7 +71,7 @@ fn compact(store: &mut dyn LogStore, last: LogId, start: LogId) {
 
 /// Installs a short snapshot that replaces the log.
 fn install(store: &mut dyn LogStore, last: LogId) {
-    take(
+    take_snapshot(
         &*store.snapshots(),
         &meta(last.term.0, last.index.0),
         b"state",
@@ -152,7 +152,7 @@ pub(super) fn unfinished_does_not_exist(disk: &Disk) {
 pub(super) fn unreferenced_is_deleted(disk: &Disk) {
     let opened = open(disk);
     let snapshots = opened.store.snapshots();
-    take(&*snapshots, &meta(1, 4), b"state");
+    take_snapshot(&*snapshots, &meta(1, 4), b"state");
     assert!(snapshot_exists(&*snapshots, id(1, 4)));
     drop((opened, snapshots));
     let opened = open(disk);
@@ -164,7 +164,7 @@ pub(super) fn referenced_survives(disk: &Disk) {
     let mut store = store(disk);
     write(&mut *store, &batch_of(1, 1..=100));
     let state = state(CHUNK_BYTES + 9);
-    take(&*store.snapshots(), &meta(1, 60), &state);
+    take_snapshot(&*store.snapshots(), &meta(1, 60), &state);
     write(&mut *store, &snapshot_batch(id(1, 60), id(1, 60), false));
     write(&mut *store, &batch_of(1, 101..=110));
     assert_log_after(store, disk, id(1, 60), &entries(1, 61..=110));
@@ -296,7 +296,7 @@ pub(super) fn replaces_a_longer_log(disk: &Disk) {
 pub(super) fn is_atomic_with_vote_and_entries(disk: &Disk) {
     let mut store = store(disk);
     write(&mut *store, &batch_of(1, 1..=30));
-    take(&*store.snapshots(), &meta(4, 200), b"state");
+    take_snapshot(&*store.snapshots(), &meta(4, 200), b"state");
     let mut batch = Batch::new();
     batch.push(None, Some(LogIndex(20)), entries(2, 20..=40));
     batch.push_snapshot(SnapshotWrite {
@@ -332,7 +332,7 @@ pub(super) fn older_ones_are_deleted(disk: &Disk) {
     write(&mut *store, &batch_of(1, 1..=100));
     let snapshots = store.snapshots();
     for index in [10, 20, 40] {
-        take(&*snapshots, &meta(1, index), b"state");
+        take_snapshot(&*snapshots, &meta(1, index), b"state");
     }
     write(&mut *store, &snapshot_batch(id(1, 20), id(1, 20), false));
     wait_until_gone(&*snapshots, id(1, 10));
@@ -351,7 +351,7 @@ pub(super) fn open_readers_continue(disk: &Disk) {
     write(&mut *store, &batch_of(1, 1..=100));
     let snapshots = store.snapshots();
     let state = state(3 * CHUNK_BYTES);
-    take(&*snapshots, &meta(1, 10), &state);
+    take_snapshot(&*snapshots, &meta(1, 10), &state);
     write(&mut *store, &snapshot_batch(id(1, 10), id(1, 10), false));
     let source = snapshots.open(id(1, 10)).expect("is there");
     assert_eq!(
@@ -371,7 +371,7 @@ pub(super) fn unwanted_is_removed(disk: &Disk) {
     write(&mut *store, &batch_of(1, 1..=100));
     compact(&mut *store, id(1, 50), id(1, 50));
     let snapshots = store.snapshots();
-    take(&*snapshots, &meta(1, 90), b"state");
+    take_snapshot(&*snapshots, &meta(1, 90), b"state");
     for last in [id(1, 90), id(1, 50), id(1, 77)] {
         snapshots.remove(last).expect("is removed, or left");
     }
@@ -386,9 +386,9 @@ pub(super) fn second_replaces_first(disk: &Disk) {
     let mut store = store(disk);
     write(&mut *store, &batch_of(1, 1..=100));
     let snapshots = store.snapshots();
-    take(&*snapshots, &meta(1, 50), b"one");
+    take_snapshot(&*snapshots, &meta(1, 50), b"one");
     let first = snapshots.open(id(1, 50)).expect("is there").info().id;
-    take(&*snapshots, &meta(1, 50), b"another");
+    take_snapshot(&*snapshots, &meta(1, 50), b"another");
     let second = snapshots.open(id(1, 50)).expect("is there").info().id;
     assert_ne!(
         first, second,
@@ -427,7 +427,7 @@ pub(super) fn misplaced_is_refused(disk: &Disk) {
         (id(1, 60), id(2, 50)),
     ] {
         let mut store = self::store(disk);
-        take(
+        take_snapshot(
             &*store.snapshots(),
             &meta(last.term.0, last.index.0),
             b"state",
@@ -451,10 +451,10 @@ pub(super) fn covered_entries_are_not_truncated(disk: &Disk) {
     let mut store = store(disk);
     write(&mut *store, &batch_of(1, 1..=100));
     compact(&mut *store, id(1, 50), id(1, 40));
-    let mut kept = cut(51);
+    let mut kept = truncation(51);
     kept.push(None, None, entries(2, 51..=52));
     write(&mut *store, &kept);
-    let error = store.write(&cut(50)).expect_err("covered");
+    let error = store.write(&truncation(50)).expect_err("covered");
     assert!(
         matches!(
             error,

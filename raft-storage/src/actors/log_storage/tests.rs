@@ -1,4 +1,4 @@
-//! The actor on a memory disk whose syncs are delayed, fail or are lost.
+//! Tests of the storage actor on a memory disk whose syncs are delayed, fail or are lost.
 
 use std::{
     sync::{
@@ -49,7 +49,7 @@ impl Handler<StopListening> for Listener {
     }
 }
 
-/// A storage on any store, and the results that the test receives.
+/// A running storage actor, and the channel on which the test receives its results.
 struct TestStorage {
     addr: Addr<LogStorage>,
     listener: Addr<Listener>,
@@ -89,7 +89,7 @@ impl TestStorage {
     }
 
     /// Makes the storage block on a write, so that the next ones have to wait.
-    fn block(&self, disk: &MemoryDisk) {
+    fn block_on_write(&self, disk: &MemoryDisk) {
         disk.hold();
         self.addr.do_send(MetadataUpdate::default());
         disk.wait_until_held();
@@ -124,7 +124,7 @@ fn entry(term: u64, index: u64, length: usize) -> Entry {
     Entry::new(Term(term), LogIndex(index), EntryKind::Command, data)
 }
 
-fn eventually(what: &str, mut holds: impl FnMut() -> bool) {
+fn wait_until(what: &str, mut holds: impl FnMut() -> bool) {
     let since = Instant::now();
     while !holds() {
         assert!(since.elapsed() < Duration::from_secs(10), "never: {what}");
@@ -133,7 +133,7 @@ fn eventually(what: &str, mut holds: impl FnMut() -> bool) {
 }
 
 /// Returns the write that a follower requests when a leader sends it entries.
-fn follow(core: &mut Raft, leader: u64, entries: &[Entry]) -> Persist {
+fn receive_entries(core: &mut Raft, leader: u64, entries: &[Entry]) -> Persist {
     let message = OpenMessage::AppendEntries(AppendEntries {
         term: entries[0].id.term,
         prev: LogId::ZERO,
@@ -158,7 +158,7 @@ fn follower() -> Raft {
     Raft::new(config, Recovered::default()).unwrap()
 }
 
-fn accepted(matched: u64) -> AppendOutcome {
+fn accepted_outcome(matched: u64) -> AppendOutcome {
     let matched = LogIndex(matched);
     AppendOutcome::Accepted { matched }
 }
@@ -174,7 +174,7 @@ fn outcomes(durable: &DurableWrites) -> Vec<(NodeId, AppendOutcome)> {
 #[test]
 fn writes_that_arrive_during_a_sync_are_combined() {
     with_memory_disk(async |disk, storage| {
-        storage.block(&disk);
+        storage.block_on_write(&disk);
         for index in 1..=10 {
             storage.write(persist(index, None, &[entry(1, index, 10)]));
         }
@@ -189,12 +189,12 @@ fn writes_that_arrive_during_a_sync_are_combined() {
 fn nothing_is_confirmed_before_the_sync() {
     with_memory_disk(async |disk, storage| {
         disk.hold();
-        storage.write(follow(&mut follower(), 1, &[entry(1, 1, 5)]));
+        storage.write(receive_entries(&mut follower(), 1, &[entry(1, 1, 5)]));
         disk.wait_until_held();
         storage.expect_no_result();
         disk.release();
         let durable = storage.next().unwrap();
-        assert_eq!(outcomes(&durable), [(NodeId(1), accepted(1))]);
+        assert_eq!(outcomes(&durable), [(NodeId(1), accepted_outcome(1))]);
     });
 }
 
@@ -202,7 +202,7 @@ fn nothing_is_confirmed_before_the_sync() {
 fn a_crash_before_the_sync_releases_no_message() {
     with_memory_disk(async |disk, storage| {
         disk.hold();
-        storage.write(follow(&mut follower(), 1, &[entry(1, 1, 5)]));
+        storage.write(receive_entries(&mut follower(), 1, &[entry(1, 1, 5)]));
         disk.wait_until_held();
         disk.crash();
         assert!(matches!(storage.next(), Err(StorageError::Crashed)));
@@ -214,18 +214,18 @@ fn a_crash_before_the_sync_releases_no_message() {
 fn an_acknowledgement_of_entries_that_the_same_batch_removes_is_dropped() {
     with_memory_disk(async |disk, storage| {
         let mut core = follower();
-        let first = follow(&mut core, 1, &[1, 2, 3].map(|index| entry(1, index, 5)));
+        let first = receive_entries(&mut core, 1, &[1, 2, 3].map(|index| entry(1, index, 5)));
         assert_eq!(first.then.peek().len(), 1);
-        let second = follow(&mut core, 3, &[entry(2, 1, 5)]);
+        let second = receive_entries(&mut core, 3, &[entry(2, 1, 5)]);
         assert_eq!(second.truncate_from, Some(LogIndex(1)));
         let through = second.write;
-        storage.block(&disk);
+        storage.block_on_write(&disk);
         storage.write(first);
         storage.write(second);
         disk.release();
         let durable = storage.next().unwrap();
         assert_eq!(durable.through, through);
-        assert_eq!(outcomes(&durable), [(NodeId(3), accepted(1))]);
+        assert_eq!(outcomes(&durable), [(NodeId(3), accepted_outcome(1))]);
         storage.addr.send(Close).await.unwrap().unwrap();
         assert_eq!(
             disk.open(Some(NODE)).unwrap().recovered.last,
@@ -240,13 +240,13 @@ fn messages_of_separate_batches_are_released_in_order() {
         let mut core = follower();
         for matched in 1..=5 {
             let entries = (1..=matched).map(|index| entry(1, index, 5));
-            storage.write(follow(&mut core, 1, &entries.collect::<Vec<_>>()));
+            storage.write(receive_entries(&mut core, 1, &entries.collect::<Vec<_>>()));
         }
         let mut results = Vec::new();
         while results.len() < 5 {
             results.extend(outcomes(&storage.next().unwrap()));
         }
-        let all = [1, 2, 3, 4, 5].map(|matched| (NodeId(1), accepted(matched)));
+        let all = [1, 2, 3, 4, 5].map(|matched| (NodeId(1), accepted_outcome(matched)));
         assert_eq!(results, all);
     });
 }
@@ -265,7 +265,7 @@ fn a_vote_alone_and_an_empty_write_are_confirmed() {
 #[test]
 fn a_large_batch_is_written_before_the_mailbox_is_empty() {
     with_memory_disk(async |disk, storage| {
-        storage.block(&disk);
+        storage.block_on_write(&disk);
         for index in 1..=12 {
             storage.write(persist(index, None, &[entry(1, index, 1 << 20)]));
         }
@@ -359,7 +359,7 @@ fn a_write_that_refers_to_a_missing_snapshot_fails() {
     });
 }
 
-/// Does nothing except to count the calls of `settle`, and panics on a write.
+/// A store that counts the calls of `settle`, and panics on a write.
 struct PanickingStore {
     settled: Arc<AtomicU64>,
 }
@@ -453,7 +453,7 @@ async fn check_close_writes_pending_data(open: impl Fn() -> OpenedStore) {
     assert!(matches!(closed, Err(StorageError::Closed)));
     let reads = LogReads::start(reopened.store.reader());
     assert_eq!(reads.send(read).await.unwrap().unwrap()[0], entry(1, 1, 10));
-    eventually("the actor ends", || !storage.addr.connected());
+    wait_until("the actor ends", || !storage.addr.connected());
 }
 
 #[test]
@@ -477,7 +477,7 @@ fn the_actor_ends_when_its_listener_has_ended() {
     with_memory_disk(async |disk, storage| {
         storage.listener.send(StopListening).await.unwrap();
         storage.write(persist(1, None, &[entry(1, 1, 5)]));
-        eventually("the disk is free", || disk.open(Some(NODE)).is_ok());
+        wait_until("the disk is free", || disk.open(Some(NODE)).is_ok());
     });
 }
 
@@ -487,7 +487,7 @@ fn the_actor_ends_when_its_last_address_is_dropped() {
         storage.write(persist(1, None, &[entry(1, 1, 5)]));
         storage.next().unwrap();
         drop(storage.addr);
-        eventually("the disk is free", || disk.open(Some(NODE)).is_ok());
+        wait_until("the disk is free", || disk.open(Some(NODE)).is_ok());
         assert!(
             storage.results.try_recv().is_err(),
             "an orderly end is no failure"
@@ -498,13 +498,13 @@ fn the_actor_ends_when_its_last_address_is_dropped() {
 #[test]
 fn all_waiting_writes_are_written_when_the_last_address_is_dropped() {
     with_memory_disk(async |disk, storage| {
-        storage.block(&disk);
+        storage.block_on_write(&disk);
         for index in 1..=1000 {
             storage.write(persist(index, None, &[entry(1, index, 5)]));
         }
         drop(storage.addr);
         disk.release();
-        eventually("the disk is free", || disk.open(Some(NODE)).is_ok());
+        wait_until("the disk is free", || disk.open(Some(NODE)).is_ok());
         let last = disk.open(Some(NODE)).unwrap().recovered.last;
         assert_eq!(last.index, LogIndex(1000));
     });

@@ -1,11 +1,11 @@
-//! RocksDB as a database: the runs and the records are in two column families.
+//! The RocksDB database. The runs of log entries are in one column family, and the other records in a second one.
 //!
 //! Invariants:
 //! - A change is a single synced batch for both column families.
 //! - Runs before the start of the log get no tombstones. Because keys only increase, the table files do not overlap,
 //!   and old ones are deleted as a whole.
 //! - RocksDB's recovery removes what it cannot read. So an existing database is first opened for reading only.
-//! - RocksDB reads no list of files that [`manifest::check`] has not accepted.
+//! - RocksDB only reads its MANIFEST after [`manifest::check`] has accepted it.
 
 mod options;
 mod scan;
@@ -28,7 +28,7 @@ use crate::{OpenError, StorageError, folder::DATABASE, format::run, snapshot::ra
 use options::{LOG, STATE};
 
 const BACKGROUND_ERRORS: &str = "rocksdb.background-errors";
-/// A temporary folder within the data folder. The first release deletes it under this name, too.
+/// A temporary folder within the data folder. The name must stay, because the first release deletes it by this name.
 const LINKS_FOLDER: &str = "judge";
 /// How often small table files are merged. Such files appear at each restart, and also while a node often writes
 /// records other than log entries.
@@ -38,14 +38,14 @@ const MERGE_INTERVAL: Duration = Duration::from_secs(60);
 pub(crate) struct RocksDb {
     db: DB,
     path: PathBuf,
-    /// `None` if the database is only read. It then shows the data of the moment when it was opened.
+    /// `None` if the database is read-only. A read-only database shows the data as it was when it was opened.
     write_options: Option<WriteOptions>,
-    /// The list of files, if a power failure has damaged its end.
-    torn: Option<TornManifest>,
+    /// The MANIFEST, if a power failure has damaged its end.
+    torn_manifest: Option<TornManifest>,
 }
 
-/// Opens and checks the database of the data folder `dir`. If its list of files is incomplete or damaged, this is done
-/// with the intact part of the list, in a temporary folder.
+/// Opens the database of the data folder `dir`, and runs `check` on it. If the end of the MANIFEST is incomplete or
+/// damaged, a temporary copy of the database with only the intact part of the MANIFEST is opened and checked instead.
 pub(super) fn open_checked<T>(
     dir: &Path,
     purpose: Purpose,
@@ -65,21 +65,28 @@ pub(super) fn open_checked<T>(
         Err(error @ StorageError::Damaged { .. }) => error,
         Err(error) => return Err(error.into()),
     };
-    let torn = TornManifest::find(&path, links)?;
-    let Some(torn) = torn.filter(|_| purpose != Purpose::Create) else {
+    let torn_manifest = TornManifest::find(&path, links)?;
+    let Some(torn_manifest) = torn_manifest.filter(|_| purpose != Purpose::Create) else {
         return Err(damage.into());
     };
     // If the disk is full or too many files are open, the folder is not damaged.
     let database_error = |error| StorageError::io("repair the list of files in", dir)(error);
-    let opened = RocksDb::open(torn.link().map_err(database_error)?, purpose);
+    let opened = RocksDb::open(torn_manifest.link_files().map_err(database_error)?, purpose);
     let opened = opened.map_err(OpenError::from);
     match opened.and_then(|db| Ok((check(&db)?, db))) {
         Ok((checked, db)) => {
-            let torn = Some(torn);
-            Ok((Box::new(RocksDb { path, torn, ..db }), checked))
+            let torn_manifest = Some(torn_manifest);
+            Ok((
+                Box::new(RocksDb {
+                    path,
+                    torn_manifest,
+                    ..db
+                }),
+                checked,
+            ))
         }
-        // The database needs files that only the damaged end of the list names. So the damaged list is reported, and
-        // not the error found here, whose path can be in the temporary folder.
+        // The database needs files that are only listed in the damaged end of the MANIFEST. Report the damaged MANIFEST
+        // instead of this error, whose path may point into the temporary folder.
         Err(OpenError::LogLost { .. } | OpenError::SnapshotMissing { .. }) => Err(damage.into()),
         Err(OpenError::Storage(StorageError::Damaged { .. })) => Err(damage.into()),
         Err(OpenError::Storage(error)) if error.is_corruption() => Err(damage.into()),
@@ -97,17 +104,17 @@ impl RocksDb {
         let families = options::column_families(&existing_families(path)?);
         let options = options::read_only(purpose == Purpose::ReadInUse);
         let db = DB::open_cf_descriptors_read_only(&options, path, families, false);
-        Self::of(path, db, None)
+        Self::from_db(path, db, None)
     }
 
-    /// If `fresh` is set, the database is created if it is missing.
+    /// Opens the database for writing. If `fresh` is set, a missing database is created.
     fn open_writable(path: &Path, fresh: bool) -> Result<Self, StorageError> {
         let families = options::column_families(&existing_families(path)?);
         let db = DB::open_cf_descriptors(&options::database(fresh), path, families);
-        Self::of(path, db, Some(options::synced()))
+        Self::from_db(path, db, Some(options::synced_writes()))
     }
 
-    fn of(
+    fn from_db(
         path: &Path,
         db: Result<DB, rocksdb::Error>,
         write_options: Option<WriteOptions>,
@@ -116,7 +123,7 @@ impl RocksDb {
             db: db.map_err(database_error(path, "be opened"))?,
             path: path.to_owned(),
             write_options,
-            torn: None,
+            torn_manifest: None,
         })
     }
 
@@ -124,7 +131,7 @@ impl RocksDb {
         self.db.cf_handle(name).expect("opened with it")
     }
 
-    /// Adds the deletion of the runs from `from` on.
+    /// Adds deletions to the batch for all runs of entries that start at `from` or later.
     fn delete_runs(
         &self,
         batch: &mut WriteBatch,
@@ -164,12 +171,12 @@ impl Database for RocksDb {
         if self.write_options.is_some() {
             return Ok(self);
         }
-        if let Some(torn) = &self.torn {
+        if let Some(torn_manifest) = &self.torn_manifest {
             tracing::warn!(
                 folder = %self.path.display(),
                 "removed an incomplete record, as left by a power loss, from the end of the database's list of files"
             );
-            torn.truncate()?;
+            torn_manifest.truncate()?;
         }
         let path = self.path.clone();
         drop(self);
@@ -195,8 +202,8 @@ impl Database for RocksDb {
         Ok(Written::default())
     }
 
-    /// Checks whether a flush or a compaction has failed in the background. RocksDB may repeat it and succeed, and if
-    /// nothing is written, no other call reports it.
+    /// Checks whether a flush or a compaction has failed in the background. No other call reports such a failure if
+    /// RocksDB retries successfully, or while nothing is written.
     fn check(&self) -> Result<(), StorageError> {
         let errors = self.db.property_int_value(BACKGROUND_ERRORS);
         let errors = errors
@@ -215,7 +222,7 @@ impl Database for RocksDb {
     }
 
     fn drop_before(&self, first: LogIndex) -> Result<(), StorageError> {
-        // The run that contains the first entry can start before it.
+        // The run that contains the entry at `first` can start before that entry, and must be kept.
         let kept = (self as &dyn Database).run_containing(first)?;
         let kept = kept.map_or(first, |(run, _)| run.first.index);
         let (from, last) = (run::key(LogIndex::ZERO), run::key(kept.prev()));

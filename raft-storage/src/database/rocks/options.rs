@@ -14,23 +14,23 @@ pub(super) const LOG: &str = "log";
 /// The column family of the other records.
 pub(super) const STATE: &str = "state";
 
-/// The size of a memtable with log entries. A start has to read this much from the log files, and a compaction cannot
-/// free it yet. Measured in November 2026 on a shared disk: 16, 32 and 64 MiB have the same write throughput. 64 MiB
-/// need twice the memory and disk space of 32 MiB, and 1.7 times as long to open. 8 MiB halved the throughput of
-/// batches of 1,024 in a single run.
+/// The size of a memtable with log entries. A restart has to read up to this much from the write-ahead log, and a
+/// compaction cannot free that space yet. Measured in November 2026 on a shared disk: 16, 32 and 64 MiB have the same
+/// write throughput. 64 MiB needs twice the memory and disk space of 32 MiB, and takes 1.7 times as long to open. In
+/// one measurement, 8 MiB halved the throughput with batches of 1,024 entries.
 const MEMTABLE_BYTES: usize = 32 << 20;
 /// Table files are passed to the disk in pieces of this size.
 const TABLE_WRITE_BYTES: u64 = 256 << 10;
-/// The number of log files that are kept, to be overwritten.
+/// The number of old write-ahead log files that are kept for reuse.
 const LOG_FILES_RECYCLED: usize = 2;
-/// The minimum and the maximum number of table files that stay open. In between, they are a quarter of the files that
-/// the process can open, so that enough are left for connections.
+/// The minimum and the maximum number of table files that stay open. Within this range, the number is a quarter of the
+/// process's limit of open files, so that enough file descriptors are left for connections.
 const OPEN_TABLES_RANGE: (u64, u64) = (20, 128);
-/// The other records have a few hundred bytes, and are rewritten with each vote.
+/// The memtable size for the other records. They take a few hundred bytes, and are rewritten with each vote.
 const STATE_MEMTABLE_BYTES: usize = 4 << 20;
 
-/// Returns the options of the database. `fresh` means that it can be created, because nothing depends on it yet.
-/// Otherwise, a missing database or column family is a loss, and must be reported.
+/// Returns the options of the database. If `fresh` is set, the database may be created, because nothing depends on it
+/// yet. Otherwise, a missing database or column family means that data was lost, and must be reported.
 pub(super) fn database(fresh: bool) -> Options {
     let mut options = Options::default();
     options.create_if_missing(fresh);
@@ -55,8 +55,8 @@ pub(super) fn database(fresh: bool) -> Options {
     // for the journal of the file system. In a direct comparison, this gave 1.4 to 1.9 times the entries per second,
     // and 0.5 to 0.7 times the median latency. Each record contains the number of its log file, so that old records
     // after the end are recognised. Point-in-time recovery continues with the next file only if it continues where this
-    // one ends (tests/recycled_log.rs simulates incomplete writes). The first two log files after a start are new,
-    // because RocksDB does not use files of an earlier process.
+    // one ends (tests/recycled_log.rs simulates incomplete writes). The first two log files after a restart are new,
+    // because RocksDB does not reuse the files of an earlier process.
     options.set_recycle_log_file_num(LOG_FILES_RECYCLED);
     // Both column families are flushed together. Otherwise, if a log file is damaged, recovery could find entries
     // without the vote from the same time.
@@ -70,10 +70,10 @@ pub(super) fn database(fresh: bool) -> Options {
     options.set_max_open_files(
         (files_limit() / 4).clamp(OPEN_TABLES_RANGE.0, OPEN_TABLES_RANGE.1) as i32,
     );
-    // By default, each opening starts 16 threads per column family, to open only a few files.
+    // By default, RocksDB starts 16 threads per column family at startup, although there are only a few files to open.
     options.set_max_file_opening_threads(1);
 
-    // RocksDB's own log messages: two small files.
+    // Limit RocksDB's own log messages to two small files.
     options.set_log_level(LogLevel::Warn);
     options.set_keep_log_file_num(2);
     options.set_max_log_file_size(1 << 20);
@@ -81,8 +81,8 @@ pub(super) fn database(fresh: bool) -> Options {
     options
 }
 
-/// Returns the options for a database that is only read. If another process writes to it, all its files are opened at
-/// once, so that the other process can delete them. For a long log, this requires a high limit of open files.
+/// Returns the options for a read-only database. If another process is writing to it, all its files are opened up
+/// front, so that they stay readable if that process deletes them. A long log then needs a high limit of open files.
 pub(super) fn read_only(written: bool) -> Options {
     let mut options = database(false);
     if written {
@@ -91,8 +91,8 @@ pub(super) fn read_only(written: bool) -> Options {
     options
 }
 
-/// Returns the column families: ours, and all others that exist. RocksDB opens a database only if all of them are
-/// named, and if a newer version has added some, the error should be about versions.
+/// Returns our column families and any others that exist. RocksDB only opens a database if all its column families are
+/// listed. If a newer version has added some, the user should get a version error instead of RocksDB's error.
 pub(super) fn column_families(existing_families: &[String]) -> Vec<ColumnFamilyDescriptor> {
     let mut names = vec![LOG, STATE];
     let others = existing_families.iter().map(String::as_str);
@@ -114,7 +114,7 @@ fn column_family(name: &str) -> Options {
     // Old entries are deleted as whole table files, which RocksDB does not do in level 0. A flushed file does not
     // overlap with any other, so it is moved to level 1 without rewriting it.
     options.set_level_zero_file_num_compaction_trigger(1);
-    // This needs little CPU time. Data in memory is not compressed.
+    // LZ4 needs little CPU time. Data in memory is not compressed.
     options.set_compression_type(DBCompressionType::Lz4);
     let mut table = BlockBasedOptions::default();
     // There is no Bloom filter, because the log is read in order, starting from an existing key. Values have up to 64
@@ -125,7 +125,7 @@ fn column_family(name: &str) -> Options {
 }
 
 /// Returns the options for writes. Every write is synced.
-pub(super) fn synced() -> WriteOptions {
+pub(super) fn synced_writes() -> WriteOptions {
     let mut options = WriteOptions::default();
     options.set_sync(true);
     options.disable_wal(false);

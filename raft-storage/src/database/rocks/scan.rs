@@ -2,8 +2,8 @@
 //!
 //! Invariants:
 //! - An iterator shows the data of a single moment. It keeps its files open, even if they are deleted.
-//! - The end of an iteration only counts after its status was checked. RocksDB also ends an iteration at a block that
-//!   it cannot read, and reports this only in the status.
+//! - When an iteration ends, its status is always checked. RocksDB also ends an iteration at a block that it cannot
+//!   read, and reports this only in the status.
 
 use raft_core::LogIndex;
 use rocksdb::DBRawIterator;
@@ -29,7 +29,7 @@ pub(super) fn scan(
     if !runs.valid() && runs.status().is_ok() {
         runs.seek_to_first();
     }
-    // The index after everything that was passed to `each`.
+    // The first index that has not been passed to `each` yet.
     let mut next = from;
     loop {
         let should_continue = match current(db, &runs) {
@@ -61,7 +61,7 @@ pub(super) fn scan(
     }
 }
 
-/// Returns the run at which the iterator is, and its value. Only the header and the checksum are checked.
+/// Returns the run of entries at the iterator's position, and its value. Only the header and the checksum are checked.
 fn current<'i>(
     db: &dyn Database,
     runs: &'i DBRawIterator<'_>,
@@ -77,8 +77,8 @@ fn current<'i>(
     }
 }
 
-/// Returns the first readable run after a range that cannot be read, which starts at or before `from`. It jumps ahead,
-/// farther each time, and then goes back to the end of the range.
+/// Returns the index of the first readable run after an unreadable range that starts at or before `from`. The search
+/// seeks forward in growing steps, and then moves back to the end of the unreadable range.
 fn skip_unreadable(db: &RocksDb, runs: &mut DBRawIterator<'_>, from: LogIndex) -> Option<LogIndex> {
     let mut distance: u64 = 1;
     let mut first = loop {

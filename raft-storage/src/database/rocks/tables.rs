@@ -1,21 +1,21 @@
 //! Limits the number of table files of the log.
 //!
-//! Each start writes the content of the write-ahead log into a new table file, even if it is small. Because keys only
+//! Each restart writes the content of the write-ahead log into a new table file, however small. Because keys only
 //! increase, these files never overlap, and RocksDB moves them down its levels without merging them. So neighbouring
 //! small files are merged here. The log then has at most one table file for each [`SMALL_TABLE_BYTES`] or
-//! [`SMALL_TABLE_ENTRIES`], and [`MIN_TABLES_PER_MERGE`] more.
+//! [`SMALL_TABLE_ENTRIES`], plus [`MIN_TABLES_PER_MERGE`] files that wait to be merged.
 //!
-//! Invariant: a file that is not small is not written again.
+//! Invariant: only small files are ever rewritten.
 
 use rocksdb::{BottommostLevelCompaction, CompactOptions};
 
 use super::{RocksDb, database_error, options::LOG};
 use crate::{StorageError, format::run};
 
-/// Smaller files are merged with their neighbours.
+/// Files below this size are merged with their neighbours.
 const SMALL_TABLE_BYTES: usize = 4 << 20;
-/// Files with more entries are not merged. Commands that compress well fill the memory of the database with many entries,
-/// whose table file is small. Merging such files would cost a node under full load a tenth of its CPU time.
+/// Files with more entries than this are not merged. If commands compress well, even a full memtable produces a small
+/// table file. Merging such files would cost a node under full load a tenth of its CPU time.
 const SMALL_TABLE_ENTRIES: u64 = 4096;
 /// Small files are merged as soon as there are this many.
 const MIN_TABLES_PER_MERGE: usize = 8;
@@ -31,7 +31,7 @@ struct Table {
 }
 
 impl Table {
-    /// About how many entries it has: the last run counts as one.
+    /// Returns the approximate number of entries in the file. The last run is counted as one entry.
     fn entries(&self) -> u64 {
         let index = |key| run::first_of(key).map_or(0, |first| first.0);
         index(&self.last).saturating_sub(index(&self.first)) + 1
@@ -50,14 +50,14 @@ impl RocksDb {
         {
             let mut options = CompactOptions::default();
             options.set_exclusive_manual_compaction(false);
-            // Otherwise, files that do not overlap would not change.
+            // Without this option, RocksDB would not merge files that do not overlap.
             options.set_bottommost_level_compaction(BottommostLevelCompaction::ForceOptimized);
             self.db
                 .compact_range_cf_opt(self.family(LOG), Some(first), Some(last), &options);
             let before = std::mem::replace(&mut tables, self.log_tables()?).len();
             if tables.len() >= before {
-                // The merge has failed, which `Database::check` reports, or the node writes faster than this can
-                // merge.
+                // Either the merge has failed, which `Database::check` reports, or the node creates files faster than
+                // they can be merged.
                 break;
             }
         }
@@ -99,7 +99,7 @@ mod tests {
 
     use super::*;
 
-    /// Returns the numbers of the first and the last table that are merged, if all have so many entries and these sizes.
+    /// Returns the numbers of the first and the last table to merge, given their sizes and the entries per table.
     fn merged_with_entries(entries: u64, sizes: &[usize]) -> Option<(u64, u64)> {
         let table = |(at, bytes): (u64, &usize)| Table {
             first: run::key(LogIndex(at * entries)).into(),
@@ -111,23 +111,23 @@ mod tests {
         next_merge(&tables).map(|(first, last)| (number(first), number(last)))
     }
 
-    fn merged(sizes: &[usize]) -> Option<(u64, u64)> {
+    fn merged_range(sizes: &[usize]) -> Option<(u64, u64)> {
         merged_with_entries(10, sizes)
     }
 
     #[test]
     fn only_neighbouring_small_tables_are_merged() {
         let large = SMALL_TABLE_BYTES;
-        assert_eq!(merged(&[]), None);
-        assert_eq!(merged(&[1; MIN_TABLES_PER_MERGE - 1]), None);
-        assert_eq!(merged(&[1; MIN_TABLES_PER_MERGE]), Some((0, 7)));
-        assert_eq!(merged(&[large; 100]), None);
-        assert_eq!(merged(&[1; 100]), Some((0, 15)));
+        assert_eq!(merged_range(&[]), None);
+        assert_eq!(merged_range(&[1; MIN_TABLES_PER_MERGE - 1]), None);
+        assert_eq!(merged_range(&[1; MIN_TABLES_PER_MERGE]), Some((0, 7)));
+        assert_eq!(merged_range(&[large; 100]), None);
+        assert_eq!(merged_range(&[1; 100]), Some((0, 15)));
         let mut parted = vec![1; 15];
         parted[7] = large;
-        assert_eq!(merged(&parted), None);
+        assert_eq!(merged_range(&parted), None);
         parted.push(1);
-        assert_eq!(merged(&parted), Some((8, 15)));
+        assert_eq!(merged_range(&parted), Some((8, 15)));
     }
 
     #[test]

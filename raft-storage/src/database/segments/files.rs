@@ -1,14 +1,14 @@
 //! The files of the segments: their names, and how they are prepared, reused and deleted.
 //!
 //! Overwriting a file is faster than extending it, because the sync does not have to change the length and the blocks
-//! of the file. So the next segment is a *spare* file if there is one: an old segment, or zeros. The writer never waits
-//! for a spare.
+//! of the file. So the next segment reuses a *spare* file if there is one. A spare is an old segment or a file filled
+//! with zeros. The writer never waits for a spare.
 //!
 //! Invariants:
 //! - The content of a spare does not matter. Its frames have the number of an older segment in their checksums.
 //! - The name of a segment is durable before anything is written to it.
 //! - Segments are removed one by one, oldest first, and the folder is synced each time. So a gap is always damage.
-//! - No segment is reused while another process reads the log, which holds a shared lock on [`LOCK`].
+//! - No segment is reused while another process reads the log. Such a process holds a shared lock on [`LOCK`].
 
 use std::{
     collections::BTreeSet,
@@ -30,7 +30,7 @@ const LOCK: &str = "LOCK";
 pub(super) const FIRST_SEGMENT_BYTES: u64 = 1 << 20;
 /// The size up to which segments grow.
 const MAX_SEGMENT_BYTES: u64 = 32 << 20;
-/// The most old segments that are kept for reuse. This is what a compaction frees with the default settings.
+/// The maximum number of old segments kept for reuse. A compaction with the default settings frees this many.
 const MAX_SPARES: usize = 8;
 /// If no segment was started for this long, all spare files but one are deleted.
 const SPARE_TIMEOUT: Duration = Duration::from_secs(2);
@@ -48,7 +48,7 @@ pub(super) struct SegmentFiles {
 #[derive(Default)]
 struct Spares {
     numbers: BTreeSet<u64>,
-    /// When the last segment was begun.
+    /// When the newest segment was started.
     last_needed: Option<Instant>,
 }
 
@@ -77,7 +77,7 @@ impl SegmentFiles {
         self.path(number).with_extension(SPARE)
     }
 
-    /// Returns the size of a segment. It is only exceeded by a frame that is alone in it.
+    /// Returns the capacity of a segment in bytes. A segment only exceeds it if it holds a single, larger frame.
     pub(super) fn capacity(&self, segment: u64) -> u64 {
         (FIRST_SEGMENT_BYTES << segment.saturating_sub(1).min(16)).min(self.max_bytes)
     }
@@ -97,7 +97,7 @@ impl SegmentFiles {
         Ok(files.iter().filter_map(number).collect())
     }
 
-    /// Prevents the reuse of segments until the result is dropped. Without the lock file, no node uses the folder.
+    /// Prevents the reuse of segments until the result is dropped. If the lock file is missing, no node is running.
     pub(super) fn lock_for_reading(&self) -> Option<File> {
         let lock = File::open(self.dir.join(LOCK)).ok()?;
         lock.lock_shared().ok().map(|()| lock)
@@ -120,7 +120,7 @@ impl SegmentFiles {
         Ok(file)
     }
 
-    /// Opens a new segment for writing, which is a spare if there is one.
+    /// Opens a new segment for writing, and reuses a spare file for it if there is one.
     pub(super) fn begin(&self, segment: u64) -> Result<File, StorageError> {
         let spare = {
             let mut spares = self.spares();
@@ -160,7 +160,7 @@ impl SegmentFiles {
         Ok(())
     }
 
-    /// Fills a spare for `segment` with zeros, unless there is one, or the log may soon need the space.
+    /// Creates a zero-filled spare file for `segment`, unless a spare exists or the log may soon need the disk space.
     pub(super) fn write_spare(
         &self,
         segment: u64,
@@ -189,7 +189,7 @@ impl SegmentFiles {
         Ok(())
     }
 
-    /// Deletes the spares that are not needed soon. Returns when this should be called again.
+    /// Deletes the spare files that are not needed soon. Returns the delay until the next call.
     pub(super) fn remove_spares(&self) -> Result<Duration, StorageError> {
         loop {
             let mut spares = self.spares();

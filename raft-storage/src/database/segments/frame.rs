@@ -15,8 +15,8 @@
 //! Invariants:
 //! - A header is only valid at the position for which it was written. So the old content of a reused file is never
 //!   valid, and neither is a command that contains a copy of a frame.
-//! - A run has a checksum of its own, so that it can be read without the rest of its frame. The checksum of the items
-//!   covers this checksum instead of the data. A frame is intact if both match.
+//! - A run of entries has its own checksum, so that it can be read without the rest of its frame. The checksum of the
+//!   items covers the run's checksum instead of the run's data. A frame is intact if all these checksums match.
 
 use std::ops::Range;
 
@@ -35,7 +35,7 @@ use crate::{
 pub(crate) const SECTOR: usize = 512;
 pub(crate) const HEADER_LEN: usize = 36;
 
-/// A position in the files.
+/// A segment number and a byte offset in that segment.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Position {
     pub(crate) segment: u64,
@@ -80,8 +80,8 @@ impl Header {
         (rest.get_u32() == header_checksum(header, at)).then_some(decoded)
     }
 
-    /// Returns the frame with which `bytes` begin, if it is intact.
-    pub(crate) fn frame<'b>(&self, bytes: &'b [u8]) -> Option<&'b [u8]> {
+    /// Returns the frame at the start of `bytes`, if it is intact.
+    pub(crate) fn intact_frame<'b>(&self, bytes: &'b [u8]) -> Option<&'b [u8]> {
         let frame = bytes.get(..usize::try_from(self.len).ok()?)?;
         let mut runs_intact = true;
         let (sum, padding) = items_checksum(frame.get(HEADER_LEN..)?, |key, value| {
@@ -118,8 +118,8 @@ fn header_checksum(header: &[u8], at: Position) -> u32 {
     crc32c_append(crc32c(&position.to_be_bytes()), &header[..32])
 }
 
-/// Returns the checksum of the items at the start of `rest`, and what follows them. Calls `each_run` with the key and
-/// the value of each run.
+/// Returns the checksum of the items at the start of `rest`, and the remaining bytes. Calls `each_run` with the key
+/// and the value of each run of entries.
 fn items_checksum(mut rest: &[u8], mut each_run: impl FnMut(&[u8], &[u8])) -> (u32, &[u8]) {
     let mut sum = 0;
     while let Some((item, len)) = Item::decode(rest) {

@@ -4,7 +4,7 @@
 //! - The extents are in the order of the log, which is also the order of the files.
 //! - An extent contains about [`EXTENT_BYTES`], unless its segment ends or the log was truncated there. So the size of
 //!   the index does not depend on the number of entries.
-//! - Runs that were deleted are at the end of their extent, after its last entry.
+//! - Deleted runs of entries are always at the end of their extent, after the extent's last valid entry.
 
 use std::{collections::VecDeque, ops::Range};
 
@@ -13,10 +13,10 @@ use raft_core::LogIndex;
 use super::frame::{self, Position};
 use crate::{Damage, database::Item, format::run};
 
-/// A run that begins this far after the start of an extent begins the next one.
+/// The target size of an extent. A run that begins at least this far into an extent starts a new extent.
 const EXTENT_BYTES: u64 = 128 << 10;
 
-/// Consecutive runs in one segment. Other items, headers and padding can be between them.
+/// Consecutive runs of entries in one segment. There can be other items, headers and padding between the runs.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Extent {
     pub(crate) first: LogIndex,
@@ -66,7 +66,7 @@ pub(crate) struct Index {
     extents: VecDeque<Extent>,
     /// Whether the last extent ends with deleted runs, so that it cannot grow.
     last_is_truncated: bool,
-    /// How often runs were deleted.
+    /// The number of times that the log was truncated.
     pub(crate) truncations: u64,
     /// The newest segment with a durable frame.
     pub(crate) newest: u64,
@@ -119,7 +119,7 @@ impl Index {
     }
 
     /// Returns the extents that contain `from` or later entries.
-    pub(crate) fn since(&self, from: LogIndex) -> impl Iterator<Item = &Extent> {
+    pub(crate) fn iter_from(&self, from: LogIndex) -> impl Iterator<Item = &Extent> {
         let before = self.extents.partition_point(|extent| extent.last < from);
         self.extents.range(before..)
     }

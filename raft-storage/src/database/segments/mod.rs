@@ -1,13 +1,13 @@
 //! Segments: a database of numbered files to which changes are appended.
 //!
 //! Each change is one [frame], written with one call and one sync. Deleting entries is an item of a frame, too, so no
-//! file is ever shortened. The records and the [index] are in memory, and a start [replays](replay) all segments to
-//! rebuild them. A compaction removes the oldest [files].
+//! file is ever shortened. The records and the [index] are kept in memory. On startup, all segments are
+//! [replayed](replay) to rebuild them. A compaction removes the oldest [files].
 //!
 //! Invariants:
 //! - Frames are numbered without gaps, and a frame is only begun when the one before it is durable.
 //! - The first frame of a segment contains all records, so that older segments are only needed for their entries.
-//! - Readers see a frame when it is durable.
+//! - Readers only see a frame once it is durable.
 //! - Only the newest segment stays open, except in a process that reads the folder of a running node.
 
 mod files;
@@ -43,9 +43,10 @@ use frame::Position;
 use index::{Extent, Index};
 use replay::Replay;
 
-/// Zeros are only written ahead while the average frame is smaller. For larger ones, they cost more than they save.
+/// Spare files are only filled with zeros while the average frame is smaller than this. With larger frames, writing
+/// the zeros takes more time than it saves.
 const SMALL_FRAME_BYTES: u64 = 64 << 10;
-/// The most extents that a scan copies from the index while it holds the lock.
+/// The maximum number of extents that a scan copies from the index each time it takes the lock.
 const EXTENTS_PER_BATCH: usize = 64;
 
 /// Identifies a frame. The mark file records the last durable one.
@@ -64,32 +65,32 @@ pub(crate) struct Segments {
     wanted_spare: AtomicU64,
     damage: Vec<StorageError>,
     /// The last frame, if it is not known to be durable.
-    unconfirmed: Option<(Position, Vec<u8>)>,
-    /// The segments of a running node, which may delete them.
-    kept_open: BTreeMap<u64, File>,
+    unconfirmed_frame: Option<(Position, Vec<u8>)>,
+    /// The segment files of a running node. They are kept open, because the node may delete them.
+    open_segments: BTreeMap<u64, File>,
     _read_lock: Option<File>,
 }
 
 struct Writer {
     log: u64,
     records: Records,
-    /// The number of the last frame, and the position after it.
+    /// The number of the last frame. `end` is the position after that frame.
     number: u64,
     end: Position,
-    /// The newest segment, or `None` if the database is only read.
+    /// The newest segment, or `None` if the database is read-only.
     file: Option<(File, WatchedFile)>,
     /// The length that the newest segment had when it was opened. Frames beyond it extend the file.
     prepared_bytes: u64,
     /// A moving average of the lengths of the frames.
-    frame_bytes: u64,
+    average_frame_bytes: u64,
     /// The last segment for which a spare was requested.
     requested_spare: u64,
 }
 
 impl Writer {
-    /// Returns whether small frames are extending a large segment. They would take very long to fill it.
+    /// Returns whether small frames are growing the file of a large segment, which would take them very long to fill.
     fn extends_slowly(&self) -> bool {
-        self.frame_bytes < SMALL_FRAME_BYTES
+        self.average_frame_bytes < SMALL_FRAME_BYTES
             && self.end.offset >= self.prepared_bytes.max(files::FIRST_SEGMENT_BYTES)
     }
 
@@ -116,31 +117,31 @@ impl Segments {
         let files = SegmentFiles::new(dir);
         let is_read_only = matches!(purpose, Purpose::Read | Purpose::ReadInUse);
         let read_lock = is_read_only.then(|| files.lock_for_reading()).flatten();
-        let (mut segments, mut kept_open) = (files.segments()?, BTreeMap::new());
+        let (mut segments, mut open_segments) = (files.segments()?, BTreeMap::new());
         let mut replay = Replay::default();
         if purpose == Purpose::ReadInUse {
-            replay.written_after = Some(mark.frame.number);
+            replay.last_complete_frame = Some(mark.frame.number);
             for &segment in &segments {
                 let path = files.path(segment);
                 match File::open(&path) {
-                    Ok(file) => drop(kept_open.insert(segment, file)),
+                    Ok(file) => drop(open_segments.insert(segment, file)),
                     // The node has just removed it, and all older ones.
-                    Err(error) if error.kind() == ErrorKind::NotFound => kept_open.clear(),
+                    Err(error) if error.kind() == ErrorKind::NotFound => open_segments.clear(),
                     Err(error) => return Err(StorageError::io("open", &path)(error)),
                 }
             }
-            segments = kept_open.keys().copied().collect();
+            segments = open_segments.keys().copied().collect();
         }
         let mut bytes = Vec::new();
         for segment in segments {
             let path = files.path(segment);
             bytes.clear();
-            let read = match kept_open.get(&segment) {
+            let read = match open_segments.get(&segment) {
                 Some(mut file) => file.read_to_end(&mut bytes),
                 None => File::open(&path).and_then(|mut file| file.read_to_end(&mut bytes)),
             };
             read.map_err(StorageError::io("read", &path))?;
-            replay.segment(segment, &bytes);
+            replay.read_segment(segment, &bytes);
         }
         replay.finish(mark.frame, mark.claim.position.index);
         let writer = Writer {
@@ -152,7 +153,7 @@ impl Segments {
             end: replay.end.max(Position::start_of(1)),
             file: None,
             prepared_bytes: 0,
-            frame_bytes: 0,
+            average_frame_bytes: 0,
             requested_spare: 0,
         };
         let damage = replay.damage.into_iter();
@@ -162,10 +163,10 @@ impl Segments {
             writer: writer.into(),
             wanted_spare: 0.into(),
             damage: damage.collect(),
-            unconfirmed: replay
+            unconfirmed_frame: replay
                 .last_frame
                 .filter(|_| replay.number > mark.frame.number),
-            kept_open,
+            open_segments,
             _read_lock: read_lock,
             files,
         })
@@ -175,7 +176,7 @@ impl Segments {
     fn read(&self, extent: &Extent, bytes: &mut Vec<u8>) -> Result<(), StorageError> {
         let (path, at) = (self.files.path(extent.segment), extent.bytes.start);
         bytes.resize((extent.bytes.end - at) as usize, 0);
-        let read = match self.kept_open.get(&extent.segment) {
+        let read = match self.open_segments.get(&extent.segment) {
             Some(file) => file.read_exact_at(bytes, at),
             None => File::open(&path).and_then(|file| file.read_exact_at(bytes, at)),
         };
@@ -221,11 +222,12 @@ impl Segments {
         file.sync_data().map_err(|error| failed("sync", error))
     }
 
-    /// Requests a spare for the next segment if small frames have filled half of this one, or are extending it.
+    /// Requests a spare file for the next segment if small frames have filled half of the current segment, or are
+    /// growing its file.
     fn request_spare(&self, writer: &mut Writer) -> bool {
         let Position { segment, offset } = writer.end;
         let is_due = writer.requested_spare <= segment
-            && writer.frame_bytes < SMALL_FRAME_BYTES
+            && writer.average_frame_bytes < SMALL_FRAME_BYTES
             && (offset >= self.files.capacity(segment) / 2 || writer.extends_slowly());
         if is_due {
             writer.requested_spare = segment + 1;
@@ -250,24 +252,25 @@ impl Database for Segments {
 
     fn scan(&self, from: LogIndex, through: LogIndex, each: &mut dyn FnMut(LogPart<'_>) -> bool) {
         let (mut next, mut bytes) = (from, Vec::new());
-        // The number of truncations when the first run was found.
-        let mut began = None;
+        // The index's truncation count when the scan found its first run. If the count changes later, the log was
+        // truncated during the scan.
+        let mut truncations_at_start = None;
         loop {
             let index = lock(&self.index);
             let truncations = index.truncations;
-            if began.is_some_and(|began| began != truncations) {
+            if truncations_at_start.is_some_and(|count| count != truncations) {
                 return;
             }
-            let extents = index.since(next).take_while(|e| e.first <= through);
+            let extents = index.iter_from(next).take_while(|e| e.first <= through);
             let extents: Vec<Extent> = extents.take(EXTENTS_PER_BATCH).cloned().collect();
             drop(index);
             let mut outdated = false;
             let mut each = |part: LogPart<'_>| {
-                // A truncation moves the rest of a run to the newest segment, after which its old one can be removed.
+                // A truncation copies the rest of a run to the newest segment. Its old segment can then be removed.
                 let failed = !matches!(part, LogPart::Run(..));
                 outdated = failed && lock(&self.index).truncations != truncations;
                 !outdated && {
-                    began = Some(truncations);
+                    truncations_at_start = Some(truncations);
                     each(part)
                 }
             };
@@ -286,7 +289,7 @@ impl Database for Segments {
 
     fn into_writable(mut self: Box<Self>) -> Result<Box<dyn Database>, StorageError> {
         // After a failed sync, the page cache can contain a frame that the disk lacks. Another sync would not write it.
-        if let Some((at, frame)) = self.unconfirmed.take() {
+        if let Some((at, frame)) = self.unconfirmed_frame.take() {
             self.write_synced(&self.files.open(at.segment)?, &frame, at)?;
         }
         let segment = lock(&self.writer).end.segment;
@@ -319,7 +322,7 @@ impl Database for Segments {
         self.write_synced(file, frame, at)?;
         lock(&self.index).apply(frame, at);
         (writer.number, writer.end) = (number, at.plus(frame.len()));
-        writer.frame_bytes = (7 * writer.frame_bytes + frame.len() as u64) / 8;
+        writer.average_frame_bytes = (7 * writer.average_frame_bytes + frame.len() as u64) / 8;
         let segment = at.segment;
         Ok(Written {
             frame: FrameId { segment, number },

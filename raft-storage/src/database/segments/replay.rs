@@ -1,13 +1,13 @@
-//! Reads the segments at a start: rebuilds the records and the index, and finds the end of the log.
+//! Reads the segments on startup to rebuild the records and the index, and to find the end of the log.
 //!
-//! Each sync writes one frame, so only the last frame can be incomplete. A frame that is missing or not intact is the
-//! end of the log if the mark file does not claim it, and no frame with a higher number follows. Otherwise it is
-//! damage.
+//! Each sync writes one frame, so only the last frame can be incomplete. A missing or invalid frame marks the end of
+//! the log if the mark file does not require it and no frame with a higher number follows. Otherwise, the log is
+//! damaged.
 //!
 //! Invariants:
-//! - Every item is replayed in order, also before the start of the log, because it can delete later entries.
-//! - The replay continues after damage, so that all of it can be reported.
-//! - No length in a file causes an allocation.
+//! - Every item is replayed in order, even one before the start of the log, because it may delete later entries.
+//! - The replay continues after damage, so that all damage can be reported.
+//! - Memory is never allocated based on a length that was read from a file.
 
 use raft_core::LogIndex;
 
@@ -34,20 +34,20 @@ pub(crate) struct Replay {
     pub(crate) index: Index,
     /// The number of the last frame that was written completely, or 0.
     pub(crate) number: u64,
-    /// Where the next frame belongs, unless it begins the next segment.
+    /// The expected position of the next frame, unless that frame starts a new segment.
     pub(crate) end: Position,
     /// The last intact frame.
     pub(crate) last_frame: Option<(Position, Vec<u8>)>,
     /// The damage that was found, each with the number of its segment.
     pub(crate) damage: Vec<(u64, Damage)>,
     /// If a node is writing, the last frame that is known to be complete. Later frames are used up to the first gap.
-    pub(crate) written_after: Option<u64>,
+    pub(crate) last_complete_frame: Option<u64>,
     segments: Vec<u64>,
 }
 
 impl Replay {
     /// Reads the next segment.
-    pub(crate) fn segment(&mut self, segment: u64, bytes: &[u8]) {
+    pub(crate) fn read_segment(&mut self, segment: u64, bytes: &[u8]) {
         if self.segments.is_empty() {
             self.end = Position::start_of(segment);
         }
@@ -56,7 +56,7 @@ impl Replay {
         while offset < bytes.len() {
             let (at, rest) = (Position::start_of(segment).plus(offset), &bytes[offset..]);
             let header = Header::decode(rest, at);
-            let frame = header.and_then(|header| self.frame(header, rest, at));
+            let frame = header.and_then(|header| self.read_frame(header, rest, at));
             offset += frame.map_or(SECTOR, <[u8]>::len);
             last_frame = frame.map(|frame| (at, frame)).or(last_frame);
         }
@@ -66,9 +66,9 @@ impl Replay {
     }
 
     /// Handles a header, and returns its frame if it is intact.
-    fn frame<'b>(&mut self, header: Header, rest: &'b [u8], at: Position) -> Option<&'b [u8]> {
+    fn read_frame<'b>(&mut self, header: Header, rest: &'b [u8], at: Position) -> Option<&'b [u8]> {
         if header.log != *self.log.get_or_insert(header.log) {
-            // This file is from another folder. Further in a file, the header could be a part of an old command.
+            // This file is from another folder. Later in a file, such a header could just be part of an old command.
             let foreign = (at.segment, Damage::NoRecord { at: 0 });
             self.damage.extend((at.offset == 0).then_some(foreign));
             return None;
@@ -76,21 +76,24 @@ impl Replay {
         if !(self.number + 1..u64::MAX).contains(&header.number) {
             return None;
         }
-        // The oldest segment can begin with any number.
+        // The oldest segment can begin with any frame number.
         let is_next = header.number == self.number + 1 || self.number == 0 && at == self.end;
         let begins_segment = self.end.offset > 0 && at == self.next_segment();
         if !is_next || at != self.end && !begins_segment {
-            if self.written_after.is_some_and(|last| last <= self.number) {
+            if self
+                .last_complete_frame
+                .is_some_and(|last| last <= self.number)
+            {
                 return None;
             }
             self.report_gap(at);
         }
-        // This frame was begun, so the one before it had been synced.
+        // The writer started this frame, so the previous frame must have been synced.
         (self.number, self.end) = (header.number - 1, at);
         if header.version > VERSION_3 {
             self.report_newer(at, header.version);
         }
-        let frame = header.frame(rest)?;
+        let frame = header.intact_frame(rest)?;
         for (item, _) in frame::items(frame, at.offset) {
             if item == Item::Unknown {
                 self.report_newer(at, VERSION_3 + 1);
@@ -102,7 +105,7 @@ impl Replay {
         Some(frame)
     }
 
-    /// Checks both ends of the log after the last segment. The mark file claims this frame and this entry.
+    /// Checks both ends of the log after all segments were read. The mark file requires `frame` and `entry` to exist.
     pub(crate) fn finish(&mut self, frame: FrameId, entry: LogIndex) {
         if self.number < frame.number {
             let (segment, offset) = (frame.segment, u64::MAX);
@@ -113,7 +116,7 @@ impl Replay {
             (pointer, &self.damage[..], &self.segments[..])
         {
             let first = pointer.unwrap_or_default().log_start.index.next();
-            let found = self.index.since(first).next();
+            let found = self.index.iter_from(first).next();
             if found.map_or(entry >= first, |extent| extent.first > first) {
                 self.damage.push((oldest - 1, Damage::Absent));
             }

@@ -1,4 +1,4 @@
-//! Segments with real files: their format, their borders, readers during a compaction, and the space that they need.
+//! Tests of segment files: their format, their boundaries, reads during a compaction, and their disk usage.
 
 use std::{fs, path::PathBuf, sync::atomic::AtomicBool, thread, time::Instant};
 
@@ -161,7 +161,7 @@ fn a_running_node_is_read_beyond_an_outdated_mark() {
         offline::status(dir.path()).unwrap().content.unwrap().last
     };
     assert_eq!(last(), id(1, 20));
-    // The reader has passed the frame of entry 11 before it was written, and finds later ones.
+    // Simulate a reader that passed the frame of entry 11 before it was written, and then finds later frames.
     let file = File::options()
         .write(true)
         .open(&files(dir.path(), SEGMENT)[1]);
@@ -384,11 +384,11 @@ fn the_index_needs_less_than_a_thousandth_of_the_log() {
         let log_bytes = (frame + 1) * frame::SECTOR;
         assert!(index.size_bytes() < 1000 + log_bytes / 1000, "{frame}");
     }
-    assert_eq!(index.since(LogIndex(1_000_000)).count(), 1);
+    assert_eq!(index.iter_from(LogIndex(1_000_000)).count(), 1);
 }
 
 #[test]
-fn small_frames_leave_a_growing_segment_when_zeros_are_ready() {
+fn small_frames_switch_to_a_spare_once_it_is_ready() {
     let dir = tempfile::tempdir().unwrap();
     let mut store = open_small_segments(dir.path(), None, u64::MAX)
         .unwrap()
@@ -405,14 +405,14 @@ fn small_frames_leave_a_growing_segment_when_zeros_are_ready() {
         batch.push(None, None, [entry].into());
         store.write(&batch).unwrap();
     };
-    // Large frames, for which no zeros are written: a quarter of the fourth segment is filled.
+    // Fill a quarter of the fourth segment with large frames, which do not cause a spare file to be prepared.
     (0..9).for_each(|_| append(1_000_000));
     let count = |extension| files(dir.path(), extension).len();
     assert_eq!((count(SEGMENT), count("spare")), (4, 0));
 
     (0..50).for_each(|_| append(1));
     let is_full_size = |path: &PathBuf| fs::metadata(path).is_ok_and(|f| f.len() == 16 << 20);
-    // At most 12,000 frames of 512 bytes, which do not fill the fourth segment.
+    // Write at most 12,000 frames of 512 bytes, which is not enough to fill the fourth segment.
     let began = (0..12_000).any(|_| {
         thread::sleep(Duration::from_millis(5));
         append(1);

@@ -1,4 +1,4 @@
-//! The mark file with incomplete or damaged slots, and when it is lowered.
+//! Tests of the mark file: incomplete or damaged slots, and lowering the position.
 
 use raft_core::{HardState, LogIndex, Term};
 
@@ -55,7 +55,7 @@ fn the_first_frame_of_a_segment_is_synced_at_once() {
     }
 }
 
-fn reopened(dir: &Path) -> DurableState {
+fn claim_after_reopen(dir: &Path) -> DurableState {
     Mark::open(dir).unwrap().unwrap().record().claim
 }
 
@@ -89,13 +89,13 @@ fn written_marks_are_read_again() {
     let dir = tempfile::tempdir().unwrap();
     let mut mark = Mark::create(dir.path(), record(Some(NODE))).unwrap();
     mark.write_synced(claim(3, (2, 9))).unwrap();
-    assert_eq!(reopened(dir.path()), claim(3, (2, 9)));
+    assert_eq!(claim_after_reopen(dir.path()), claim(3, (2, 9)));
     for index in 10..20 {
         mark.write_position(id(3, index)).unwrap();
-        assert_eq!(reopened(dir.path()), claim(3, (3, index)));
+        assert_eq!(claim_after_reopen(dir.path()), claim(3, (3, index)));
     }
     mark.settle().unwrap();
-    assert_eq!(reopened(dir.path()), claim(3, (3, 19)));
+    assert_eq!(claim_after_reopen(dir.path()), claim(3, (3, 19)));
 }
 
 #[test]
@@ -115,7 +115,10 @@ fn the_slot_that_was_synced_last_is_not_written() {
         }
         // The power fails, and the data that was not synced is incomplete.
         overwrite(dir.path(), 1 - synced, &[0xaa; 100]);
-        assert_eq!(reopened(dir.path()), claim(round, (round, 10 * round)));
+        assert_eq!(
+            claim_after_reopen(dir.path()),
+            claim(round, (round, 10 * round))
+        );
     }
 }
 
@@ -141,7 +144,7 @@ fn a_lowered_position_is_in_both_slots() {
     assert_eq!(slot_claim(dir.path(), 1).position, id(1, 40));
     mark.lower_position(id(1, 45)).unwrap();
     assert_eq!(
-        reopened(dir.path()).position,
+        claim_after_reopen(dir.path()).position,
         id(1, 40),
         "nothing is raised"
     );

@@ -1,12 +1,12 @@
 //! A thread that frees disk space: it deletes old snapshots and the files before the start of the log, and
 //! [maintains](crate::database::Database::maintain) the database.
 //!
-//! This has a thread of its own because deleting a file of several gigabytes can take longer than a write may wait.
+//! This work has its own thread, because deleting a file of several gigabytes can take longer than a write may wait.
 //!
 //! Invariants:
-//! - It only deletes what a durable write has made unreachable. So it can fail or be interrupted at any time. What
-//!   remains is hidden, and is deleted the next time.
-//! - It has ended when the store is closed.
+//! - The thread only deletes data that a durable write has made unreachable. So it can fail or be interrupted at any
+//!   time. Leftover data is invisible to readers, and the next cleanup deletes it.
+//! - Closing the store waits for the thread to stop.
 
 use std::{
     sync::{
@@ -22,7 +22,7 @@ use super::SharedDatabase;
 use crate::{StorageError, snapshot::files::SnapshotFiles};
 
 /// How long the thread waits after the maintenance has failed.
-const RETRY_AFTER: Duration = Duration::from_secs(60);
+const RETRY_DELAY: Duration = Duration::from_secs(60);
 
 /// A handle to the cleanup thread.
 pub(super) struct CleanupThread {
@@ -49,10 +49,10 @@ impl CleanupThread {
         })
     }
 
-    /// Wakes the thread, because the start of the log has moved, there is a newer snapshot, or the database asks for it.
+    /// Wakes the thread. Call this after a compaction, after a new snapshot, or when the database needs maintenance.
     pub(super) fn wake(&self) {
         if let Some(wake) = &self.wake {
-            // The thread only ends early if it panics. Then the next start frees the space.
+            // The thread only stops early if it panics. In that case, the space is freed after the next restart.
             let _ = wake.send(());
         }
     }
@@ -73,7 +73,7 @@ fn run(
     woken: &Receiver<()>,
     stopping: &AtomicBool,
 ) {
-    let mut pause = RETRY_AFTER;
+    let mut pause = RETRY_DELAY;
     loop {
         match woken.recv_timeout(pause) {
             Ok(()) => {
@@ -89,7 +89,7 @@ fn run(
             Err(RecvTimeoutError::Disconnected) => return,
         }
         let maintained = shared.maintain(&|| !stopping.load(Ordering::Relaxed));
-        pause = *maintained.as_ref().unwrap_or(&RETRY_AFTER);
+        pause = *maintained.as_ref().unwrap_or(&RETRY_DELAY);
         warn_on_error(
             maintained.map(drop),
             "cannot maintain the files of the log: no data is lost",

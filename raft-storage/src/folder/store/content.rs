@@ -1,4 +1,4 @@
-//! The content of a database, which is read without changing it, and the check that nothing is missing.
+//! Reads the content of a database without modifying it, and checks that no data is missing.
 
 use std::collections::VecDeque;
 
@@ -20,14 +20,14 @@ use crate::{
     store::check_node,
 };
 
-/// The size of the last entries that are passed to `raft_core`, for followers that are slightly behind.
+/// The maximum total size of the newest entries that are passed to `raft_core`, for followers that are slightly behind.
 const MAX_TAIL_BYTES: usize = 1 << 20;
 
 /// Everything in a database, except for older entries.
 pub(crate) struct DatabaseContent {
     pub(crate) state: NodeRecords,
     pub(crate) outline: LogOutline,
-    /// The configurations from the log and from an operator, with their indexes.
+    /// The configurations in the log and the one forced by an operator, if any, with their indexes.
     pub(crate) configurations: Vec<(LogIndex, Configuration)>,
     tail: Vec<Entry>,
 }
@@ -39,8 +39,8 @@ impl DatabaseContent {
         let mut content = Self::scan(db, state)?;
         let (outline, configurations) = (&content.outline, &mut content.configurations);
         if let Some(forced) = &content.state.forced {
-            // The operator's configuration is in effect from the end that the log had at that time. It stays in effect
-            // if this end was truncated since.
+            // A forced configuration takes effect at the index where the log ended when it was forced. It stays in
+            // effect even if the log was truncated below that index since.
             let at = forced.through.min(outline.last().index);
             configurations.retain(|(index, _)| *index > forced.through);
             if at > outline.covered().index {
@@ -56,11 +56,11 @@ impl DatabaseContent {
         let (start, covered) = (pointer.log_start, pointer.meta.last);
         let mut outline = LogOutline::new(start, covered);
         let mut configurations = Vec::new();
-        // The first entries of the last runs, and the sizes of these runs.
+        // The first index and the size of each of the newest runs, and the total size of these runs.
         let (mut last_runs, mut last_bytes) = (VecDeque::new(), 0);
-        // The run that contains the first entry of the log can also contain earlier ones, which do not count.
+        // The run that contains the first entry of the log can also contain compacted entries, which are ignored.
         let first = start.index.next();
-        // Earlier runs are read, too. RocksDB would find their damage in a compaction, after the folder was changed.
+        // Check compacted runs, too. Otherwise, RocksDB would only find their damage after the folder was modified.
         db.runs(LogIndex::ZERO, LogIndex::MAX, |run, value| {
             if run.last() < first || run.first.index < pointer.first_run {
                 return Ok(true);
@@ -143,8 +143,8 @@ impl DatabaseContent {
                 let item = StoredItem::Record("identity");
                 return Err(db.damaged(item, Damage::Absent).into());
             }
-            // The database was created, but its identity was not written. If the mark file claims more, the next check
-            // reports it.
+            // The database was created, but its identity was not written. If the mark file requires more than an empty
+            // database, the next check reports that.
             return Ok(FolderOwner {
                 node: record.node,
                 incarnation: record.incarnation,
@@ -165,9 +165,9 @@ impl DatabaseContent {
     /// Checks that the database contains everything that the mark file claims. It can contain more, because it is
     /// written first.
     ///
-    /// A term or a vote that only the mark file contains is not taken from there. The database had synced it before the
-    /// mark file, so the database has lost a synced write, and with it everything that the node acknowledged after
-    /// that.
+    /// If only the mark file contains a term or a vote, the value is not restored from there. The database is synced
+    /// before the mark file, so the database must have lost a synced write, and with it everything that the node
+    /// acknowledged later.
     pub(crate) fn check_claim(
         &self,
         folder: &Folder,
@@ -231,8 +231,8 @@ fn check_follows(outline: &LogOutline, run: Run, first: LogIndex) -> Result<(), 
     Ok(())
 }
 
-/// Calls `each` with the entries from `from` through `through`, until it returns false, and checks that they follow
-/// each other. If the database lacks the entry at `from`, there are none.
+/// Calls `each` with the entries in `from..=through` until `each` returns false, and checks that the entries are
+/// consecutive. If the database lacks the entry at `from`, `each` is never called.
 pub(crate) fn each_entry(
     db: &dyn Database,
     from: LogIndex,

@@ -1,10 +1,10 @@
 //! Points at which a test can simulate a power failure: the rest of the call is not carried out.
 //!
-//! Outside of this crate's tests, they do nothing.
+//! Outside of this crate's tests, crash points have no effect.
 
 use crate::StorageError;
 
-/// A point at which a test can stop.
+/// A point at which a test can interrupt an operation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum CrashPoint {
     /// The data folder was created and locked, and is empty.
@@ -15,7 +15,7 @@ pub(crate) enum CrashPoint {
     DatabaseMade,
     /// The database contains its identity. The mark file has not recorded this yet.
     IdentityWritten,
-    /// The database belongs to a node now. According to the mark file, it does not belong to any yet.
+    /// The database has recorded its owner. The mark file does not have an owner yet.
     NodeWritten,
     /// The mark file claims fewer entries. The log is not truncated yet.
     MarkLowered,
@@ -38,7 +38,7 @@ pub(crate) fn stop_at(point: CrashPoint) {
     STOP_AT.set(Some(point));
 }
 
-/// Continues, unless a test has requested to stop at this point.
+/// Returns an error if a test has requested a crash at this point.
 pub(crate) fn reached(point: CrashPoint) -> Result<(), StorageError> {
     #[cfg(test)]
     if STOP_AT.get() == Some(point) {

@@ -4,10 +4,10 @@
 //! Invariants:
 //! - A write is a single change of the database. It contains the term, the vote, the truncation, the entries, and the
 //!   snapshot with the new start of the log.
-//! - Before the change is written, the mark file no longer claims anything that it removes. After it, and before the
-//!   write is confirmed, the term and the vote are also synced in the mark file.
-//! - A run is truncated by writing it again in the same change. So the log always consists of runs without gaps.
-//! - Entries at the start of the log are hidden by a pointer. Their space is freed later ([`cleanup`]).
+//! - Before the change is written, the mark file stops claiming the entries that the change removes. After the change,
+//!   and before the write is confirmed, the term and the vote are also synced in the mark file.
+//! - A run of entries is truncated by rewriting it in the same change. So the log always consists of runs without gaps.
+//! - A compaction only moves the stored start of the log. The disk space is freed later ([`cleanup`]).
 //! - The database is behind a lock that readers share. When the store is closed, the database is closed for all of
 //!   them.
 
@@ -53,12 +53,12 @@ struct FolderStore {
     state: NodeRecords,
     snapshots: SnapshotFiles,
     cleanup: CleanupThread,
-    /// The reason why nothing more is written. During a write, this is an error that says that the write was
-    /// interrupted.
+    /// The error that has disabled further writes. While a write is in progress, this holds an error saying that the
+    /// write was interrupted.
     failure: Option<StorageError>,
     /// The change that is being prepared. It is kept so that its memory is used again.
     change: Change,
-    /// The folder, and files that stay in it as long as the store is open.
+    /// The folder itself, and the files that must stay in it while the store is open.
     watched_files: Vec<WatchedFile>,
     /// The snapshot to which the database refers.
     snapshot_file: Option<WatchedFile>,
@@ -67,7 +67,7 @@ struct FolderStore {
 }
 
 impl FolderStore {
-    /// Runs a call that writes. If it fails or panics, no further call is run.
+    /// Runs a write operation. If it fails or panics, all later operations are refused.
     fn run_write(
         &mut self,
         call: impl FnOnce(&mut Self) -> Result<(), StorageError>,
@@ -88,7 +88,7 @@ impl FolderStore {
     }
 
     fn try_write(&mut self, batch: &Batch) -> Result<(), StorageError> {
-        let after = self.outline.after(self.hard_state, batch);
+        let after = self.outline.after_batch(self.hard_state, batch);
         let after = after.map_err(StorageError::Refused)?;
         if batch.is_empty() {
             return Ok(());
@@ -143,7 +143,7 @@ impl FolderStore {
         Ok(())
     }
 
-    /// Removes the entries that the batch replaces or truncates. Before that, the mark file stops claiming them.
+    /// Removes the entries that the batch replaces or truncates, after lowering the position in the mark file.
     /// Returns whether other records have changed, too.
     fn remove_entries(&mut self, db: &dyn Database, batch: &Batch) -> Result<bool, StorageError> {
         let last = self.outline.last().index;
@@ -198,9 +198,9 @@ impl FolderStore {
         }
     }
 
-    /// Adapts an operator's configuration to a log that is truncated after `last`. This configuration replaces all
-    /// others up to the end that the log had at that time. Entries that replace a part of this log come from the
-    /// recovered cluster, and count like any others. Returns whether the record has changed.
+    /// Adjusts the forced configuration when the log is truncated after `last`. A forced configuration overrides all
+    /// configurations up to the index where the log ended when it was forced. Entries that later replace a part of that
+    /// range come from the recovered cluster, and must not be overridden. Returns whether the record has changed.
     fn truncate_forced_configuration(&mut self, last: LogId) -> bool {
         let Some(forced) = self
             .state
@@ -216,7 +216,7 @@ impl FolderStore {
         true
     }
 
-    /// Removes the entries from `from` on, which is in the log.
+    /// Removes the entry at `from` and all later entries. `from` must be in the log.
     fn truncate(&mut self, db: &dyn Database, from: LogIndex) -> Result<(), StorageError> {
         let last = self.outline.last().index;
         let Some((run, value)) = db.run_containing(from)? else {
@@ -237,8 +237,8 @@ impl FolderStore {
         Ok(())
     }
 
-    /// Returns whether the node has never taken part in a cluster. At most, it has an id from a list of peers, and has
-    /// not voted with it.
+    /// Returns whether the node has never taken part in a cluster. The node may have an id from a list of peers, but
+    /// has never voted with that id.
     fn is_unused(&self) -> bool {
         self.state.known().is_none()
             && self.state.cluster.is_none()
@@ -262,8 +262,8 @@ impl FolderStore {
         let guard = shared.lock();
         let db = guard.as_deref().ok_or(StorageError::Closed)?;
         if given.is_some() && node.is_some() {
-            // The mark file loses the old id first, because a mark file without an id is completed at the next start,
-            // and one with another id is refused.
+            // Remove the old id from the mark file first. After a crash, a restart fills in a missing id, but refuses
+            // a mark file whose id differs from the database's.
             self.mark.write_both(None, self.mark.record().claim)?;
             crash_point::reached(CrashPoint::MarkLowered)?;
         }
@@ -300,8 +300,8 @@ impl FolderStore {
             self.mark.write_records(state.records)?;
         }
         if record.known.is_some() || record.cluster.is_some() {
-            // The node reports these to its peers, so a later loss of this write must be detected. For a cursor, the
-            // loss of the last second may go unnoticed.
+            // The node reports these records to its peers, so a later loss of this write must be detected. For a
+            // cursor, losing the updates of the last second may go unnoticed.
             self.mark.settle()?;
         }
         self.snapshots.set_cluster(state.cluster);
@@ -310,9 +310,9 @@ impl FolderStore {
     }
 }
 
-/// Returns the start of the run that contains the first entry after a batch, if the log starts after `start`. Earlier
-/// runs do not belong to the log. If the batch also changes entries, the runs in the database may be outdated. Then
-/// this returns 0, which excludes no run.
+/// Returns the first index of the run that will contain the first log entry once `batch` has moved the start of the log
+/// to `start`. Earlier runs do not belong to the log. If the batch also changes entries, the runs in the database may
+/// be outdated. In that case, this returns 0, which excludes no run.
 fn first_run(
     db: &dyn Database,
     batch: &Batch,

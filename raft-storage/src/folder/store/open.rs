@@ -1,13 +1,13 @@
-//! Opening a data folder: it is created, or checked for completeness.
+//! Opens a data folder. A new folder is created, and an existing one is checked for completeness.
 //!
 //! A new folder is created in this order, and each step is durable before the next one: the folder and its lock; the
 //! mark file, which claims nothing yet; the database; its identity; and finally the first start in the mark file. After
-//! a crash between two steps, the next start continues. If the mark file has recorded a start, the database must exist.
+//! a crash between two steps, a restart resumes there. If the mark file records a start, the database must exist.
 //!
 //! Invariants:
 //! - Nothing is written to a folder that will be refused. The database is first opened for reading only, and checked.
-//! - The mark file determines the store of an existing folder, whatever is requested.
-//! - When a store is returned, this start is recorded durably in the database and in the mark file.
+//! - The mark file determines the kind of store in an existing folder, regardless of the requested kind.
+//! - Before a store is returned, the new number of starts is durable in the database and in the mark file.
 
 use std::path::Path;
 
@@ -55,7 +55,7 @@ pub fn open_folder(
 /// Calls [`open_folder`] with [`StoreKind::RocksDb`].
 ///
 /// # Errors
-/// Those of [`open_folder`].
+/// The same errors as [`open_folder`].
 #[cfg(feature = "rocksdb")]
 pub fn open_rocksdb(dir: impl AsRef<Path>, node: Option<NodeId>) -> Result<OpenedStore, OpenError> {
     open_folder(dir, node, StoreKind::RocksDb)
@@ -141,7 +141,7 @@ fn open_locked(
     let snapshot_file = snapshot_file.transpose()?;
     let shared = SharedDatabase::new(db, &outline);
     let cleanup = CleanupThread::start(shared.clone(), snapshots.clone())?;
-    // An earlier start may have hidden entries, and ended before it freed their space.
+    // An earlier process may have compacted the log, and stopped before it freed the disk space.
     cleanup.wake();
     let store = FolderStore {
         shared,
@@ -178,7 +178,7 @@ fn has_database(folder: &Folder, record: MarkRecord) -> Result<bool, OpenError> 
     }
 }
 
-/// Records the start durably, first in the database and then in the mark file.
+/// Increments the number of starts durably, first in the database and then in the mark file.
 fn record_start(
     folder: &Folder,
     mark: &mut Mark,
@@ -190,7 +190,7 @@ fn record_start(
     state::put(&mut change, "identity", &owner);
     mark.set_frame(db.write(&mut change)?.frame);
     crash_point::reached(CrashPoint::IdentityWritten)?;
-    // An earlier start may have created files, and ended before it synced the folder.
+    // An earlier process may have created files, and stopped before it synced the folder.
     sync_folder(folder.path())?;
     mark.write_both(owner.node, found.claim(owner.starts))
 }
@@ -208,7 +208,7 @@ pub(crate) struct FolderView {
 
 /// Reads and checks a data folder as [`open_folder`] does, but without locking or changing it.
 pub(crate) fn inspect(dir: &Path) -> Result<FolderView, OpenError> {
-    let purpose = Purpose::to_read(dir);
+    let purpose = Purpose::for_reading(dir);
     inspect_folder(Folder::unlocked(dir), purpose).map_err(|error| error.in_folder(dir))
 }
 
@@ -233,7 +233,7 @@ pub(crate) fn inspect_folder(folder: Folder, purpose: Purpose) -> Result<FolderV
     })
 }
 
-/// Opens the database, reads all of it, and checks that it contains everything that it must.
+/// Opens the database, reads all of it, and checks that no data is missing.
 pub(crate) fn open_checked(
     folder: &Folder,
     record: MarkRecord,
@@ -263,7 +263,7 @@ fn check_snapshot(folder: &Folder, pointer: &SnapshotPointer) -> Result<(), Open
     Err(error.into())
 }
 
-/// Opens a database for writing that was read and checked before. Its content must not have changed since.
+/// Makes a database writable after it was read and checked. Its content must not have changed since the check.
 pub(crate) fn make_writable(
     db: Box<dyn Database>,
     found: &DatabaseContent,

@@ -4,8 +4,8 @@
 //! - The entries of a read belong to the log of a single moment.
 //! - If a snapshot replaces the log, the old entries are marked as compacted before the write, and the new start is
 //!   published right after it.
-//! - The start of the log is published before any file before it is deleted or reused, and is checked after the read.
-//!   So if a read fails before the start, the entries were compacted; if it fails later, the disk has failed.
+//! - The new start of the log is published before any older file is deleted or reused, and readers check it after a
+//!   read. So an unreadable entry before the start was compacted, and one after the start means that the disk failed.
 
 use std::{
     sync::{
@@ -24,21 +24,21 @@ use crate::{LogReader, StorageError, database::Database, lock::unpoisoned, outli
 pub(super) struct SharedDatabase {
     /// `None` after the store was closed.
     db: RwLock<Option<Box<dyn Database>>>,
-    /// The last entry that was removed from the start of the log.
-    start: AtomicU64,
-    /// The last entry of the log, for errors.
-    last: AtomicU64,
-    /// While a snapshot replaces the log, the last entry that is removed. Otherwise 0.
-    replaced: AtomicU64,
+    /// The index of the last entry that was removed from the start of the log.
+    compacted_index: AtomicU64,
+    /// The last log index, used in error messages.
+    last_index: AtomicU64,
+    /// While a snapshot is replacing the log, the last index of the old log. Otherwise 0.
+    replaced_through: AtomicU64,
 }
 
 impl SharedDatabase {
     pub(super) fn new(db: Box<dyn Database>, log: &LogOutline) -> Arc<Self> {
         Arc::new(Self {
             db: Some(db).into(),
-            start: log.start().index.0.into(),
-            last: log.last().index.0.into(),
-            replaced: 0.into(),
+            compacted_index: log.start().index.0.into(),
+            last_index: log.last().index.0.into(),
+            replaced_through: 0.into(),
         })
     }
 
@@ -47,37 +47,38 @@ impl SharedDatabase {
     }
 
     pub(super) fn close(&self) {
-        // This waits for the reads in progress, whose size is limited.
+        // This waits for the reads in progress. Each read has a size limit, so the wait is bounded.
         *unpoisoned(self.db.write()) = None;
     }
 
     /// Announces that the next write removes the whole log, which ends at `last`. From now on, missing entries are
     /// reported as compacted, because readers can see the write before it returns.
     pub(super) fn announce_replacement(&self, last: LogIndex) {
-        self.replaced.store(last.0, Ordering::Release);
+        self.replaced_through.store(last.0, Ordering::Release);
     }
 
     /// Publishes the start and the end of the durable log.
     pub(super) fn set_range(&self, log: &LogOutline) {
-        self.start.store(log.start().index.0, Ordering::Release);
-        self.last.store(log.last().index.0, Ordering::Release);
-        self.replaced.store(0, Ordering::Release);
+        self.compacted_index
+            .store(log.start().index.0, Ordering::Release);
+        self.last_index.store(log.last().index.0, Ordering::Release);
+        self.replaced_through.store(0, Ordering::Release);
     }
 
     /// Returns the error for an entry that was not found.
     fn not_found(&self, index: LogIndex) -> StorageError {
-        let replaced = LogIndex(self.replaced.load(Ordering::Acquire));
+        let replaced = LogIndex(self.replaced_through.load(Ordering::Acquire));
         let start = self.start().max(replaced);
         if index <= start {
             let first = start.next();
             return StorageError::Compacted { first };
         }
-        let last = LogIndex(self.last.load(Ordering::Acquire)).min(index.prev());
+        let last = LogIndex(self.last_index.load(Ordering::Acquire)).min(index.prev());
         StorageError::Missing { index, last }
     }
 
     fn start(&self) -> LogIndex {
-        LogIndex(self.start.load(Ordering::Acquire))
+        LogIndex(self.compacted_index.load(Ordering::Acquire))
     }
 
     /// Deletes the files before the start of the log.

@@ -13,10 +13,10 @@
 //! | `cursor/NAME` | the group | the position of a named reader of the log |
 //!
 //! Invariants:
-//! - `records` protects everything that is written rarely. If RocksDB's list of files has lost its end, a table
-//!   file can be missing although a newer log file is read. Then everything that is written often is there, and what
-//!   was written once, long ago, is not. The term, the vote and the number of starts are in the mark file, and a log
-//!   without its beginning has a gap.
+//! - `records` detects the loss of rarely written records. If RocksDB's MANIFEST has lost its end, a table file can be
+//!   missing although a newer write-ahead log file is read. Frequently written records are then present, but those
+//!   written long ago are not. Other checks cover the rest: the term, the vote and the number of starts are in the mark
+//!   file, and a log without its beginning has a gap.
 //! - The encoding of the records is in [`records`].
 
 use std::collections::BTreeMap;
@@ -49,7 +49,7 @@ pub(crate) struct NodeRecords {
 }
 
 impl NodeRecords {
-    /// Returns a checksum of everything that is written rarely.
+    /// Returns a checksum of all rarely written records.
     fn checksum(&self) -> u32 {
         let mut all = Vec::new();
         self.records.write(&mut all);

@@ -44,7 +44,7 @@ fn a_backup_is_complete_and_was_never_started() {
 #[test]
 fn a_backup_without_its_database_is_refused() {
     for _ in each_store() {
-        let dir = member();
+        let dir = member_folder();
         let temp = tempfile::tempdir().unwrap();
         let to = temp.path().join("copy");
         backup(dir.path(), &to).unwrap();
@@ -60,7 +60,7 @@ fn a_backup_without_its_database_is_refused() {
 #[test]
 fn a_backup_overwrites_nothing_and_refuses_damaged_folders() {
     for _ in each_store() {
-        let dir = member();
+        let dir = member_folder();
         let temp = tempfile::tempdir().unwrap();
         let to = temp.path().join("copy");
         fs::create_dir(&to).unwrap();
@@ -136,7 +136,7 @@ fn a_backup_of_a_busy_folder_contains_all_acknowledged_entries() {
     }
 }
 
-/// Ends the writer. Otherwise, a failed test would wait for it.
+/// Stops the writer thread when dropped. Otherwise, a failed test would wait for that thread forever.
 struct StopOnDrop<'s>(&'s AtomicBool);
 
 impl Drop for StopOnDrop<'_> {
@@ -159,13 +159,13 @@ fn write_until(dir: &Path, stop: &AtomicBool, acknowledged: &Mutex<LogId>) {
             last += 30;
             *acknowledged.lock().unwrap() = id(term, last);
         }
-        // Entries that are not acknowledged, and are truncated later.
+        // Append entries that are not acknowledged, and are truncated later.
         store
             .write(&suite::batch_of(term, last + 1..=last + 10))
             .unwrap();
-        let mut cut = Batch::new();
-        cut.push(None, Some(LogIndex(last + 1)), [].into());
-        store.write(&cut).unwrap();
+        let mut truncation = Batch::new();
+        truncation.push(None, Some(LogIndex(last + 1)), [].into());
+        store.write(&truncation).unwrap();
         if rounds % 3 == 2 {
             compact(&mut *store, id(term, last), id(term, last - 50), 300_000);
         }

@@ -6,7 +6,7 @@ fn is_locked(error: &OfflineError) -> bool {
     matches!(error, OfflineError::Open(error) if matches!(**error, OpenError::Locked { .. }))
 }
 
-fn exported(dir: &Path, to: &Path) -> PathBuf {
+fn export_to_file(dir: &Path, to: &Path) -> PathBuf {
     let file = to.join("exported");
     let target = ExportTarget::File {
         path: &file,
@@ -40,7 +40,7 @@ fn an_exported_snapshot_is_complete_and_replaces_a_file_only_on_request() {
     for _ in each_store() {
         let dir = member_with_snapshot();
         let temp = tempfile::tempdir().unwrap();
-        let file = exported(dir.path(), temp.path());
+        let file = export_to_file(dir.path(), temp.path());
         let named = status(dir.path()).unwrap().snapshot.unwrap().file;
         assert_eq!(fs::read(&file).unwrap(), fs::read(named).unwrap());
         let again = ExportTarget::File {
@@ -59,7 +59,7 @@ fn an_exported_snapshot_is_complete_and_replaces_a_file_only_on_request() {
         assert_eq!((raw, done.bytes), (state(600_000), 600_000));
         assert_eq!(fs::read_dir(temp.path()).unwrap().count(), 1);
         let none = export(
-            member().path(),
+            member_folder().path(),
             ExportFormat::Raw,
             ExportTarget::Stream(&mut Vec::new()),
         );
@@ -70,7 +70,7 @@ fn an_exported_snapshot_is_complete_and_replaces_a_file_only_on_request() {
 #[test]
 fn an_export_does_not_replace_files_of_a_data_folder() {
     for _ in each_store() {
-        let (dir, other) = (member_with_snapshot(), member());
+        let (dir, other) = (member_with_snapshot(), member_folder());
         let before = (files(dir.path()), files(other.path()));
         for target in [
             dir.path().join("mark"),
@@ -92,7 +92,7 @@ fn an_export_does_not_replace_files_of_a_data_folder() {
 fn an_import_keeps_the_entries_after_the_snapshot() {
     for _ in each_store() {
         let temp = tempfile::tempdir().unwrap();
-        let file = exported(member_with_snapshot().path(), temp.path());
+        let file = export_to_file(member_with_snapshot().path(), temp.path());
         let dir = lagging_member(270, 1000);
         let before = files(dir.path());
         let import = Import::plan(dir.path(), &file).unwrap();
@@ -121,7 +121,7 @@ fn an_import_keeps_the_entries_after_the_snapshot() {
 fn an_import_replaces_a_log_without_the_snapshots_last_entry() {
     for _ in each_store() {
         let temp = tempfile::tempdir().unwrap();
-        let file = exported(member_with_snapshot().path(), temp.path());
+        let file = export_to_file(member_with_snapshot().path(), temp.path());
         for (last, from) in [(120, 1000), (280, 240)] {
             let dir = lagging_member(last, from);
             let import = Import::plan(dir.path(), &file).unwrap();
@@ -144,7 +144,7 @@ fn an_import_replaces_a_log_without_the_snapshots_last_entry() {
 fn an_unusable_snapshot_file_is_not_reported_as_damage_of_the_folder() {
     for _ in each_store() {
         let temp = tempfile::tempdir().unwrap();
-        let file = exported(member_with_snapshot().path(), temp.path());
+        let file = export_to_file(member_with_snapshot().path(), temp.path());
         let dir = lagging_member(270, 1000);
         let bytes = fs::read(&file).unwrap();
         let refused = |content: &[u8]| {
@@ -187,7 +187,7 @@ fn an_unusable_snapshot_file_is_not_reported_as_damage_of_the_folder() {
 fn an_import_refuses_unsuitable_snapshots() {
     for _ in each_store() {
         let temp = tempfile::tempdir().unwrap();
-        let file = exported(member_with_snapshot().path(), temp.path());
+        let file = export_to_file(member_with_snapshot().path(), temp.path());
         let dir = lagging_member(270, 1000);
         let refused = |dir: &Path, file: &Path| {
             let before = files(dir);
@@ -246,7 +246,7 @@ fn an_import_refuses_unsuitable_snapshots() {
 #[test]
 fn the_remaining_nodes_are_the_only_voters_after_a_recovery() {
     for _ in each_store() {
-        for dir in [member(), member_with_snapshot()] {
+        for dir in [member_folder(), member_with_snapshot()] {
             let dir = dir.path();
             let before = files(dir);
             let recovery = Recovery::plan(dir, &nodes([2, 3])).unwrap();
@@ -319,7 +319,7 @@ fn a_snapshot_from_a_recovered_folder_has_the_new_cluster_id() {
         let temp = tempfile::tempdir().unwrap();
         let file = temp.path().join("file");
         fs::write(&file, framed).unwrap();
-        // It is valid, and only refused because it is not newer.
+        // The snapshot is valid, and is only refused because it is not newer.
         let error = Import::plan(dir.path(), &file).unwrap_err();
         assert!(matches!(error, OfflineError::NotNewer { .. }), "{error}");
     }
@@ -328,7 +328,7 @@ fn a_snapshot_from_a_recovered_folder_has_the_new_cluster_id() {
 #[test]
 fn a_recovery_refuses_unknown_voters_and_folders_of_other_nodes() {
     for _ in each_store() {
-        let dir = member();
+        let dir = member_folder();
         let refused = |voters: &[u64]| {
             Recovery::plan(dir.path(), &nodes(voters.iter().copied())).unwrap_err()
         };
@@ -367,7 +367,7 @@ fn a_recovery_refuses_unknown_voters_and_folders_of_other_nodes() {
 #[test]
 fn a_recovery_lists_the_membership_changes_in_the_log() {
     for _ in each_store() {
-        let dir = member();
+        let dir = member_folder();
         let mut store = open(dir.path()).store;
         store
             .write(&configuration_batch(
@@ -403,11 +403,11 @@ fn configuration_batch(index: u64, configuration: &Configuration) -> Batch {
 }
 
 #[test]
-fn members_that_are_only_in_the_log_can_remain() {
+fn members_only_in_the_log_can_be_recovered() {
     for _ in each_store() {
-        let dir = member();
+        let dir = member_folder();
         let mut store = open(dir.path()).store;
-        // 3 was removed, 4 and 5 were added, and 1 has a new address.
+        // Node 3 was removed, nodes 4 and 5 were added, and node 1 has a new address.
         let mut in_log = known([1, 2, 4]);
         in_log.learners.insert(NodeId(5));
         in_log.last_id = NodeId(3);
@@ -440,7 +440,7 @@ fn members_that_are_only_in_the_log_can_remain() {
 }
 
 #[test]
-fn a_joined_node_can_remain_if_its_log_lacks_its_own_joining() {
+fn a_node_missing_from_its_own_log_can_be_recovered() {
     for _ in each_store() {
         let dir = tempfile::tempdir().unwrap();
         let mut store = test_stores::open(dir.path(), None).unwrap().store;
@@ -488,7 +488,7 @@ fn a_joined_node_can_remain_if_its_log_lacks_its_own_joining() {
 #[test]
 fn folders_of_removed_nodes_and_unused_folders_are_not_recovered() {
     for _ in each_store() {
-        let dir = member();
+        let dir = member_folder();
         let left = MetadataUpdate {
             known: Some(known([1, 2, 3]).reduced_to([NodeId(1), NodeId(3)])),
             ..MetadataUpdate::default()

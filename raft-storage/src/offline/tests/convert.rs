@@ -43,7 +43,7 @@ fn a_conversion_keeps_everything_and_disables_the_original() {
 fn an_interrupted_conversion_is_completed_unless_its_copy_is_outdated() {
     for _ in each_store() {
         for point in [CrashPoint::CopyMade, CrashPoint::OriginalDisabled] {
-            let (dir, temp) = (member(), tempfile::tempdir().unwrap());
+            let (dir, temp) = (member_folder(), tempfile::tempdir().unwrap());
             let [outdated, to] = ["outdated", "to"].map(|name| temp.path().join(name));
             crash_point::stop_at(CrashPoint::CopyMade);
             convert(dir.path(), &outdated).unwrap_err();

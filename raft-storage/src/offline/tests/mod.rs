@@ -91,9 +91,9 @@ fn identity() -> MetadataUpdate {
     }
 }
 
-/// Returns the folder of a member of three, with 300 entries in terms 3 and 4. It was opened twice, so that a part of
-/// the entries is in table files.
-fn member() -> TempDir {
+/// Returns the folder of a node in a three-node cluster, with 300 entries in terms 3 and 4. The folder was opened
+/// twice, so that some of the entries are in table files.
+fn member_folder() -> TempDir {
     let dir = tempfile::tempdir().unwrap();
     let mut store = open(dir.path()).store;
     store.record(&identity()).unwrap();
@@ -109,9 +109,9 @@ fn member() -> TempDir {
     dir
 }
 
-/// Returns the same folder with a snapshot that has several chunks and ends at entry 250. The log starts at 101.
+/// Like [`member_folder`], with a snapshot that has several chunks and ends at entry 250. The log starts at entry 101.
 fn member_with_snapshot() -> TempDir {
-    let dir = member();
+    let dir = member_folder();
     let mut store = open(dir.path()).store;
     compact(&mut *store, id(4, 250), id(3, 100), 600_000);
     store.close().unwrap();

@@ -1,4 +1,4 @@
-//! Operations that only read.
+//! Tests of the read-only operations.
 
 use super::*;
 use crate::folder::mark::Mark;
@@ -100,7 +100,7 @@ fn the_status_shows_unused_folders_and_those_of_removed_nodes() {
 #[test]
 fn only_the_requested_range_is_read() {
     for _ in each_store() {
-        let dir = member();
+        let dir = member_folder();
         let mut found = Vec::new();
         let range = EntryRange {
             from: LogIndex(195),
@@ -135,7 +135,7 @@ fn other_folders_are_refused_and_not_changed() {
 }
 
 #[test]
-fn a_path_that_is_no_data_folder_is_described() {
+fn the_error_says_why_a_path_is_not_a_data_folder() {
     let temp = tempfile::tempdir().unwrap();
     let path = |name: &str| temp.path().join(name);
     fs::create_dir(path("folder")).unwrap();
@@ -161,7 +161,7 @@ fn a_path_that_is_no_data_folder_is_described() {
     }
 }
 
-/// The test uses a link to itself, because missing permissions would not stop root.
+/// The test uses a symbolic link that points to itself, because missing permissions would not stop the root user.
 #[cfg(feature = "rocksdb")]
 #[test]
 fn an_inaccessible_file_is_not_reported_as_missing() {
@@ -242,7 +242,7 @@ fn all_problems_are_listed_and_not_only_the_first() {
     let dir = member_with_snapshot();
     let snapshot = status(dir.path()).unwrap().snapshot.unwrap().file;
     test_stores::rewrite(dir.path(), |db, change| {
-        // The key of an earlier run has the value of a later one, and another run is missing.
+        // Store the value of a later run under the key of an earlier one, and delete another run.
         let (_, value) = db.run_containing(LogIndex(150)).unwrap().unwrap();
         change.put_run(LogIndex(131), &value);
         change.delete_runs(LogIndex(171), LogIndex(171));
@@ -311,7 +311,7 @@ fn a_scan_continues_after_an_unreadable_part_of_a_table_file() {
 #[test]
 fn one_damaged_slot_is_a_note_and_two_are_problems() {
     for _ in each_store() {
-        let dir = member();
+        let dir = member_folder();
         let mark = dir.path().join("mark");
         flip_bit(&mark, 100);
         let report = verify(dir.path()).unwrap();
@@ -327,7 +327,7 @@ fn one_damaged_slot_is_a_note_and_two_are_problems() {
 #[test]
 fn the_folder_of_a_running_node_can_be_read() {
     for _ in each_store() {
-        let dir = member();
+        let dir = member_folder();
         let mut store = open(dir.path()).store;
         store.write(&suite::batch_of(4, 301..=310)).unwrap();
         let seen = status(dir.path()).unwrap();

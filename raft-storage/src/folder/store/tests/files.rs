@@ -1,4 +1,4 @@
-//! The database's list of files: incomplete, damaged, being written, or missing.
+//! Tests with a RocksDB MANIFEST (its list of files) that is incomplete, damaged, being written, or missing.
 
 use std::{sync::mpsc, thread, time::Duration};
 
@@ -7,7 +7,7 @@ use crate::{database::manifest, folder::store::open::inspect};
 
 /// The timeout for opening a folder, because RocksDB reads some damaged lists forever. Then the test fails, and the
 /// thread that reads ends with the process.
-const LIMIT: Duration = Duration::from_secs(20);
+const TIMEOUT: Duration = Duration::from_secs(20);
 
 fn manifest_path(dir: &Path) -> PathBuf {
     let current = fs::read_to_string(dir.join("db/CURRENT")).unwrap();
@@ -26,14 +26,14 @@ fn records(list: &[u8]) -> Vec<usize> {
 fn with_timeout<T: Send + 'static>(what: &str, ask: impl FnOnce() -> T + Send + 'static) -> T {
     let (answer, answered) = mpsc::channel();
     thread::spawn(move || answer.send(ask()));
-    let Ok(answer) = answered.recv_timeout(LIMIT) else {
-        panic!("{what}: no answer within {LIMIT:?}");
+    let Ok(answer) = answered.recv_timeout(TIMEOUT) else {
+        panic!("{what}: no answer within {TIMEOUT:?}");
     };
     answer
 }
 
-/// Opens a folder with a damaged list, which must either contain everything, or be refused with the path of the list
-/// and remain unchanged. Returns whether it was opened.
+/// Opens a folder with a damaged MANIFEST. The folder must either open with all its data, or stay unchanged and be
+/// refused with the path of the MANIFEST. Returns whether the folder was opened.
 fn opens_or_is_refused(dir: &Path, what: &str) -> bool {
     let list = manifest_path(dir);
     let before = files(dir);
@@ -86,8 +86,8 @@ fn no_record_type_in_a_damaged_list_blocks_a_start() {
 
 #[test]
 fn an_incomplete_list_of_files_is_repaired() {
-    // A record of 40 bytes whose second sector was not written: once with its own type, and once with a type that
-    // RocksDB's reader does not skip.
+    // Append a 40-byte record whose second sector was not written. Try it with a valid record type, and with a type
+    // that RocksDB's reader does not skip.
     for kind in [1, 5] {
         let dir = folder();
         let mut torn = fs::read(manifest_path(dir.path())).unwrap();
@@ -147,7 +147,7 @@ fn a_missing_or_invalid_list_of_files_is_refused_with_its_path() {
         &long,
     ] {
         fs::write(&current, wrong).unwrap();
-        let error = refused(dir.path()).to_string();
+        let error = open_error(dir.path()).to_string();
         assert!(error.contains(current.to_str().unwrap()), "{error}");
         assert!(error.contains("copy it again completely"), "{error}");
     }
@@ -155,12 +155,12 @@ fn a_missing_or_invalid_list_of_files_is_refused_with_its_path() {
     let list = manifest_path(dir.path());
     let bytes = fs::read(&list).unwrap();
     fs::remove_file(&list).unwrap();
-    let error = refused(dir.path()).to_string();
+    let error = open_error(dir.path()).to_string();
     assert!(error.contains(list.to_str().unwrap()), "{error}");
     assert!(error.contains("is missing"), "{error}");
-    // An error of the disk is reported as such.
+    // An I/O error is reported as an I/O error, and not as damage.
     fs::create_dir(&list).unwrap();
-    let error = refused(dir.path());
+    let error = open_error(dir.path());
     assert!(matches!(error, OpenError::Refused { .. }), "{error}");
     assert!(error.to_string().contains(list.to_str().unwrap()));
     fs::remove_dir(&list).unwrap();

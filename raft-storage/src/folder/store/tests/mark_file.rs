@@ -7,10 +7,10 @@ fn the_mark_is_lowered_before_the_log_is_truncated() {
     for _ in each_store() {
         let dir = folder();
         let mut store = open(dir.path()).unwrap().store;
-        let mut cut = Batch::new();
-        cut.push(None, Some(LogIndex(20)), [].into());
+        let mut truncation = Batch::new();
+        truncation.push(None, Some(LogIndex(20)), [].into());
         crash_point::stop_at(CrashPoint::MarkLowered);
-        store.write(&cut).unwrap_err();
+        store.write(&truncation).unwrap_err();
         drop(store);
         let mark = Mark::open(dir.path()).unwrap().unwrap();
         assert_eq!(mark.record().claim.position, id(3, 19));
@@ -23,7 +23,7 @@ fn the_mark_is_lowered_before_the_log_is_truncated() {
             "not cut yet, and no harm done"
         );
         crash_point::stop_at(CrashPoint::BatchWritten);
-        opened.store.write(&cut).unwrap_err();
+        opened.store.write(&truncation).unwrap_err();
         drop(opened);
         assert_eq!(open(dir.path()).unwrap().recovered.last, id(3, 19));
     }
@@ -80,12 +80,12 @@ fn a_write_ahead_log_that_lost_synced_records_is_refused() {
         let killed = copy_as_after_kill(dir.path());
         let wal = newest_wal(killed.path());
         match damage {
-            0 => cut_end(&wal, 1),
-            1 => cut_end(&wal, length / 2),
+            0 => truncate_file_end(&wal, 1),
+            1 => truncate_file_end(&wal, length / 2),
             2 => change_from(&wal, length / 2, |bytes| bytes[0] ^= 1),
             _ => change_from(&wal, length / 2, |bytes| bytes.fill(0)),
         }
-        match refused(killed.path()) {
+        match open_error(killed.path()) {
             OpenError::LogLost { marked, found, .. } => {
                 assert_eq!(marked.position, id(1, 30), "damage {damage}");
                 assert!(found.position < marked.position, "damage {damage}");
@@ -104,7 +104,7 @@ fn an_incomplete_unacknowledged_record_does_not_prevent_a_start() {
     crash_point::stop_at(CrashPoint::BatchWritten);
     store.write(&suite::batch_of(3, 52..=60)).unwrap_err();
     let killed = copy_as_after_kill(dir.path());
-    cut_end(&newest_wal(killed.path()), 100);
+    truncate_file_end(&newest_wal(killed.path()), 100);
     assert_eq!(open(killed.path()).unwrap().recovered.last, id(3, 51));
 }
 
@@ -134,12 +134,12 @@ fn a_database_that_lacks_what_the_mark_claims_is_refused() {
         for (what, lie) in lies {
             let dir = folder();
             rewrite_mark(dir.path(), lie);
-            let error = refused(dir.path());
+            let error = open_error(dir.path());
             assert!(
                 matches!(error, OpenError::LogLost { .. }),
                 "{what}: {error}"
             );
-            let error = refused(dir.path());
+            let error = open_error(dir.path());
             assert!(
                 matches!(error, OpenError::LogLost { .. }),
                 "{what}, again: {error}"
@@ -155,7 +155,7 @@ fn a_vote_that_only_the_mark_contains_is_refused() {
         rewrite_mark(dir.path(), |claim| {
             claim.hard_state.voted_for = Some(NodeId(2))
         });
-        match refused(dir.path()) {
+        match open_error(dir.path()) {
             OpenError::VotesConflict {
                 term,
                 marked,
@@ -175,7 +175,7 @@ fn a_vote_that_only_the_mark_contains_is_refused() {
         rewrite_mark(dir.path(), |claim| {
             claim.hard_state.voted_for = Some(NodeId(2))
         });
-        assert!(matches!(refused(dir.path()), OpenError::LogLost { .. }));
+        assert!(matches!(open_error(dir.path()), OpenError::LogLost { .. }));
     }
 }
 
@@ -187,7 +187,7 @@ fn an_old_copy_of_the_database_is_refused() {
     drop(open(dir.path()).unwrap());
     fs::remove_dir_all(dir.path().join("db")).unwrap();
     copy(&old.path().join("db"), &dir.path().join("db"));
-    let error = refused(dir.path());
+    let error = open_error(dir.path());
     assert!(matches!(error, OpenError::LogLost { .. }), "{error}");
 }
 
@@ -196,13 +196,13 @@ fn a_missing_database_and_a_missing_mark_are_refused() {
     for _ in each_store() {
         let dir = folder();
         fs::rename(dir.path().join("db"), dir.path().join("db.away")).unwrap();
-        let error = refused(dir.path());
+        let error = open_error(dir.path());
         assert!(
             matches!(error, OpenError::DatabaseMissing { .. }),
             "{error}"
         );
         fs::create_dir(dir.path().join("db")).unwrap();
-        let error = refused(dir.path());
+        let error = open_error(dir.path());
         assert!(
             matches!(error, OpenError::DatabaseMissing { .. }),
             "an empty one: {error}"
@@ -210,7 +210,7 @@ fn a_missing_database_and_a_missing_mark_are_refused() {
         fs::remove_dir(dir.path().join("db")).unwrap();
         fs::rename(dir.path().join("db.away"), dir.path().join("db")).unwrap();
         fs::remove_file(dir.path().join(mark::FILE)).unwrap();
-        let error = refused(dir.path());
+        let error = open_error(dir.path());
         assert!(matches!(error, OpenError::MarkMissing { .. }), "{error}");
     }
 }
@@ -220,7 +220,7 @@ fn a_folder_with_files_of_two_folders_is_refused() {
     for _ in each_store() {
         let (dir, other) = (folder(), folder());
         fs::copy(other.path().join(mark::FILE), dir.path().join(mark::FILE)).unwrap();
-        let error = refused(dir.path());
+        let error = open_error(dir.path());
         assert!(matches!(error, OpenError::Mixed { .. }), "{error}");
     }
 }

@@ -1,4 +1,4 @@
-//! The store of a data folder, with real files: its additional guarantees, and what it refuses.
+//! Tests of the data folder's store with real files: its additional guarantees, and the folders it refuses.
 
 use std::{
     collections::BTreeMap,
@@ -37,7 +37,7 @@ fn open(dir: &Path) -> Result<OpenedStore, OpenError> {
     test_stores::open(dir, Some(NODE))
 }
 
-fn refused(dir: &Path) -> OpenError {
+fn open_error(dir: &Path) -> OpenError {
     let error = open(dir).expect_err("is refused");
     let text = error.to_string();
     assert!(
@@ -61,8 +61,7 @@ fn id(term: u64, index: u64) -> LogId {
     LogId::new(Term(term), LogIndex(index))
 }
 
-/// Returns a folder with a vote in term 3 and a log up to index 50, which was written in single entries and closed
-/// properly.
+/// Returns a properly closed folder with a vote in term 3 and a log up to index 50, written one entry at a time.
 fn folder() -> TempDir {
     let dir = tempfile::tempdir().unwrap();
     let mut store = open(dir.path()).unwrap().store;
@@ -104,7 +103,7 @@ fn newest_wal(dir: &Path) -> PathBuf {
     wals.max().unwrap()
 }
 
-fn cut_end(file: &Path, bytes: u64) {
+fn truncate_file_end(file: &Path, bytes: u64) {
     let file = OpenOptions::new().write(true).open(file).unwrap();
     let length = file.metadata().unwrap().len();
     file.set_len(length - bytes).unwrap();
@@ -205,7 +204,7 @@ fn a_newer_format_is_refused_with_both_versions() {
             crate::format::checksummed::finish(&key, &mut value);
             rows.put_run(LogIndex(51), &value);
         });
-        let error = refused(dir.path());
+        let error = open_error(dir.path());
         assert!(
             matches!(
                 error,
@@ -227,7 +226,7 @@ fn a_damaged_run_and_a_missing_one_are_reported() {
     rewrite(dir.path(), |_, rows| {
         rows.put_run(LogIndex(7), b"\x01not a run")
     });
-    let error = refused(dir.path()).to_string();
+    let error = open_error(dir.path()).to_string();
     assert!(
         error.contains("the record with the entries from 7 on"),
         "{error}"
@@ -236,7 +235,7 @@ fn a_damaged_run_and_a_missing_one_are_reported() {
     rewrite(dir.path(), |_, rows| {
         rows.delete_runs(LogIndex(7), LogIndex(7))
     });
-    let error = refused(dir.path()).to_string();
+    let error = open_error(dir.path()).to_string();
     assert!(error.contains("entry 7 is missing"), "{error}");
 }
 
@@ -292,7 +291,7 @@ fn a_refused_folder_is_not_changed() {
     let middle = wal.metadata().unwrap().len() / 2;
     change_from(&wal, middle, |bytes| bytes[0] ^= 1);
     let before = files(killed.path());
-    refused(killed.path());
+    open_error(killed.path());
     assert!(before == files(killed.path()), "not a byte has changed");
     change_from(&wal, middle, |bytes| bytes[0] ^= 1);
     assert_eq!(open(killed.path()).unwrap().recovered.last, id(1, 30));
@@ -357,13 +356,13 @@ fn a_missing_old_record_is_detected_although_later_ones_exist() {
             rewrite(damaged.path(), |_, rows| {
                 rows.delete_record(&records::key(name));
             });
-            let error = refused(damaged.path()).to_string();
+            let error = open_error(damaged.path()).to_string();
             assert!(error.contains("\"records\""), "{name}: {error}");
         }
     }
 }
 
-fn cut_and_append(term: u64, indexes: std::ops::RangeInclusive<u64>) -> Batch {
+fn truncate_and_append(term: u64, indexes: std::ops::RangeInclusive<u64>) -> Batch {
     let mut batch = Batch::new();
     batch.push(None, Some(LogIndex(*indexes.start())), [].into());
     for entry in suite::batch_of(term, indexes).entries() {
@@ -380,7 +379,7 @@ fn reappearing_old_entries_are_detected() {
     for index in 1..=50 {
         store.write(&suite::batch_of(1, index..=index)).unwrap();
     }
-    store.write(&cut_and_append(2, 20..=20)).unwrap();
+    store.write(&truncate_and_append(2, 20..=20)).unwrap();
     for index in 21..=60 {
         store.write(&suite::batch_of(2, index..=index)).unwrap();
     }
@@ -393,7 +392,7 @@ fn reappearing_old_entries_are_detected() {
             rows.put_entries(Term(1), &batch.entries().collect::<Vec<_>>());
         }
     });
-    let error = refused(dir.path()).to_string();
+    let error = open_error(dir.path()).to_string();
     assert!(
         error.contains("the record with the entries from 51 on does not belong after"),
         "{error}"
@@ -436,7 +435,7 @@ fn a_forced_configuration_ends_at_the_entries_of_the_recovered_cluster() {
             EntryKind::Configuration,
             five.encode(),
         );
-        let mut batch = cut_and_append(5, 91..=94);
+        let mut batch = truncate_and_append(5, 91..=94);
         batch.push(None, None, [change].into());
         open(dir.path()).unwrap().store.write(&batch).unwrap();
         let expected = [(LogIndex(90), three.clone()), (LogIndex(95), five)];

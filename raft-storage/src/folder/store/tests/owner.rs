@@ -1,4 +1,4 @@
-//! The owner of a folder and the known members: they are set once, completed, lost, or written by an earlier version.
+//! Tests of how the owner and the known members of a folder are set, restored after a crash, lost, and upgraded.
 
 use raft_core::{ClusterId, Incarnation, membership::Configuration};
 
@@ -19,7 +19,7 @@ fn known() -> Configuration {
 }
 
 /// Returns the data that is stored at the end of a join.
-fn joined() -> MetadataUpdate {
+fn join_update() -> MetadataUpdate {
     MetadataUpdate {
         node: Some(NODE),
         known: Some(known()),
@@ -28,19 +28,19 @@ fn joined() -> MetadataUpdate {
     }
 }
 
-fn marked(dir: &Path) -> Option<NodeId> {
+fn marked_owner(dir: &Path) -> Option<NodeId> {
     Mark::read(dir).unwrap().unwrap().node
 }
 
-/// Returns a folder after a power failure when the database contained the owner, and the mark file did not.
+/// Returns a folder in which a power failure has left the owner in the database, but not in the mark file.
 fn folder_with_incomplete_owner() -> TempDir {
     let dir = folder_without_owner();
     let mut store = test_stores::open(dir.path(), None).unwrap().store;
     crash_point::stop_at(CrashPoint::NodeWritten);
-    let error = store.record(&joined()).unwrap_err();
+    let error = store.record(&join_update()).unwrap_err();
     assert!(matches!(error, StorageError::Injected), "{error}");
     drop(store);
-    assert_eq!(marked(dir.path()), None);
+    assert_eq!(marked_owner(dir.path()), None);
     dir
 }
 
@@ -53,7 +53,7 @@ fn an_incomplete_owner_is_completed_by_the_next_start() {
             assert_eq!((identity.node, identity.starts), (Some(NODE), 3));
             assert_eq!(identity.cluster, Some(ClusterId(7)));
             assert_eq!(identity.known, Some(known()));
-            assert_eq!(marked(dir.path()), Some(NODE));
+            assert_eq!(marked_owner(dir.path()), Some(NODE));
         }
     }
 }
@@ -77,9 +77,9 @@ fn a_new_owner_is_in_the_mark_before_the_response() {
     for _ in each_store() {
         let dir = folder_without_owner();
         let mut store = test_stores::open(dir.path(), None).unwrap().store;
-        store.record(&joined()).unwrap();
+        store.record(&join_update()).unwrap();
         let killed = copy_as_after_kill(dir.path());
-        assert_eq!(marked(killed.path()), Some(NODE));
+        assert_eq!(marked_owner(killed.path()), Some(NODE));
         let identity = test_stores::open(killed.path(), None).unwrap().identity;
         assert_eq!(identity.node, Some(NODE));
     }
@@ -90,7 +90,7 @@ fn a_database_without_its_identity_has_lost_synced_data() {
     for _ in each_store() {
         let dir = folder_without_owner();
         let mut store = test_stores::open(dir.path(), None).unwrap().store;
-        store.record(&joined()).unwrap();
+        store.record(&join_update()).unwrap();
         store.close().unwrap();
         rewrite(dir.path(), |db, rows| {
             let owner = NodeRecords::load(db).unwrap().owner.unwrap();
@@ -103,14 +103,14 @@ fn a_database_without_its_identity_has_lost_synced_data() {
                 },
             );
         });
-        let error = refused(dir.path());
+        let error = open_error(dir.path());
         assert!(matches!(error, OpenError::LogLost { .. }), "{error}");
         rewrite(dir.path(), |db, rows| {
             let owner = NodeRecords::load(db).unwrap().owner.unwrap();
             let node = Some(NodeId(6));
             state::put(rows, "identity", &FolderOwner { node, ..owner });
         });
-        let error = refused(dir.path());
+        let error = open_error(dir.path());
         assert!(matches!(error, OpenError::WrongNode { .. }), "{error}");
     }
 }
@@ -120,10 +120,10 @@ fn a_database_without_its_identity_has_lost_synced_data() {
 fn a_log_file_that_lost_the_assigned_id_is_refused() {
     let dir = folder_without_owner();
     let mut store = test_stores::open(dir.path(), None).unwrap().store;
-    store.record(&joined()).unwrap();
+    store.record(&join_update()).unwrap();
     let killed = copy_as_after_kill(dir.path());
-    cut_end(&newest_wal(killed.path()), 1);
-    let error = refused(killed.path());
+    truncate_file_end(&newest_wal(killed.path()), 1);
+    let error = open_error(killed.path());
     assert!(matches!(error, OpenError::LogLost { .. }), "{error}");
 }
 
@@ -137,7 +137,7 @@ fn a_node_that_never_took_part_can_join_under_another_id() {
         let elsewhere = MetadataUpdate {
             node: Some(other),
             known: Some(known),
-            ..joined()
+            ..join_update()
         };
         for crash in [
             None,
@@ -159,13 +159,13 @@ fn a_node_that_never_took_part_can_join_under_another_id() {
             let given = crash != Some(CrashPoint::MarkLowered);
             let node = if given { other } else { NODE };
             assert_eq!(opened.identity.node, Some(node), "{crash:?}");
-            assert_eq!(marked(dir.path()), Some(node));
+            assert_eq!(marked_owner(dir.path()), Some(node));
             opened.store.record(&elsewhere).unwrap();
             drop(opened);
-            assert_eq!(marked(dir.path()), Some(other));
+            assert_eq!(marked_owner(dir.path()), Some(other));
             // From now on, the id cannot change.
             let mut store = test_stores::open(dir.path(), None).unwrap().store;
-            let error = store.record(&joined()).unwrap_err();
+            let error = store.record(&join_update()).unwrap_err();
             assert!(
                 matches!(
                     error,
@@ -183,7 +183,7 @@ fn a_node_that_never_took_part_can_join_under_another_id() {
     }
 }
 
-/// Returns the folder of a member as an earlier version has written it.
+/// Returns a member's folder in the format of an earlier version.
 fn folder_of_earlier_version() -> TempDir {
     let dir = folder();
     rewrite(dir.path(), |db, rows| {

@@ -7,8 +7,8 @@ use std::{
 
 use super::*;
 
-const LIMIT: Duration = Duration::from_secs(30);
-/// Eight small tables, after which they are merged, and the tables of the other records.
+const TIMEOUT: Duration = Duration::from_secs(30);
+/// The expected maximum: eight small tables, which trigger a merge, plus the tables of the other records.
 const MAX_TABLES: usize = 12;
 
 fn tables(dir: &Path) -> usize {
@@ -31,11 +31,11 @@ fn restarts_do_not_accumulate_table_files() {
     for index in 1..=count {
         let mut store = open(dir.path()).unwrap().store;
         store.write(&suite::batch_of(3, index..=index)).unwrap();
-        // They are merged while the node is running.
+        // The tables are merged while the node is running.
         let began = Instant::now();
         while tables(dir.path()) > MAX_TABLES {
             let tables = tables(dir.path());
-            assert!(began.elapsed() < LIMIT, "{tables} after {index} starts");
+            assert!(began.elapsed() < TIMEOUT, "{tables} after {index} starts");
             thread::sleep(Duration::from_millis(5));
         }
     }

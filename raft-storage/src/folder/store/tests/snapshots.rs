@@ -1,4 +1,4 @@
-//! Snapshots in a data folder: after a crash, damaged, missing and outdated.
+//! Tests of snapshots in a data folder after a crash, and of damaged, missing and outdated snapshots.
 
 use super::*;
 
@@ -48,8 +48,8 @@ fn a_missing_or_damaged_snapshot_is_refused_with_its_path() {
     for _ in each_store() {
         let damages: [fn(&Path); 5] = [
             |file| fs::remove_file(file).unwrap(),
-            |file| cut_end(file, 1),
-            |file| cut_end(file, 270_000),
+            |file| truncate_file_end(file, 1),
+            |file| truncate_file_end(file, 270_000),
             |file| change_from(file, 30, |bytes| bytes[0] ^= 1),
             |file| {
                 let end = file.metadata().unwrap().len() - 1;
@@ -59,7 +59,7 @@ fn a_missing_or_damaged_snapshot_is_refused_with_its_path() {
         for (number, damage) in damages.into_iter().enumerate() {
             let (dir, file) = folder_with_snapshot();
             damage(&file);
-            let text = refused(dir.path()).to_string();
+            let text = open_error(dir.path()).to_string();
             assert!(text.contains(".snap"), "{number}: {text}");
         }
     }
@@ -94,7 +94,7 @@ fn a_snapshot_that_cannot_be_written_does_not_affect_the_log() {
     for _ in each_store() {
         let dir = folder();
         let mut store = open(dir.path()).unwrap().store;
-        // A file has the name of the snapshot folder.
+        // Create a file where the snapshot folder belongs.
         fs::write(dir.path().join("snapshots"), "").unwrap();
         let refused = store.snapshots().create(&meta(id(3, 40))).map(drop);
         assert!(matches!(refused, Err(StorageError::Io { .. })));
@@ -116,7 +116,7 @@ fn disk_space_before_the_start_of_the_log_is_freed() {
             .filter_map(|file| Some(file.metadata().ok()?.len()))
             .sum()
     };
-    // 320 MiB that cannot be compressed.
+    // Write 320 MiB of incompressible data.
     let mut noise = 1_u64;
     for index in 1..=320 {
         let data: Vec<u8> = (0..1 << 17)
@@ -145,7 +145,7 @@ fn disk_space_before_the_start_of_the_log_is_freed() {
     assert_eq!(entries.unwrap().len(), 20);
 }
 
-/// RocksDB would find this damage in a compaction, after the start has changed the folder.
+/// Without the check on startup, RocksDB would find this damage in a compaction, after the folder was modified.
 #[cfg(feature = "rocksdb")]
 #[test]
 fn damage_before_the_start_of_the_log_is_refused_without_a_change() {
@@ -154,7 +154,7 @@ fn damage_before_the_start_of_the_log_is_refused_without_a_change() {
         change.put_run(LogIndex(7), b"\x01not a run")
     });
     let before = files(dir.path());
-    let error = refused(dir.path()).to_string();
+    let error = open_error(dir.path()).to_string();
     assert!(error.contains("the entries from 7 on"), "{error}");
     assert!(before == files(dir.path()), "the folder was changed");
 }
@@ -164,7 +164,7 @@ fn a_snapshot_of_another_folder_is_refused() {
     for _ in each_store() {
         let ((dir, file), (_other, others)) = (folder_with_snapshot(), folder_with_snapshot());
         fs::copy(others, file).unwrap();
-        let error = refused(dir.path()).to_string();
+        let error = open_error(dir.path()).to_string();
         assert!(error.contains("does not match its name"), "{error}");
     }
 }
