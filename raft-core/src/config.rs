@@ -10,57 +10,57 @@ use crate::membership::{ChangeError, Configuration};
 pub struct Config {
     /// The id of this node.
     pub id: NodeId,
-    /// The members of the cluster, as long as neither the log nor a snapshot contains a configuration. It is empty for
-    /// a node that joins an existing cluster: this node waits for a leader.
+    /// The members of the cluster, as long as neither the log nor a snapshot contains a configuration. Leave it empty
+    /// for a node that joins an existing cluster. Such a node waits until a leader contacts it.
     pub initial: Configuration,
     /// The number of ticks between two heartbeats of a leader. At least 1.
     pub heartbeat_ticks: u32,
     /// The minimum election timeout in ticks. It must be higher than `heartbeat_ticks`.
     pub election_timeout_ticks_min: u32,
-    /// The maximum election timeout in ticks. It must be higher than the minimum. Each node draws a new random timeout
-    /// between the two every time (paper §5.2).
+    /// The maximum election timeout in ticks. It must be higher than the minimum. Whenever a node resets its election
+    /// timer, it picks a random timeout between the minimum and the maximum (paper §5.2).
     pub election_timeout_ticks_max: u32,
-    /// How many ticks a node waits in addition to its first election timeout if it is the only voter in its log. If its
-    /// log contains learners, it waits twice as long. The log may be an old copy. In this case, members that have
-    /// joined since can reach the node before it leads a second cluster. [`Config::new`] sets this to 0.
+    /// The number of ticks added to the first election timeout if the log lists this node as the only voter. The delay
+    /// is doubled if the log also lists learners. The log may be an outdated copy, and the delay lets members that
+    /// joined later contact the node before it forms a second cluster. [`Config::new`] sets this to 0.
     pub alone_ticks: u32,
     /// The maximum number of entries in an `AppendEntries`. At least 1.
     pub append_entries_max: usize,
-    /// The limit for the entries in an `AppendEntries`, in bytes. The entry that reaches it is the last one.
+    /// The size limit of the entries in an `AppendEntries`, in bytes. The entry that reaches the limit is included.
     pub append_bytes_max: usize,
-    /// An additional limit for messages that start with the first uncommitted entry, or before it, in bytes. The
-    /// followers have nothing else to write then, and start sooner if the message is smaller.
+    /// An additional size limit, in bytes, for messages that start at or before the first uncommitted entry. Followers
+    /// are idle in that situation, and a smaller message lets them start writing sooner.
     pub append_bytes_idle_max: usize,
     /// The maximum number of unanswered `AppendEntries` for each follower. At least 1.
     pub inflight_max: usize,
-    /// The limit for unanswered entries for each follower, in bytes. The message that reaches it is the last one.
+    /// The limit on unacknowledged bytes per follower. The message that reaches the limit is still sent.
     pub inflight_bytes_max: usize,
     /// The limit for uncommitted entries, in bytes. When it is reached, the leader rejects proposals with
-    /// [`Rejection::Busy`](crate::Rejection::Busy). Entries from before its election count only if they are in memory.
+    /// [`Rejection::Busy`](crate::Rejection::Busy). Entries of earlier terms count only if they are in memory.
     pub uncommitted_bytes_max: usize,
     /// The maximum number of waiting reads. When it is reached, further ones are rejected with
     /// [`Rejection::Busy`](crate::Rejection::Busy). A follower's request counts as one. At least 1.
     pub reads_max: usize,
     /// How many entries before a snapshot the log keeps, so that a follower that is slightly behind needs no snapshot.
     pub compaction_margin_entries: u64,
-    /// How many entries before a snapshot the leader keeps at most for reachable followers that lack them or are
-    /// receiving a snapshot.
+    /// The maximum number of entries before a snapshot that the leader keeps for reachable followers that still need
+    /// them or are receiving a snapshot.
     pub compaction_hold_entries_max: u64,
-    /// Enables leases. The value is the maximum difference between the clocks of two nodes after one election timeout,
-    /// in ticks. A lease is shorter than the minimum election timeout by this number and one more tick, the precision
-    /// of a clock. All nodes need the same minimum election timeout, and leases must be enabled on all of them or on
-    /// none, because during a lease, no other node may help to elect a new leader.
+    /// Enables leader leases. The value is the maximum drift between the clocks of two nodes during one election
+    /// timeout, in ticks. A lease lasts for the minimum election timeout, minus this drift, minus one tick for clock
+    /// resolution. All nodes need the same minimum election timeout, and leases must be enabled on all nodes or on
+    /// none, because no node may help to elect a new leader during a lease.
     pub lease_drift_ticks: Option<u32>,
-    /// The limit for entries that are kept in memory for followers, in bytes. Entries that are not durable or not
-    /// committed yet are kept in any case.
+    /// The limit for entries that are kept in memory for followers, in bytes. Entries that are not yet durable or not
+    /// yet committed are always kept.
     pub tail_bytes_max: usize,
     /// The data of the first log entry, if this node becomes the leader with an empty log.
     pub birth: Option<Bytes>,
     /// The seed of the random election timeouts. It must be different on each node.
     pub seed: u64,
-    /// How often this node was started, including this time. Each start needs another number, because it is part of the
-    /// ids of read requests. Otherwise, the response to a request from before a restart could be taken for a current
-    /// one, and a read could miss acknowledged writes. [`Config::new`] sets this to 1, so a node that is restarted
+    /// The number of times this node has been started, including this time. It must differ after each restart, because
+    /// it is part of the ids of read requests. Otherwise, a response from before the restart could be mistaken for a
+    /// current one, and a read could miss acknowledged writes. [`Config::new`] sets this to 1, so a restarted node
     /// needs a higher value.
     pub start: u64,
 }
@@ -174,7 +174,7 @@ pub enum ConfigError {
         /// The minimum.
         min: u64,
     },
-    /// The recovered log contradicts itself. The text is the reason.
+    /// The recovered log is inconsistent. The string describes the problem.
     #[error("the recovered log is invalid: {0}")]
     Recovered(String),
 }

@@ -1,6 +1,6 @@
-//! The names that parts of the API had before they were renamed. Programs that use them compile with a warning.
+//! Former names of renamed API items. Applications that use them still compile, with a warning.
 //!
-//! Invariant: nothing else in this repository uses them, except for the programs in `tests/released`.
+//! Invariant: nothing else in this repository uses these names, except for the programs in `tests/released`.
 
 use std::collections::BTreeSet;
 
@@ -19,7 +19,7 @@ impl Raft {
     /// The old name of [`validate`](Self::validate).
     ///
     /// # Errors
-    /// What is wrong with the message.
+    /// The reason why the message is invalid.
     #[deprecated(note = "use `validate`")]
     pub fn judge(&self, envelope: &Envelope) -> Result<(), Unsound> {
         self.validate(envelope)

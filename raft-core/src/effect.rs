@@ -13,9 +13,9 @@ use crate::{
 /// An event, for [`Raft::step`](crate::Raft::step).
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum Input {
-    /// A tick of the caller's monotonic clock has passed. After a pause of the process, pass the messages that have
-    /// arrived first, and then the pause as [`Input::Paused`]. With leases, a tick must not count time that passed
-    /// before a message that was passed earlier.
+    /// One tick of the caller's monotonic clock has passed. After a pause of the process, first pass the messages that
+    /// arrived in the meantime, and then report the pause as [`Input::Paused`]. With leases, a tick must not cover time
+    /// from before the most recently passed message.
     Tick,
     /// The caller's process did not run for some time. This time counts for leases, but not for timeouts, because the
     /// node could not receive any messages.
@@ -28,7 +28,7 @@ pub enum Input {
     /// A snapshot has arrived. Its file is complete, verified and durable on this node. If no [`Persist`] among the
     /// effects contains the snapshot, it is not needed, and the file can be deleted.
     SnapshotReceived {
-        /// The node that has sent it.
+        /// The node that sent the snapshot.
         from: NodeId,
         /// The message that came with the file.
         message: InstallSnapshot,
@@ -36,12 +36,11 @@ pub enum Input {
     /// Commands for the log. Either all of them are appended, or none. The answer is [`Effect::Appended`] or
     /// [`Effect::Rejected`], in the same step.
     Propose(Vec<Bytes>),
-    /// The question up to which index the log has to be applied on this node before a linearizable read can be answered
-    /// (thesis §6.4). The answer is [`Effect::ReadReady`] or [`Effect::ReadFailed`], in the same step or later, unless
-    /// the node stops.
+    /// Asks up to which index this node must apply the log before it can answer a linearizable read (thesis §6.4). The
+    /// answer is [`Effect::ReadReady`] or [`Effect::ReadFailed`], in the same step or later, unless the node stops.
     ReadIndex(ReadId),
-    /// A change of the members. The answer comes in the same step. It is [`Effect::Appended`], with a count of 1, or of
-    /// 0 if there is nothing to change, or [`Effect::Rejected`].
+    /// Requests a membership change. The same step returns [`Effect::Rejected`] or [`Effect::Appended`]. The `count` of
+    /// the latter is 1, or 0 if there is nothing to change.
     ChangeMembership(Change),
     /// A request to transfer the leadership (thesis §3.10). The answer is [`Effect::Rejected`] in the same step, or
     /// [`Effect::TransferEnded`] later. In between, the leader accepts neither commands nor reads.
@@ -49,18 +48,18 @@ pub enum Input {
         /// The new leader. With `None`, the leader selects the most suitable voter.
         to: Option<NodeId>,
     },
-    /// Writes are durable.
+    /// Reports that writes have become durable.
     Persisted {
         /// The last durable write. All earlier ones are durable, too.
         through: WriteId,
     },
     /// The answer to [`Effect::Read`].
     EntriesRead {
-        /// The number of the request.
+        /// The id of the request that this input answers.
         request: RequestId,
-        /// The requested entries, without a gap and at least one, or the reason why there are none. An error stops the
-        /// node if it still needs the entries. A node that no longer leads ignores it, because the entries may have
-        /// been removed since.
+        /// The requested entries (consecutive, and at least one), or the reason why they could not be read. An error
+        /// stops the node if it still needs the entries. A node that is no longer the leader ignores the error, because
+        /// the entries may have been removed in the meantime.
         result: Result<Vec<Entry>, ReadFailure>,
     },
     /// The caller has taken a snapshot, and its file is durable. The value comes from
@@ -74,13 +73,13 @@ pub enum Input {
         /// Whether the complete file has arrived.
         arrived: bool,
     },
-    /// The connection to this node broke, so the last messages to it may be lost.
+    /// The connection to the given peer broke, so the most recent messages to it may have been lost.
     PeerUnreachable(NodeId),
-    /// The process of this node has ended: its connection was reset and it refuses the next one, or it was started
-    /// again. If it was the leader, its followers do not have to wait for an election timeout.
+    /// The process of the given peer has exited: its connection was reset and it refuses new ones, or it has restarted.
+    /// If the peer was the leader, its followers do not have to wait for an election timeout.
     PeerGone(NodeId),
-    /// This node has returned without entries that it had acknowledged, because its disk was replaced or has lost data.
-    /// A leader forgets the acknowledgements, and sends the log again. Such a node must not vote under its old id, and
+    /// The given peer has lost entries that it had acknowledged, because its disk was replaced or has lost data. A
+    /// leader discards the acknowledgements and sends the log again. Such a peer must not vote under its old id, and
     /// its earlier messages must not be passed to `step` after this input.
     PeerForgot(NodeId),
     /// A request to start an election now, without waiting for the election timeout. It is meant for operators and
@@ -94,7 +93,7 @@ pub enum ReadFailure {
     /// The entries were compacted after they had been requested.
     #[error("these log entries have been compacted")]
     Compacted,
-    /// The disk returned an error, or other data than was written. This stops the node.
+    /// The disk returned an error, or data that differs from what was written. This stops the node.
     #[error("cannot read the log: {0}")]
     Failed(String),
 }
@@ -102,7 +101,7 @@ pub enum ReadFailure {
 /// An action that the caller has to carry out. The order of the effects matters.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum Effect {
-    /// Write and sync this, and then report [`Input::Persisted`].
+    /// Write and sync these changes, and then report [`Input::Persisted`].
     Persist(Persist),
     /// Send this message now.
     Send {
@@ -122,19 +121,19 @@ pub enum Effect {
     },
     /// Entries are committed, and durable on this node. Apply them.
     Commit(Commit),
-    /// Replace the state with this snapshot, after everything that was returned before has been processed. The entries
-    /// that the snapshot covers can no longer be read from the log.
+    /// Restore the application state from this snapshot, after processing all earlier effects. The entries that the
+    /// snapshot covers can no longer be read from the log.
     Restore(SnapshotMeta),
     /// Read entries from the log on disk, and then report [`Input::EntriesRead`].
     Read {
-        /// The number of this request.
+        /// The id of this request, to be passed back with the result.
         request: RequestId,
         /// The index of the first entry.
         from: LogIndex,
         /// The index of the last entry.
         through: LogIndex,
-        /// Stop after the entry with which the sum of [`Entry::size_bytes`] reaches this limit. Read at least one
-        /// entry.
+        /// Stop reading once the sum of [`Entry::size_bytes`] reaches this limit. Include the entry that reaches it, so
+        /// that at least one entry is read.
         bytes_max: usize,
     },
     /// The commands from [`Input::Propose`] are in the leader's log, but not committed yet. They are committed when
@@ -151,17 +150,17 @@ pub enum Effect {
     },
     /// The request was rejected. Its commands are not in the log, and never will be.
     Rejected(Rejection),
-    /// Reads can be answered as soon as the state is applied up to an index.
+    /// These reads can be answered as soon as the log is applied up to the given index.
     ReadReady(ReadReady),
     /// These reads cannot be answered now. They can be requested again.
     ReadFailed {
-        /// The reads.
+        /// The ids of the failed reads.
         reads: Vec<ReadId>,
-        /// The reason.
+        /// Why the reads failed.
         reason: Rejection,
     },
-    /// Another configuration is in effect: it was appended, removed again, or came with a snapshot. It is committed
-    /// when its entry is.
+    /// A different configuration is now in effect, because a configuration entry was appended or truncated, or a
+    /// snapshot was installed. The configuration is committed once its entry is committed.
     ConfigurationChanged(Arc<Configuration>),
     /// The leadership transfer has ended. If this node still leads, the transfer has failed, and the node accepts
     /// commands again.
@@ -169,7 +168,7 @@ pub enum Effect {
         /// The node that was to become the leader.
         to: NodeId,
     },
-    /// This node no longer leads. [`Effect::RoleChanged`] follows.
+    /// This node is no longer the leader. [`Effect::RoleChanged`] follows.
     SteppedDown(StepDownReason),
     /// The role, the term or the leader has changed.
     RoleChanged {
@@ -213,20 +212,20 @@ pub enum Rejection {
     /// No majority has confirmed the read within an election timeout.
     #[error("no majority confirmed the read in time")]
     ReadTimedOut,
-    /// The leader does not accept reads, because too many are waiting or because it is transferring its leadership.
+    /// The leader rejected the reads, because too many are waiting or because it is transferring its leadership.
     #[error("the leader does not accept reads at the moment")]
     ReadsRefused,
     /// The leader has not committed an entry of its own term yet. Until then, it cannot change the members (erratum of
     /// 2015 to thesis §4.1).
     #[error("this leader has not committed an entry of its own term yet")]
     NotReady,
-    /// The previous membership change is not committed yet. There is only one at a time.
+    /// The previous membership change is not committed yet. Only one change can be in progress at a time.
     #[error("another membership change is in progress")]
     ChangeUnderWay,
     /// The change cannot be applied to the current configuration.
     #[error("the membership change is invalid: {0}")]
     Change(#[from] ChangeError),
-    /// This node cannot become the leader, because it is not a voter or already leads.
+    /// The given node cannot become the leader, because it is not a voter or is already the leader.
     #[error("node {0} cannot be elected now")]
     NoCandidate(NodeId),
 }
@@ -234,7 +233,7 @@ pub enum Rejection {
 /// Why a leader has stepped down.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, thiserror::Error)]
 pub enum StepDownReason {
-    /// The leader has received a higher term: another node was elected, or campaigns.
+    /// The leader has seen a higher term: another node was elected or is campaigning.
     #[error("another node has a higher term")]
     HigherTerm,
     /// The leader has not heard from a majority for an election timeout (thesis §6.2).
@@ -251,23 +250,23 @@ pub enum StepDownReason {
 /// Reads that can be answered.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct ReadReady {
-    /// The reads.
+    /// The ids of the reads.
     pub reads: Vec<ReadId>,
     /// The index up to which the state has to be applied first.
     pub index: LogIndex,
-    /// `None` if a majority has confirmed the reads. Otherwise, they rely on a lease that ends this number of ticks
-    /// after [`Raft::new`](crate::Raft::new). Answer them only if, after this effect, a clock that includes suspended
-    /// time shows that the lease has not ended. If it has, request the reads again.
+    /// `None` if a majority has confirmed the reads. Otherwise, the reads rely on a lease, which expires this many
+    /// ticks after [`Raft::new`](crate::Raft::new). Before answering them, check that the lease has not expired, using
+    /// a clock that keeps running while the system is suspended. If it has expired, request the reads again.
     pub lease_until_ticks: Option<u64>,
 }
 
 /// A write to disk, which must be atomic and synced.
 ///
-/// Writes are carried out in order, and several can be in progress. If the storage combines several of them, it reports
+/// Writes are carried out in order, and several can be in progress. If the storage combines several writes, it reports
 /// only the last one. Within a write, the snapshot comes first, then the truncation, then the new entries.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Persist {
-    /// The number of this write.
+    /// The sequence number of this write.
     pub write: WriteId,
     /// The new term and vote, if they have changed.
     pub hard_state: Option<HardState>,
@@ -275,16 +274,16 @@ pub struct Persist {
     pub snapshot: Option<Box<SnapshotWrite>>,
     /// Remove the entry with this index and all later ones.
     pub truncate_from: Option<LogIndex>,
-    /// The entries to append after that.
+    /// The entries to append after the truncation.
     pub append: Arc<[Entry]>,
-    /// The messages to send when, and only when, all of this is durable.
+    /// The messages to send once the whole write is durable. They must not be sent earlier.
     pub then: WithheldMessages,
 }
 
 impl Persist {
-    /// Returns the first index from which this write removes entries, or `None`. The messages of earlier writes in the
-    /// same batch must not claim these entries any more, so the storage passes the index to
-    /// [`WithheldMessages::drop_claims_from`] of each of them.
+    /// Returns the first index from which this write removes entries, or `None`. Earlier writes in the same batch must
+    /// no longer acknowledge those entries, so the storage calls [`WithheldMessages::drop_claims_from`] with this index
+    /// on the messages of each earlier write.
     #[must_use]
     pub fn removes_log_from(&self) -> Option<LogIndex> {
         match &self.snapshot {
@@ -294,15 +293,15 @@ impl Persist {
     }
 }
 
-/// A new snapshot, and what it changes in the log.
+/// A new snapshot, and the resulting changes to the log.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct SnapshotWrite {
     /// The snapshot. Its file is already durable.
     pub snapshot: SnapshotMeta,
     /// The last entry that is removed from the start of the log. The snapshot covers it.
     pub log_start: LogId,
-    /// Whether all other entries are removed, too: the snapshot came from a leader, and the log of this node
-    /// contradicts it or ends before it.
+    /// Whether all other entries are removed too. This happens if the snapshot came from a leader, and the local log
+    /// conflicts with the snapshot or ends before it.
     pub replaces_log: bool,
 }
 
@@ -323,8 +322,8 @@ impl WithheldMessages {
         self.0
     }
 
-    /// Drops the messages that claim entries from `truncated` on, because a later write of the same batch removes these
-    /// entries.
+    /// Drops the messages that acknowledge entries at or after `truncated`, because a later write in the same batch
+    /// removes those entries.
     pub fn drop_claims_from(&mut self, truncated: LogIndex) {
         self.0.retain(|(_, message)| {
             message
@@ -339,7 +338,7 @@ impl WithheldMessages {
         self.0.is_empty()
     }
 
-    /// Returns the messages for logs and tests. They must not be sent.
+    /// Returns the messages for logging and tests. They must not be sent.
     #[must_use]
     pub fn peek(&self) -> &[(NodeId, DurableMessage)] {
         &self.0
@@ -351,7 +350,7 @@ impl WithheldMessages {
 pub struct HardState {
     /// The latest term that the node has seen.
     pub term: Term,
-    /// The node for which it voted in this term, if any.
+    /// The candidate that the node voted for in this term, if any.
     pub voted_for: Option<NodeId>,
 }
 
@@ -360,7 +359,7 @@ pub struct HardState {
 pub struct Commit {
     /// The index of the last of these entries.
     pub through: LogIndex,
-    /// The entries after the previous `Commit`, as far as they are in memory: all of them, only the last ones, or none.
-    /// Read the others from the log.
+    /// The newly committed entries that are still in memory: all of them, only the most recent ones, or none. Read the
+    /// remaining entries since the previous `Commit` from the log.
     pub entries: Arc<[Entry]>,
 }

@@ -14,7 +14,7 @@ pub enum EntryKind {
     Noop = 0,
     /// A command. This crate does not interpret it.
     Command = 1,
-    /// The first entry of the whole log, which identifies the cluster. It replaces the no-op.
+    /// The first entry of the whole log, which identifies the cluster. The first leader appends it instead of a no-op.
     /// [`Config::birth`](crate::Config::birth) provides the data, and this crate does not interpret it.
     Birth = 2,
     /// An encoded [`Configuration`](crate::membership::Configuration): the members from this entry on. It takes effect
@@ -43,11 +43,11 @@ pub struct Entry {
     pub id: LogId,
     /// The kind, which determines the meaning of `data`.
     pub kind: EntryKind,
-    /// The data. Cloning an entry does not copy it.
+    /// The payload. Cloning an entry does not copy these bytes.
     pub data: Bytes,
 }
 
-/// The size that each entry counts for in addition to its data, in all limits in bytes.
+/// The overhead in bytes that is added to the data length of each entry when size limits are checked.
 pub const ENTRY_OVERHEAD_BYTES: usize = 32;
 
 impl Entry {
@@ -61,7 +61,7 @@ impl Entry {
         }
     }
 
-    /// Returns the size of the entry for all limits in bytes: the length of its data and [`ENTRY_OVERHEAD_BYTES`].
+    /// Returns the size that counts towards size limits: the length of the data plus [`ENTRY_OVERHEAD_BYTES`].
     #[must_use]
     pub fn size_bytes(&self) -> usize {
         self.data.len() + ENTRY_OVERHEAD_BYTES
@@ -74,7 +74,7 @@ mod tests {
 
     /// These numbers are stored on disk and sent to other nodes.
     #[test]
-    fn kinds_keep_their_numbers() {
+    fn entry_kinds_have_stable_numbers() {
         let kinds = [
             Some(EntryKind::Noop),
             Some(EntryKind::Command),

@@ -53,8 +53,8 @@ number! {
     LogIndex
 }
 number! {
-    /// The number of a [`Persist`](crate::Persist). It increases by one with each write since the node was started. If
-    /// a write is durable, all earlier ones are, too.
+    /// The sequence number of a [`Persist`](crate::Persist). It increases by one with each write since the node was
+    /// started. If a write is durable, all earlier writes are durable too.
     WriteId
 }
 number! {
@@ -71,13 +71,13 @@ number! {
     Round
 }
 
-/// The id of the reads for which a node asks its leader in one message. It is unique even across restarts, so that a
-/// late response is never taken for that of another batch.
+/// The id of a batch of reads that a follower sends to its leader in one request. It is unique even across restarts, so
+/// that a late response is never mistaken for the response to another batch.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ReadBatch {
     /// The [`Config::start`](crate::Config::start) of the node.
     pub start: u64,
-    /// The number of the batch since this start.
+    /// The sequence number of the batch since the node was last started.
     pub number: u64,
 }
 

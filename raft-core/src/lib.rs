@@ -45,9 +45,9 @@
 //! # The protocol
 //!
 //! **Terms.** Time is divided into [`Term`]s, and each term has at most one leader (paper §5.1). Every message carries
-//! the term of its sender. A node that receives a higher term than its own enters it as a follower. If a request has a
-//! lower term, the node answers with its own term. `step` applies this rule to every message, before the code of any
-//! role runs.
+//! the term of its sender. A node that sees a higher term than its own adopts it and becomes a follower. If a request
+//! has a lower term, the node answers with its own term. `step` applies this rule to every message, before the code of
+//! any role runs.
 //!
 //! **Elections.** A node is a [`Role::Follower`] as long as it hears from a leader. If it hears nothing for an election
 //! timeout, it becomes a [`Role::PreCandidate`]. Each node draws a new random timeout every time, so that two nodes
@@ -141,9 +141,9 @@
 //!
 //! # Differences from the paper
 //!
-//! - *Messages, not calls.* Responses can arrive late, twice, out of order or never, and are recognised by their
+//! - *Messages instead of RPCs.* Responses can arrive late, twice, out of order or never, and are recognised by their
 //!   content. A late response can cause an unnecessary message, but never lowers a match index.
-//! - *A heartbeat is a message of its own*, not an empty `AppendEntries`. The response does not depend on the disk and
+//! - *A heartbeat is a separate message type*, not an empty `AppendEntries`. Its response needs no disk write and
 //!   is sent at once. So a slow disk is not mistaken for a failed node.
 //! - *A leader replicates while its own disk writes* (thesis §10.2.1), and counts itself only when the write is
 //!   durable. In the same way, a candidate's vote for itself counts only when it is durable.
@@ -153,8 +153,8 @@
 //!   nothing is installed: all entries up to there are committed, and the log continues.
 //! - *Configurations are sent as a whole*, not as a difference, so that a node does not need earlier ones. As in the
 //!   paper, they are in effect as soon as they are in the log.
-//! - *A node to which the leadership is transferred asks for pre-votes first.* The others grant them although they hear
-//!   the leader. So a node that cannot reach a majority does not depose the leader.
+//! - *The target of a leadership transfer asks for pre-votes first.* The other nodes grant them even though they still
+//!   hear from the leader. So a node that cannot reach a majority does not depose the leader.
 //! - *Every node answers requests for votes*, even if it is a learner, or not a member according to its own log. The
 //!   candidate counts only the votes of the voters in its own configuration.
 //! - *A leader that was removed sends `TimeoutNow`* to the voter with the longest log, so that the others do not have
@@ -166,10 +166,10 @@
 //!   all. The leader learns of the higher term from the candidate's response to its next heartbeat.
 //! - *A violation of safety stops the node.* A leader can contradict a committed entry only if a disk has lost data.
 //!   The node that notices this stops ([`Effect::Halt`]), because it cannot decide which of the two logs is right.
-//! - *A second leader in the same term is ignored* ([`InvalidMessage::AnotherLeads`]). This cannot happen either. But
-//!   if nodes stopped because of it, a single faulty member could stop all others.
-//! - *Terms have a limit* ([`Term::MAX`]), and a message can be at most [`TERM_LEAP_MAX`] terms ahead. Beyond that, it
-//!   is considered damaged.
+//! - *A second leader in the same term is ignored* ([`InvalidMessage::AnotherLeads`]). This should be impossible too,
+//!   but if nodes stopped because of it, a single faulty member could stop all others.
+//! - *Terms have a limit* ([`Term::MAX`]), and a message can be at most [`TERM_LEAP_MAX`] terms ahead. A message beyond
+//!   these limits is treated as corrupt.
 //!
 //! # What the caller has to provide
 //!

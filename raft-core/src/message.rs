@@ -20,7 +20,7 @@ pub struct Envelope {
     pub message: Message,
 }
 
-/// A message of either kind.
+/// Any Raft message, whether or not it depends on the sender's disk.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum Message {
     /// A message that does not depend on the sender's disk.
@@ -31,7 +31,7 @@ pub enum Message {
 
 impl Message {
     /// Returns the term of the message. For a [`PreVote`] and a response that grants it, this is the term in which the
-    /// candidate would campaign, and which no node has entered yet.
+    /// candidate would campaign. No node has entered that term yet.
     #[must_use]
     pub fn term(&self) -> Term {
         match self {
@@ -58,21 +58,21 @@ impl From<DurableMessage> for Message {
 pub enum OpenMessage {
     /// New entries from the leader.
     AppendEntries(AppendEntries),
-    /// A sign that the leader is running.
+    /// Tells a follower that the leader is alive.
     Heartbeat(Heartbeat),
     /// The response to a heartbeat.
     HeartbeatResponse(HeartbeatResponse),
     /// A new commit index from the leader.
     CommitAdvanced(CommitAdvanced),
-    /// The question whether the receiver would vote for the sender.
+    /// Asks whether the receiver would vote for the sender.
     PreVote(PreVote),
     /// The response to a pre-vote.
     PreVoteResponse(PreVoteResponse),
-    /// A request of the leader to take over the leadership.
+    /// Asks the receiver to take over the leadership.
     TimeoutNow(TimeoutNow),
-    /// A follower's question up to which index it has to apply the log before it can answer reads.
+    /// Asks the leader up to which index a follower must apply the log before it can answer reads.
     ReadIndex(ReadIndex),
-    /// The response to this question.
+    /// The leader's response to [`ReadIndex`].
     ReadIndexResponse(ReadIndexResponse),
 }
 
@@ -134,7 +134,7 @@ impl DurableMessage {
 
 /// The leader sends `entries`, which follow `prev` in its log (AppendEntries, paper §5.3).
 ///
-/// They may not be on the leader's own disk yet (thesis §10.2.1).
+/// The entries may not be on the leader's own disk yet (thesis §10.2.1).
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct AppendEntries {
     /// The leader's term. The sender is the only leader of this term.
@@ -160,8 +160,8 @@ impl AppendEntries {
     }
 }
 
-/// A leader shows that it is running. The response does not depend on the receiver's disk, so a slow disk is not
-/// mistaken for a failed node.
+/// Tells a follower that the leader is alive. The response does not depend on the receiver's disk, so a slow disk is
+/// not mistaken for a failed node.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Heartbeat {
     /// The leader's term. The sender is the only leader of this term.
@@ -169,7 +169,7 @@ pub struct Heartbeat {
     /// The leader's commit index, but at most the last index that the receiver has acknowledged. So the receiver's log
     /// is committed up to here, without further checks.
     pub commit: LogIndex,
-    /// The number of the round of heartbeats. The response repeats it.
+    /// The sequence number of this round of heartbeats. The response echoes it.
     pub round: Round,
 }
 
@@ -179,12 +179,12 @@ pub struct HeartbeatResponse {
     /// The term of the responder, which may not be on its disk yet. A leader with a lower term steps down. The leader
     /// of this term learns that the responder is running and follows it.
     pub term: Term,
-    /// The round of the heartbeat. It shows the leader of this term that the responder still followed it after the
-    /// start of this round. 0 if this is the response to another message.
+    /// The round of the heartbeat being answered, or 0 if this responds to another message. It proves to the leader
+    /// that the responder was still its follower after that round started.
     pub round: Round,
 }
 
-/// The leader's new commit index, if there are no entries to send with it. There is no response.
+/// Announces the leader's new commit index when there are no entries to send with it. There is no response.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct CommitAdvanced {
     /// The leader's term.
@@ -258,8 +258,8 @@ pub enum AppendOutcome {
     Rejected {
         /// The index of `prev`. It distinguishes late responses from current ones.
         prev: LogIndex,
-        /// The follower's last entry at or before `prev` whose term is not higher than that of `prev`. The logs cannot
-        /// match between this entry and `prev`. So the leader needs one round trip for each conflicting term.
+        /// The follower's last entry at or before `prev` whose term is at most the term of `prev`. The logs cannot
+        /// match between this entry and `prev`, so the leader needs only one round trip per conflicting term.
         hint: LogId,
     },
 }
@@ -267,13 +267,13 @@ pub enum AppendOutcome {
 /// The leader asks the receiver, whose log is complete, to start an election at once (TimeoutNow, thesis §3.10).
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct TimeoutNow {
-    /// The leader's term. The leader accepts no proposals until an election timeout has passed, and answers no more
-    /// reads by its lease in this term. The receiver can campaign at once.
+    /// The leader's term. The leader accepts no proposals until an election timeout has passed, and no longer uses its
+    /// lease for reads in this term. The receiver can campaign at once.
     pub term: Term,
 }
 
-/// A follower asks up to which index it has to apply the log before it can answer its waiting reads (ReadIndex, thesis
-/// §6.4).
+/// Asks the leader up to which index a follower must apply the log before it can answer its pending reads (ReadIndex,
+/// thesis §6.4).
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct ReadIndex {
     /// The follower's term. As far as it knows, the receiver is the leader of this term.
@@ -307,7 +307,7 @@ pub struct InstallSnapshot {
     pub snapshot: SnapshotMeta,
 }
 
-/// What a snapshot covers: the log up to its last entry, and the configuration at this entry.
+/// Describes a snapshot: the last entry that it covers, and the configuration in effect at that entry.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct SnapshotMeta {
     /// The last entry that the snapshot covers.

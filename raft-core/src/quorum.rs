@@ -1,9 +1,9 @@
 //! The arithmetic of majorities, as pure functions of a configuration and the responses of its voters.
 //!
-//! A joint configuration consists of two majorities: an entry is committed when both halves have committed it, and an
-//! election is won when both halves have elected the candidate (thesis §4.3). A half without voters limits nothing: it
-//! has committed every entry, and elected every candidate. A node whose configuration has no voters at all never leads,
-//! because it is not a voter either.
+//! A joint configuration has two halves, the old and the new voters. An entry is committed when a majority of each half
+//! has it, and an election is won when a majority of each half has voted for the candidate (thesis §4.3). An empty half
+//! imposes no condition: it counts as agreeing to every entry and every candidate. A node whose configuration has no
+//! voters at all never becomes the leader, because it is not a voter either.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -16,8 +16,8 @@ pub fn majority(voters: usize) -> usize {
     voters / 2 + 1
 }
 
-/// Returns the highest index that a majority of each half has acknowledged, or [`LogIndex::MAX`] if there are no
-/// voters. `acknowledged` is only called for voters, and returns 0 for a voter that has acknowledged nothing.
+/// Returns the highest index that a majority of both the old and the new voters has acknowledged, or [`LogIndex::MAX`]
+/// if there are no voters. `acknowledged` is only called for voters, and must return 0 if one has acknowledged nothing.
 #[must_use]
 pub fn committed_index(
     configuration: &Configuration,
@@ -53,9 +53,9 @@ fn majority_index(
 /// The result of an election so far.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum VoteResult {
-    /// A majority of each half has voted for the candidate.
+    /// A majority has voted for the candidate. In a joint configuration, this holds for the old and the new voters.
     Won,
-    /// In one of the halves, the candidate can no longer get a majority.
+    /// The candidate can no longer get a majority of the old voters, or of the new voters.
     Lost,
     /// The election is still undecided.
     Pending,
@@ -110,13 +110,13 @@ mod tests {
     }
 
     #[test]
-    fn majorities_of_one_to_seven() {
+    fn majority_sizes_for_one_to_seven_voters() {
         let table: Vec<usize> = (1..=7).map(majority).collect();
         assert_eq!(table, [1, 2, 2, 3, 3, 4, 4]);
     }
 
     #[test]
-    fn the_committed_index_is_that_of_a_majority() {
+    fn the_committed_index_is_acknowledged_by_a_majority() {
         for (acknowledged, expected) in [
             (vec![5], 5),
             (vec![5, 3], 3),
@@ -137,7 +137,7 @@ mod tests {
     }
 
     #[test]
-    fn a_joint_configuration_commits_what_both_halves_have() {
+    fn a_joint_configuration_needs_both_majorities_to_commit() {
         let of = |id: NodeId| LogIndex([9, 8, 7, 1, 2, 3][id.0 as usize - 1]);
         for (incoming, outgoing, expected) in [
             (vec![1, 2, 3], vec![4, 5, 6], 2),

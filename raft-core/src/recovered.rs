@@ -9,7 +9,7 @@ use crate::{Entry, HardState, LogId, LogIndex, SnapshotMeta, Term};
 pub struct Recovered {
     /// The term and the vote.
     pub hard_state: HardState,
-    /// The snapshot. The caller has already restored its state.
+    /// The latest snapshot. The caller has already restored the application state from it.
     pub snapshot: Option<SnapshotMeta>,
     /// The last entry that was removed from the start of the log, or [`LogId::ZERO`] if none was. The snapshot covers
     /// it.
@@ -18,9 +18,9 @@ pub struct Recovered {
     pub last: LogId,
     /// The first entry of each term in the log, in order.
     pub terms: Vec<LogId>,
-    /// The configurations in the log with their indexes, in order. Those that the snapshot covers can be missing.
+    /// The configurations in the log with their indexes, in order. Those that the snapshot covers may be omitted.
     pub configurations: Vec<(LogIndex, Configuration)>,
-    /// The last entries of the log, as many as are available in memory. It can be empty.
+    /// The most recent log entries that are available in memory. The list can be empty.
     pub tail: Vec<Entry>,
     /// The index up to which the caller's state is already applied. This is at least the end of the snapshot, or more
     /// if the state has storage of its own. Only later entries are returned as committed.
@@ -28,8 +28,8 @@ pub struct Recovered {
 }
 
 impl Recovered {
-    /// Checks that this state is possible, and describes the first problem. With an impossible state, a node would send
-    /// false messages.
+    /// Checks that this state is consistent, and describes the first problem. A node with inconsistent state would send
+    /// incorrect messages.
     pub(crate) fn validate(&self) -> Result<(), String> {
         let Self {
             last,

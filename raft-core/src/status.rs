@@ -1,4 +1,4 @@
-//! The state of a node, as it is reported, and the reasons why a node stops.
+//! The status that a node reports, and the reasons why a node stops.
 
 use serde::{Deserialize, Serialize};
 
@@ -35,17 +35,17 @@ impl std::fmt::Display for Role {
 pub struct Status {
     /// The id of the node.
     pub id: NodeId,
-    /// The role.
+    /// The current role of the node.
     pub role: Role,
     /// The current term.
     pub term: Term,
-    /// The node for which it has voted in this term.
+    /// The candidate that the node voted for in this term, if any.
     pub voted_for: Option<NodeId>,
     /// The leader of this term, if it is known.
     pub leader: Option<NodeId>,
     /// The index up to which the log is known to be committed.
     pub commit: LogIndex,
-    /// The index up to which [`Effect::Commit`](crate::Effect::Commit) has returned the log.
+    /// The last index that was passed to the caller with [`Effect::Commit`](crate::Effect::Commit).
     pub handed_out: LogIndex,
     /// The index up to which the log is durable on this node.
     pub durable: LogIndex,
@@ -62,7 +62,7 @@ pub struct Status {
     pub configuration_index: LogIndex,
     /// The node to which this leader is transferring its leadership.
     pub transfer: Option<NodeId>,
-    /// The end of the lease by which this leader can answer reads, in ticks since the node was created.
+    /// The expiry time of this leader's read lease, in ticks since the node was created.
     pub lease_until_ticks: Option<u64>,
     /// The followers, in the order of their ids. Empty if this node does not lead.
     pub peers: Vec<PeerStatus>,
@@ -85,7 +85,7 @@ pub enum PeerState {
 pub struct PeerStatus {
     /// The id of the follower.
     pub id: NodeId,
-    /// How the leader replicates to it.
+    /// How the leader replicates its log to the follower.
     pub state: PeerState,
     /// The index up to which the follower's log is durable and matches the leader's.
     pub matched: LogIndex,
@@ -93,7 +93,7 @@ pub struct PeerStatus {
     pub next: LogIndex,
     /// The number of unanswered messages with entries.
     pub inflight: usize,
-    /// Whether the follower has sent a message since the last quorum check but one, that is, within two minimum
+    /// Whether the follower has sent a message since the second most recent quorum check, that is, within two minimum
     /// election timeouts.
     pub active: bool,
     /// The number of rounds in which the follower has caught up so far (thesis §4.2.1). A joining node is up to date
@@ -101,7 +101,7 @@ pub struct PeerStatus {
     pub rounds: u32,
 }
 
-/// A situation that is impossible unless a disk, another node or this program is faulty. The node that detects it
+/// A situation that is impossible unless a disk, another node or this library is faulty. The node that detects it
 /// stops.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, thiserror::Error, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
@@ -118,7 +118,7 @@ pub enum Violation {
         /// The index of the entry.
         index: LogIndex,
     },
-    /// The log on disk cannot be read, or its content has changed unexpectedly. The text is the reason.
+    /// The log on disk cannot be read, or its content has changed unexpectedly. The string describes the problem.
     #[error("{0}")]
     Log(String),
     /// A bug in this library: an invariant of its protocol implementation does not hold.

@@ -1,9 +1,9 @@
 //! Code shared by `bench/load`, which measures raft-actor, and `bench/peers`, which compares it with other systems.
 //!
-//! - [`Load`], [`Row`]: the parameters and the result of one measurement
+//! - [`Workload`], [`Row`]: the parameters and the result of one measurement
 //! - [`Responses`]: latencies and errors, as the clients record them
 //! - [`UsageSample`]: CPU time and other resource usage, from /proc
-//! - [`Rounds`]: the runner, which measures groups in several rounds and resumes an interrupted run
+//! - [`Rounds`]: runs groups of measurements in several rounds, and resumes an interrupted run
 //! - [`Repeater`]: repeats a measurement that other processes disturbed
 //! - [`Series`], [`tables`], [`plot()`]: the report, with medians by number of clients
 //! - [`Machine`]: the hardware and build that a result applies to
@@ -27,9 +27,9 @@ pub use machine::Machine;
 pub use plot::plot;
 pub use repeat::Repeater;
 pub use report::{Medians, Series, tables};
-pub use responses::{Responses, Window};
+pub use responses::{MeasurementWindow, Responses};
 pub use rounds::{Rounds, Trial};
-pub use row::{Load, Measurement, Operation, Place, ProcessCost, Row};
+pub use row::{ClientLocation, Measurement, Operation, ProcessCost, Row, Workload};
 pub use usage::{UsageSample, proc_field};
 
 /// Returns the median, which for an even number of values is the mean of the middle two.
@@ -41,13 +41,13 @@ pub fn median(values: impl IntoIterator<Item = f64>) -> Option<f64> {
 }
 
 /// Returns the path of the running executable.
-pub fn this_program() -> Result<PathBuf> {
+pub fn current_executable() -> Result<PathBuf> {
     env::current_exe().context("cannot find the path of this program")
 }
 
 /// Returns the cargo target folder that contains the running executable.
 pub fn target_folder() -> Result<PathBuf> {
-    let program = this_program()?;
+    let program = current_executable()?;
     let folder = program.ancestors().nth(2).map(Path::to_path_buf);
     folder.context("this program is not in a cargo target folder")
 }
@@ -59,7 +59,7 @@ pub fn data_folder(chosen: Option<&Path>) -> Result<PathBuf> {
     Ok(folder)
 }
 
-/// Converts the result of a benchmark, `Ok(true)` if it passed, to an exit code. Prints an error to standard error.
+/// Converts the result of a benchmark (`Ok(true)` if it passed) to an exit code, and prints any error to stderr.
 pub fn exit_code(program: &str, passed: Result<bool>) -> ExitCode {
     let passed = passed.inspect_err(|error| eprintln!("{program}: {error:#}"));
     ExitCode::from(u8::from(!passed.unwrap_or(false)))

@@ -22,7 +22,7 @@ pub struct Machine {
     pub fsync_us: u64,
     /// The git commit, with a `+` if there are uncommitted changes; `None` if git fails.
     pub commit: Option<String>,
-    /// Whether this program was built with optimizations.
+    /// Whether this executable was built with optimizations.
     pub release: bool,
     /// The libraries in `LD_PRELOAD`, such as another allocator.
     #[serde(default)]

@@ -4,7 +4,7 @@ use anyhow::{Result, anyhow};
 use plotters::coord::Shift;
 use plotters::prelude::*;
 
-use crate::report::{Medians, Series, thousands};
+use crate::report::{Medians, Series, format_thousands};
 
 const WIDTH: u32 = 860;
 const HEIGHT: u32 = 820;
@@ -112,7 +112,7 @@ fn axis_range(values: impl Iterator<Item = f64>) -> (f64, f64) {
 
 fn axis_label(value: f64) -> String {
     if value >= 10.0 {
-        thousands(value)
+        format_thousands(value)
     } else {
         ((value * 100.0).round() / 100.0).to_string()
     }

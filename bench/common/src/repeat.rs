@@ -8,8 +8,8 @@ use anyhow::Result;
 
 use crate::{Row, Trial};
 
-/// The pause before a repetition, in which the other load may end.
-const PAUSE: Duration = Duration::from_secs(20);
+/// The pause before a measurement is repeated, which gives the other processes time to finish.
+const RETRY_PAUSE: Duration = Duration::from_secs(20);
 
 /// The limits for repeating disturbed measurements.
 #[derive(Debug)]
@@ -18,7 +18,7 @@ pub struct Repeater {
     pub max_foreign_share: f64,
     /// The maximum number of attempts per measurement.
     pub max_attempts: usize,
-    /// The remaining time for pauses in the whole run. When it is used up, repetitions start immediately.
+    /// The total time that the run may still spend on pauses. Once it is used up, measurements are repeated at once.
     pub pause_budget: Duration,
 }
 
@@ -39,7 +39,7 @@ impl Repeater {
             }
             let percent = share(&best) * 100.0;
             println!("           other processes used {percent:.0} % of the CPU: measuring again");
-            let pause = PAUSE.min(self.pause_budget);
+            let pause = RETRY_PAUSE.min(self.pause_budget);
             self.pause_budget -= pause;
             thread::sleep(pause);
             let mut other = measure()?;
@@ -60,7 +60,7 @@ impl Repeater {
         Ok(best)
     }
 
-    /// Like [`trial`](Self::trial), for a single load.
+    /// Like [`trial`](Self::trial), for a single workload.
     pub fn row(&mut self, mut measure: impl FnMut() -> Result<Row>) -> Result<Row> {
         let mut trial = self.trial(|| Ok(Trial::new(vec![measure()?])))?;
         Ok(trial.rows.remove(0))
@@ -71,8 +71,8 @@ impl Repeater {
 mod tests {
     use super::*;
 
-    /// Simulates attempts with these foreign shares and one error each. Returns the number of attempts, and the foreign
-    /// share and the errors of the result.
+    /// Simulates attempts that each have one error and the given [`Row::foreign_share`]. Returns the number of
+    /// attempts, followed by the foreign share and the error count of the result.
     fn repeat(shares: &[f64]) -> (usize, f64, u64) {
         let cores = thread::available_parallelism().map_or(1, usize::from) as f64;
         let mut repeater = Repeater {

@@ -14,7 +14,7 @@ pub struct Medians {
     p99_us: f64,
     cpu_us: f64,
     servers_cpu_us: Option<f64>,
-    /// The sum over all rounds.
+    /// The total number of errors in all rounds.
     errors: u64,
 }
 
@@ -59,9 +59,13 @@ impl Series {
 /// Returns Markdown tables of throughput, latency and CPU time, with one column per number of clients.
 pub fn tables(series: &[Series]) -> String {
     let throughput = table("commits/s (median ms)", series, |cell| {
-        format!("{} ({})", thousands(cell.commits_per_s), ms(cell.median_us))
+        format!(
+            "{} ({})",
+            format_thousands(cell.commits_per_s),
+            format_ms(cell.median_us)
+        )
     });
-    let p99 = table("p99 ms", series, |cell| ms(cell.p99_us));
+    let p99 = table("p99 ms", series, |cell| format_ms(cell.p99_us));
     let title = "CPU µs per commit, with the clients (without them); errors";
     let cpu = table(title, series, |cell| {
         let mut text = format!("{:.1}", cell.cpu_us);
@@ -88,13 +92,13 @@ fn table(title: &str, series: &[Series], format_cell: fn(&Medians) -> String) ->
 }
 
 /// Formats microseconds as milliseconds, with two decimals below 10 ms.
-fn ms(us: f64) -> String {
+fn format_ms(us: f64) -> String {
     let decimals = if us < 10_000.0 { 2 } else { 0 };
     format!("{:.decimals$}", us / 1_000.0)
 }
 
 /// Rounds a number and separates its thousands with commas.
-pub(crate) fn thousands(number: f64) -> String {
+pub(crate) fn format_thousands(number: f64) -> String {
     let mut text = format!("{:.0}", number.max(0.0));
     for position in (1..text.len().saturating_sub(2)).rev().step_by(3) {
         text.insert(position, ',');
@@ -121,6 +125,9 @@ mod tests {
         assert!(text.contains("| all | 100,000 (1.50) | 1,234,567 (1.50) |"));
         assert!(text.contains("| first | 90,000 (1.50) |  |"), "{text}");
         assert!(text.contains("; 2 errors"), "{text}");
-        assert_eq!([0.0, 999.4, 1e3].map(thousands), ["0", "999", "1,000"]);
+        assert_eq!(
+            [0.0, 999.4, 1e3].map(format_thousands),
+            ["0", "999", "1,000"]
+        );
     }
 }

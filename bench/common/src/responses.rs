@@ -5,39 +5,39 @@ use std::time::{Duration, Instant};
 use anyhow::{Context as _, Result};
 use hdrhistogram::Histogram;
 
-use crate::{Load, Measurement};
+use crate::{Measurement, Workload};
 
-/// An open loop counts as sustained if it reaches this fraction of its rate.
+/// An open-loop workload counts as sustained if it reaches this fraction of the requested rate.
 const MIN_RATE_FRACTION: f64 = 0.99;
 
-/// The period in which responses count. It is fixed before the clients start.
+/// The measurement window: the period in which responses are counted. It is fixed before the clients start.
 #[derive(Clone, Copy, Debug)]
-pub struct Window {
-    /// The end of the warm-up.
-    pub opens: Instant,
-    /// The first instant that is no longer in the window.
-    pub closes: Instant,
+pub struct MeasurementWindow {
+    /// The start of the measurement, which is the end of the warm-up.
+    pub start: Instant,
+    /// The end of the measurement (exclusive).
+    pub end: Instant,
 }
 
-impl Window {
-    /// Returns the window of a load whose warm-up starts now.
-    pub fn after_warm_up(load: Load) -> Self {
-        let opens = Instant::now() + Duration::from_millis(load.warm_up_ms);
-        let closes = opens + Duration::from_millis(load.window_ms);
-        Self { opens, closes }
+impl MeasurementWindow {
+    /// Returns the measurement window of a workload whose warm-up starts now.
+    pub fn after_warm_up(workload: Workload) -> Self {
+        let start = Instant::now() + Duration::from_millis(workload.warm_up_ms);
+        let end = start + Duration::from_millis(workload.window_ms);
+        Self { start, end }
     }
 
-    /// Returns whether the window is open at `moment`.
+    /// Returns whether `moment` is inside the measurement window.
     #[inline]
     pub fn contains(&self, moment: Instant) -> bool {
-        self.opens <= moment && moment < self.closes
+        self.start <= moment && moment < self.end
     }
 }
 
-/// The responses that some clients received. Memory use does not grow with their number.
+/// Statistics of the responses that a group of clients received. Memory use is constant.
 #[derive(Debug)]
 pub struct Responses {
-    /// From 1 µs to two minutes, with three significant digits.
+    /// Latencies from 1 µs to two minutes, with three significant digits.
     latencies: Histogram<u64>,
     successes_in_window: u64,
     successes: u64,
@@ -65,7 +65,7 @@ impl Responses {
         self.successes_in_window += if in_window { count } else { 0 };
     }
 
-    /// Records the latency of `count` requests. It is capped at two minutes, which exceeds a proposal's timeout.
+    /// Records the latency of `count` requests, capped at two minutes. Proposals time out before that.
     #[inline]
     pub fn record_latency(&mut self, count: u64, latency: Duration) {
         let us = latency.as_micros().max(1) as u64;
@@ -85,7 +85,7 @@ impl Responses {
         }
     }
 
-    /// Counts a failed request, and keeps its message if it is the first.
+    /// Counts a failed request. Only the first error message is kept.
     pub fn record_error(&mut self, error: String) {
         self.errors += 1;
         self.first_error.get_or_insert(error);
@@ -103,7 +103,7 @@ impl Responses {
         Ok(())
     }
 
-    /// Summarizes a window of the given length. `rate` is the requested rate of an open loop.
+    /// Computes the results for a measurement of length `window`. `rate` is the requested rate of an open loop.
     pub fn summarize(&self, window: Duration, rate: Option<u64>) -> Measurement {
         let at = |quantile| self.latencies.value_at_quantile(quantile);
         let seconds = window.as_secs_f64();

@@ -2,7 +2,7 @@
 //!
 //! Invariants:
 //! - Groups never run concurrently.
-//! - Every second round runs in reverse order, so that drift does not always favour the same group.
+//! - Every second round runs in reverse order, so that gradual changes in machine speed favour no group.
 //! - Saved results are reused only by the same executables with the same settings.
 
 use std::collections::BTreeMap;
@@ -14,7 +14,7 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context as _, Result};
 use serde::{Deserialize, Serialize};
 
-use crate::{Row, this_program};
+use crate::{Row, current_executable};
 
 /// The results of one group in one round. A group is a list of measurements on one system.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -23,7 +23,7 @@ pub struct Trial {
     pub round: usize,
     /// The name of the group. [`Rounds::run`] sets it.
     pub group: String,
-    /// One row per load.
+    /// One row per workload.
     pub rows: Vec<Row>,
     /// Other results by name, such as the duration of a restart.
     pub numbers: BTreeMap<String, f64>,
@@ -51,19 +51,19 @@ impl Trial {
 /// The completed trials of a run.
 #[derive(Debug, Default)]
 pub struct Rounds {
-    /// Contains one line of JSON per trial.
+    /// The file in which the trials are saved, as one line of JSON each.
     file: PathBuf,
     /// The trials in the order in which they were measured.
     pub trials: Vec<Trial>,
 }
 
 impl Rounds {
-    /// Loads the trials that an interrupted run saved in `folder`, if it had the same `settings` and if this executable
-    /// and `other_programs` are unchanged.
+    /// Loads the trials that an interrupted run saved in `folder`. They are discarded if `settings`, this executable or
+    /// one of `other_programs` has changed since.
     pub fn resume(folder: &Path, settings: &str, other_programs: &[&Path]) -> Result<Self> {
         let mut hash = DefaultHasher::new();
         settings.hash(&mut hash);
-        for program in [&[this_program()?.as_path()], other_programs].concat() {
+        for program in [&[current_executable()?.as_path()], other_programs].concat() {
             let bytes =
                 fs::read(program).with_context(|| format!("cannot read {}", program.display()))?;
             bytes.hash(&mut hash);
@@ -75,7 +75,7 @@ impl Rounds {
             Err(error) if error.kind() == ErrorKind::NotFound => String::new(),
             text => text.with_context(|| format!("cannot read {}", file.display()))?,
         };
-        // The trial of a truncated last line is measured again.
+        // If the last line is truncated, its trial is measured again.
         let trials = text
             .lines()
             .map_while(|line| serde_json::from_str(line).ok())
@@ -83,8 +83,8 @@ impl Rounds {
         Ok(Self { file, trials })
     }
 
-    /// Calls `measure` with the round and the index in `groups` for each trial that is not saved yet. `measure` prints
-    /// its own rows; those of saved trials are printed here.
+    /// Calls `measure` for each trial that is not saved yet, passing the round and the index in `groups`. This function
+    /// prints the rows of saved trials; `measure` must print the new ones.
     pub fn run(
         &mut self,
         rounds: usize,
@@ -131,7 +131,7 @@ impl Rounds {
         trials.find(|trial| trial.round == round && trial.group == group)
     }
 
-    /// Returns the rows of all rounds of the groups whose name `matches` accepts.
+    /// Returns the rows from all rounds, for every group whose name satisfies `matches`.
     pub fn rows(&self, matches: impl Fn(&str) -> bool) -> impl Iterator<Item = &Row> {
         let trials = self
             .trials

@@ -20,18 +20,18 @@ pub enum Operation {
 /// The process in which the clients run.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, clap::ValueEnum, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub enum Place {
-    /// In the leader's process.
+pub enum ClientLocation {
+    /// The clients run in the leader's process.
     #[default]
     Leader,
-    /// In a follower's process.
+    /// The clients run in a follower's process.
     Follower,
-    /// In a separate process, with a node that joins as a learner and forwards their requests.
+    /// The clients run in a separate process, whose node joins as a learner and forwards their requests.
     Outside,
 }
 
-impl Place {
-    /// Returns the name that flags and figures use.
+impl ClientLocation {
+    /// Returns the name used in command-line flags and reported metrics.
     pub fn name(self) -> &'static str {
         match self {
             Self::Leader => "leader",
@@ -43,7 +43,7 @@ impl Place {
 
 /// The requests that clients send during one measurement.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Load {
+pub struct Workload {
     /// Whether the clients propose or read.
     pub operation: Operation,
     /// The number of concurrent clients; 0 in an open loop.
@@ -56,14 +56,14 @@ pub struct Load {
     pub payload: usize,
     /// Whether commands repeat one letter, instead of being random.
     pub compressible: bool,
-    /// How long the clients run before the measurement window opens.
+    /// How long the clients run before the measurement starts, in milliseconds.
     pub warm_up_ms: u64,
-    /// The length of the measurement window.
+    /// The duration of the measurement, in milliseconds.
     pub window_ms: u64,
 }
 
-impl Load {
-    /// Returns a closed loop of random proposals. The warm-up is a third of the window, but at least 500 ms.
+impl Workload {
+    /// Returns a closed-loop workload of random proposals. The warm-up takes a third of `window_ms`, at least 500 ms.
     pub fn proposals(clients: usize, payload: usize, window_ms: u64) -> Self {
         Self {
             clients,
@@ -80,7 +80,7 @@ impl Load {
         self.clients * self.in_flight.max(1)
     }
 
-    /// Returns the length of the warm-up plus the window.
+    /// Returns the total duration of the warm-up and the measurement.
     pub fn duration(&self) -> Duration {
         Duration::from_millis(self.warm_up_ms + self.window_ms)
     }
@@ -91,14 +91,14 @@ impl Load {
     }
 }
 
-/// The counts and latencies that the clients recorded under one load. Latencies are in microseconds.
+/// The counts and latencies that the clients recorded under one workload. Latencies are in microseconds.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Measurement {
-    /// Commits or reads that completed inside the window.
+    /// The number of commits or reads that completed during the measurement, after the warm-up.
     pub commits: u64,
     /// Commits or reads that completed at any time, including the warm-up.
     pub commits_in_all: u64,
-    /// The length of the window.
+    /// The duration of the measurement, without the warm-up.
     pub seconds: f64,
     /// The mean latency.
     pub mean_us: f64,
@@ -120,13 +120,13 @@ pub struct Measurement {
     pub first_error: Option<String>,
 }
 
-/// The result of one load on one system. It is displayed as a line of the table that [`Row::COLUMNS`] heads.
+/// The result of one workload on one system. It is displayed as a table row under [`Row::COLUMNS`].
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Row {
     /// Whether the clients proposed or read.
     pub operation: Operation,
     /// The process in which the clients ran.
-    pub at: Place,
+    pub at: ClientLocation,
     /// The number of concurrent clients; 0 in an open loop.
     pub clients: usize,
     /// Requests in flight per client; in an open loop, the limit on the total.
@@ -139,9 +139,9 @@ pub struct Row {
     pub commits_per_s: u64,
     /// The CPU time per commit of all nodes and clients.
     pub cpu_us_per_commit: f64,
-    /// The average number of cores that unrelated processes used.
+    /// The average number of CPU cores that unrelated processes used.
     pub foreign_cores: f64,
-    /// The average number of cores that the hypervisor gave to other virtual machines.
+    /// The average number of CPU cores that the hypervisor gave to other virtual machines.
     pub stolen_cores: f64,
     /// The resource usage of each measured process.
     pub processes: Vec<ProcessCost>,

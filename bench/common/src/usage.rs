@@ -1,14 +1,15 @@
 //! Reads the resource usage of the measured processes and of the whole machine from /proc.
 //!
-//! The scheduler measures the CPU time of a process. The machine's total is sampled at each clock tick, so the foreign
-//! CPU time is accurate to a few hundredths of a core. It includes what kernel threads do for the benchmark's writes.
+//! The CPU time of a process is exact, but the kernel samples the machine's total only at each clock tick. The CPU time
+//! of unrelated ("foreign") processes is therefore accurate to a few hundredths of a CPU core. It includes the work
+//! that kernel threads do for the benchmark's writes.
 
 use std::fs;
 use std::time::Instant;
 
 use anyhow::{Context as _, Result};
 
-use crate::{Load, Measurement, Place, ProcessCost, Row};
+use crate::{ClientLocation, Measurement, ProcessCost, Row, Workload};
 
 /// The cumulative resource usage of the measured processes and of the machine, at one moment.
 #[derive(Debug)]
@@ -24,7 +25,7 @@ pub struct UsageSample {
 }
 
 impl UsageSample {
-    /// Reads the usage of the processes `pids`. The calling process never counts as foreign.
+    /// Reads the usage of the processes `pids`. The calling process is never counted as an unrelated process.
     pub fn take(pids: &[u32]) -> Result<Self> {
         let at = Instant::now();
         let machine = parse_machine_cpu(&read("/proc/stat")?);
@@ -40,18 +41,30 @@ impl UsageSample {
         })
     }
 
-    /// Builds the row of a measurement that ran from this sample to `end`. The processes are in the order of their ids
-    /// in [`take`](Self::take). The caller fills in their names, roles and log writes.
-    pub fn row(&self, end: &Self, at: Place, load: Load, measured: Measurement) -> Row {
+    /// Builds the row of a measurement that ran from this sample to `end`. The processes are listed in the order passed
+    /// to [`take`](Self::take). The caller fills in their names, roles and log writes.
+    pub fn row(
+        &self,
+        end: &Self,
+        at: ClientLocation,
+        workload: Workload,
+        measured: Measurement,
+    ) -> Row {
         let commits = measured.commits.max(1) as f64;
-        // The switches of a thread disappear when it exits, so a count can decrease.
+        // The context switches of a thread are no longer counted after it exits, so a count can decrease.
         let growth = |before: u64, after: u64| after.saturating_sub(before) as f64;
         let cost = |(before, after): (&ProcessUsage, &ProcessUsage)| ProcessCost {
             cpu_us_per_commit: growth(before.cpu_us, after.cpu_us) / commits,
-            voluntary_switches_per_commit: growth(before.voluntary, after.voluntary) / commits,
-            involuntary_switches_per_commit: growth(before.involuntary, after.involuntary)
+            voluntary_switches_per_commit: growth(
+                before.voluntary_switches,
+                after.voluntary_switches,
+            ) / commits,
+            involuntary_switches_per_commit: growth(
+                before.involuntary_switches,
+                after.involuntary_switches,
+            ) / commits,
+            disk_bytes_per_commit: growth(before.disk_bytes_written, after.disk_bytes_written)
                 / commits,
-            disk_bytes_per_commit: growth(before.disk_bytes, after.disk_bytes) / commits,
             ..ProcessCost::default()
         };
         let processes: Vec<_> = self
@@ -64,12 +77,12 @@ impl UsageSample {
         let own_us = cpu_us_per_commit * commits + growth(self.observer_us, end.observer_us);
         let elapsed_us = (end.at - self.at).as_secs_f64() * 1e6;
         Row {
-            operation: load.operation,
+            operation: workload.operation,
             at,
-            clients: load.clients,
-            in_flight: load.in_flight,
-            rate: load.rate,
-            payload: load.payload,
+            clients: workload.clients,
+            in_flight: workload.in_flight,
+            rate: workload.rate,
+            payload: workload.payload,
             commits_per_s: (measured.commits as f64 / measured.seconds) as u64,
             cpu_us_per_commit,
             foreign_cores: (growth(self.busy_us, end.busy_us) - own_us).max(0.0) / elapsed_us,
@@ -86,27 +99,29 @@ struct ProcessUsage {
     /// User and system time of all threads.
     cpu_us: u64,
     /// Context switches because a thread blocked.
-    voluntary: u64,
+    voluntary_switches: u64,
     /// Context switches because a thread was preempted.
-    involuntary: u64,
+    involuntary_switches: u64,
     /// Bytes written to disk, in whole pages.
-    disk_bytes: u64,
+    disk_bytes_written: u64,
 }
 
 impl ProcessUsage {
     fn read(pid: u32) -> Result<Self> {
         let mut usage = Self {
             cpu_us: cpu_us(pid)?,
-            disk_bytes: proc_field(&format!("/proc/{pid}/io"), "write_bytes:")?,
+            disk_bytes_written: proc_field(&format!("/proc/{pid}/io"), "write_bytes:")?,
             ..Self::default()
         };
-        // The status file of the process counts only the switches of its first thread.
+        // The status file of the process counts only the context switches of the main thread.
         let tasks = format!("/proc/{pid}/task");
         for task in fs::read_dir(&tasks).context(tasks)?.flatten() {
             // The thread may have exited since the folder was listed.
             let status = fs::read_to_string(task.path().join("status")).unwrap_or_default();
-            usage.voluntary += parse_field(&status, "voluntary_ctxt_switches:").unwrap_or(0);
-            usage.involuntary += parse_field(&status, "nonvoluntary_ctxt_switches:").unwrap_or(0);
+            usage.voluntary_switches +=
+                parse_field(&status, "voluntary_ctxt_switches:").unwrap_or(0);
+            usage.involuntary_switches +=
+                parse_field(&status, "nonvoluntary_ctxt_switches:").unwrap_or(0);
         }
         Ok(usage)
     }
@@ -189,12 +204,12 @@ mod tests {
     fn cpu_time_is_measured_and_divided_by_the_commits() {
         let pids = [std::process::id()];
         let start = UsageSample::take(&pids).unwrap();
-        // Other processes may get most of the CPU, so the loop ends by CPU time.
+        // Other processes may get most of the CPU, so the loop is limited by CPU time, not by elapsed time.
         let used_us = || cpu_us(pids[0]).unwrap() - start.processes[0].cpu_us;
         while used_us() < 100_000 && start.at.elapsed() < Duration::from_secs(20) {}
         std::thread::sleep(Duration::from_millis(5));
         let mut end = UsageSample::take(&pids).unwrap();
-        assert!(end.busy_us > start.busy_us && end.processes[0].voluntary >= 1);
+        assert!(end.busy_us > start.busy_us && end.processes[0].voluntary_switches >= 1);
         assert!(end.processes[0].cpu_us >= start.processes[0].cpu_us + 100_000);
 
         end.at = start.at + Duration::from_millis(500);
@@ -205,7 +220,7 @@ mod tests {
             seconds: 0.5,
             ..Measurement::default()
         };
-        let row = start.row(&end, Place::Leader, Load::default(), measured);
+        let row = start.row(&end, ClientLocation::Leader, Workload::default(), measured);
         assert_eq!((row.commits_per_s, row.cpu_us_per_commit), (2_000, 500.0));
         assert_eq!(row.foreign_cores, 0.5);
     }

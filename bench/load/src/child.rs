@@ -8,7 +8,7 @@ use std::thread;
 use std::time::Duration;
 
 use anyhow::{Result, anyhow, bail};
-use bench_common::this_program;
+use bench_common::current_executable;
 use processes::{Process, Signal, command};
 
 use crate::protocol::{NodeState, Request, Response, WriteCounts};
@@ -25,9 +25,9 @@ pub(crate) struct Child {
 }
 
 impl Child {
-    /// Starts this program with `arguments`. Its log is `NAME.log` in `folder`.
+    /// Starts this executable with `arguments`. The child logs to `NAME.log` in `folder`.
     pub(crate) fn start(name: &str, arguments: &[String], folder: &Path) -> Result<Self> {
-        let mut command = command(this_program()?);
+        let mut command = command(current_executable()?);
         command.args(arguments);
         command.stdin(Stdio::piped()).stdout(Stdio::piped());
         let log = folder.join(format!("{name}.log"));
@@ -87,7 +87,7 @@ impl Child {
     /// Returns the state of each node in the process.
     pub(crate) fn states(&mut self) -> Result<Vec<NodeState>> {
         self.send(Request::States)?;
-        // After a start, the child responds only when it has opened its log.
+        // A child that has just started responds only after it has opened its log.
         match self.receive(Duration::from_secs(60))? {
             Response::States(states) => Ok(states),
             other => bail!("{} answered a state request with {other:?}", self.name),

@@ -11,26 +11,26 @@ use std::thread;
 
 use actix::{Addr, MailboxError};
 use anyhow::{Result, anyhow};
-use bench_common::{Load, Operation, Responses, Window};
+use bench_common::{MeasurementWindow, Operation, Responses, Workload};
 use futures_util::FutureExt as _;
 use futures_util::future::Either;
 use processes::Commands;
 use raft_actor::{Propose, RaftActor, ReadIndex};
 
-/// Runs `load` on new threads, and blocks until all requests have completed.
+/// Runs `workload` on new threads, and blocks until all requests have completed.
 pub(crate) fn run_on_threads(
     raft: &Addr<RaftActor>,
-    load: Load,
+    workload: Workload,
     commands: Commands,
-    window: Window,
+    window: MeasurementWindow,
 ) -> Result<Responses> {
     let raft = raft.clone();
-    let send = move || send_request(&raft, load.operation, &commands);
-    if let Some(rate) = load.rate {
-        return open::run(send, rate, load.in_flight, window);
+    let send = move || send_request(&raft, workload.operation, &commands);
+    if let Some(rate) = workload.rate {
+        return open::run(send, rate, workload.in_flight, window);
     }
     // A client with several requests in flight is equivalent to several clients with one each.
-    let clients = load.concurrency();
+    let clients = workload.concurrency();
     let cores = thread::available_parallelism().map_or(2, usize::from);
     let count = cores.min(clients).max(1);
     let mut threads = Vec::new();
@@ -56,12 +56,12 @@ pub(crate) fn run_on_threads(
 /// Runs a closed loop on the current thread, interleaved with its other tasks.
 pub(crate) async fn run_on_this_thread(
     raft: Addr<RaftActor>,
-    load: Load,
+    workload: Workload,
     commands: Commands,
-    window: Window,
+    window: MeasurementWindow,
 ) -> Result<Responses> {
-    let send = || send_request(&raft, load.operation, &commands);
-    closed::run(send, load.concurrency(), window).await
+    let send = || send_request(&raft, workload.operation, &commands);
+    closed::run(send, workload.concurrency(), window).await
 }
 
 /// Sends a request immediately, and returns a future for its outcome.

@@ -1,11 +1,11 @@
-//! Starts a cluster of child processes and measures it under load.
+//! Starts a cluster of child processes and measures its performance.
 
 use std::path::Path;
 use std::thread;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, bail, ensure};
-use bench_common::{Load, Operation, Place, Row, UsageSample};
+use bench_common::{ClientLocation, Operation, Row, UsageSample, Workload};
 use processes::free_ports;
 use raft_storage::StoreKind;
 use serde::Serialize;
@@ -34,9 +34,9 @@ pub(crate) enum SecondThread {
 }
 
 impl SecondThread {
-    /// Returns the fastest choice for this load. Waking a second thread pays off only if it has enough work.
-    fn for_load(load: &Load) -> Self {
-        match load.concurrency() {
+    /// Returns the fastest choice for this workload. Waking a second thread pays off only if it has enough work.
+    fn for_workload(workload: &Workload) -> Self {
+        match workload.concurrency() {
             MIN_CLIENTS_FOR_LEADER_THREAD.. => Self::All,
             MIN_CLIENTS_FOR_FOLLOWER_THREAD.. => Self::Followers,
             _ => Self::None,
@@ -57,7 +57,7 @@ impl SecondThread {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
 pub(crate) struct Setup {
     /// The log store, unless the logs are in memory.
-    #[serde(serialize_with = "as_text")]
+    #[serde(serialize_with = "serialize_store")]
     pub(crate) store: StoreKind,
     /// The number of voters.
     pub(crate) nodes: usize,
@@ -65,7 +65,7 @@ pub(crate) struct Setup {
     pub(crate) outside: bool,
     /// Whether all nodes run in one process, with in-memory logs and no network.
     pub(crate) memory: bool,
-    /// With `memory`, which nodes apply entries on a second thread. `None` chooses by the load.
+    /// With `memory`, which nodes apply entries on a second thread. If `None`, this depends on the workload.
     pub(crate) apart: Option<SecondThread>,
     /// Whether the nodes use TLS.
     pub(crate) tls: bool,
@@ -75,16 +75,19 @@ pub(crate) struct Setup {
     pub(crate) tally: bool,
     /// Whether each node runs on the thread of its clients and subscribers. This is implied by `memory`.
     pub(crate) here: bool,
-    /// Whether each node syncs its log on the thread that it runs on. `None` chooses by the load.
+    /// Whether each node syncs its log on the thread that it runs on. If `None`, this depends on the workload.
     pub(crate) sync_inline: Option<bool>,
 }
 
-fn as_text<S: serde::Serializer>(store: &StoreKind, serializer: S) -> Result<S::Ok, S::Error> {
+fn serialize_store<S: serde::Serializer>(
+    store: &StoreKind,
+    serializer: S,
+) -> Result<S::Ok, S::Error> {
     serializer.collect_str(store)
 }
 
 impl Setup {
-    /// Three voters with the default settings and one subscriber each.
+    /// Returns a setup of three voters with the default settings and one subscriber each.
     pub(crate) fn three_voters(store: StoreKind) -> Self {
         Self {
             store,
@@ -94,11 +97,11 @@ impl Setup {
         }
     }
 
-    /// Returns this setup with the choices that depend on the load filled in.
-    pub(crate) fn for_load(&self, load: &Load) -> Self {
-        let apart = self.apart.unwrap_or(SecondThread::for_load(load));
-        let closed_loop = load.operation == Operation::Propose && load.rate.is_none();
-        let is_light = closed_loop && load.concurrency() <= MAX_CLIENTS_FOR_INLINE_SYNC;
+    /// Returns a copy of this setup in which the workload-dependent settings are filled in.
+    pub(crate) fn for_workload(&self, workload: &Workload) -> Self {
+        let apart = self.apart.unwrap_or(SecondThread::for_workload(workload));
+        let closed_loop = workload.operation == Operation::Propose && workload.rate.is_none();
+        let is_light = closed_loop && workload.concurrency() <= MAX_CLIENTS_FOR_INLINE_SYNC;
         let inline = self.sync_inline.unwrap_or(self.here && is_light);
         Self {
             apart: self.memory.then_some(apart),
@@ -213,22 +216,25 @@ impl Cluster {
         Ok(())
     }
 
-    /// Runs `load` with the clients at `at`, and measures throughput, latency and resource usage.
-    pub(crate) fn measure(&mut self, at: Place, load: Load) -> Result<Row> {
+    /// Runs `workload` with the clients in the process given by `at`, and measures throughput, latency and resource usage.
+    pub(crate) fn measure(&mut self, at: ClientLocation, workload: Workload) -> Result<Row> {
         let states = self.wait_for_leader()?;
         let (child, node) = self.locate(at, &states)?;
-        let timeout = load.duration() + Duration::from_secs(30);
-        self.children[child].send(Request::Measure { node, load })?;
+        let timeout = workload.duration() + Duration::from_secs(30);
+        self.children[child].send(Request::Measure {
+            node,
+            load: workload,
+        })?;
         let (start, counts_at_start) = self.sample_at_boundary(child, timeout)?;
         let (end, counts_at_end) = self.sample_at_boundary(child, timeout)?;
         let Response::Measured(measured) = self.children[child].receive(timeout)? else {
             bail!("no measurement was received")
         };
-        if load.operation == Operation::Propose {
+        if workload.operation == Operation::Propose {
             self.committed += measured.commits_in_all;
         }
         let commits = measured.commits.max(1) as f64;
-        let mut row = start.row(&end, at, load, measured);
+        let mut row = start.row(&end, at, workload, measured);
         for (index, cost) in row.processes.iter_mut().enumerate() {
             let (before, after) = (counts_at_start[index], counts_at_end[index]);
             cost.process = self.children[index].name.clone();
@@ -240,7 +246,7 @@ impl Cluster {
         Ok(row)
     }
 
-    /// Waits until the child `measuring` reports the start or end of its window, and then samples all children.
+    /// Waits until the child at index `measuring` starts or ends its measurement, and then samples all children.
     fn sample_at_boundary(
         &mut self,
         measuring: usize,
@@ -253,7 +259,7 @@ impl Cluster {
         let usage = UsageSample::take(&Vec::from_iter(self.children.iter().map(Child::pid)))?;
         let mut counts = Vec::new();
         for (index, child) in self.children.iter_mut().enumerate() {
-            // The measuring child handles no requests now, and sends its counts without one.
+            // The child that runs the clients cannot handle requests now. It sends its counts unasked.
             if index != measuring {
                 child.send(Request::WriteCounts)?;
             }
@@ -267,15 +273,18 @@ impl Cluster {
         if self.setup.memory {
             return Ok(());
         }
-        let load = Load::proposals(32, 16 << 10, 250);
-        self.fill(self.committed + WARM_UP_BYTES / load.payload as u64, load)
+        let workload = Workload::proposals(32, 16 << 10, 250);
+        self.fill(
+            self.committed + WARM_UP_BYTES / workload.payload as u64,
+            workload,
+        )
     }
 
-    /// Repeats `load`, without its warm-up, until at least `commands` commands are committed in total.
-    pub(crate) fn fill(&mut self, commands: u64, mut load: Load) -> Result<()> {
-        load.warm_up_ms = 0;
+    /// Repeats `workload`, without its warm-up, until at least `commands` commands are committed in total.
+    pub(crate) fn fill(&mut self, commands: u64, mut workload: Workload) -> Result<()> {
+        workload.warm_up_ms = 0;
         while self.committed < commands {
-            self.measure(Place::Leader, load)?;
+            self.measure(ClientLocation::Leader, workload)?;
         }
         Ok(())
     }
@@ -283,7 +292,7 @@ impl Cluster {
     /// Replays the whole log to a new subscriber on a follower, and returns the duration in seconds.
     pub(crate) fn replay(&mut self) -> Result<f64> {
         let states = self.wait_for_leader()?;
-        let (child, node) = self.locate(Place::Follower, &states)?;
+        let (child, node) = self.locate(ClientLocation::Follower, &states)?;
         let commands = self.committed;
         self.children[child].send(Request::Replay { node, commands })?;
         match self.children[child].receive(Duration::from_secs(150))? {
@@ -296,7 +305,7 @@ impl Cluster {
     /// index of the last entry.
     pub(crate) fn restart_follower(&mut self) -> Result<(Duration, u64)> {
         let states = self.wait_for_leader()?;
-        let (child, node) = self.locate(Place::Follower, &states)?;
+        let (child, node) = self.locate(ClientLocation::Follower, &states)?;
         let applied = states.iter().flatten().map(|state| state.applied).max();
         let applied = applied.context("no node")?;
         let child = &mut self.children[child];
@@ -316,13 +325,14 @@ impl Cluster {
         }
     }
 
-    /// Finds the node for clients at `at`. Returns the index of its child process, and its index within that process.
-    fn locate(&self, at: Place, states: &[Vec<NodeState>]) -> Result<(usize, usize)> {
+    /// Finds the node that serves clients placed `at`. Returns the index of its child process, and the node's index
+    /// within that process.
+    fn locate(&self, at: ClientLocation, states: &[Vec<NodeState>]) -> Result<(usize, usize)> {
         let voters = self.setup.nodes as u64;
         let matches = |state: &NodeState| match at {
-            Place::Leader => state.is_leader,
-            Place::Follower => !state.is_leader && state.id <= voters,
-            Place::Outside => state.id > voters,
+            ClientLocation::Leader => state.is_leader,
+            ClientLocation::Follower => !state.is_leader && state.id <= voters,
+            ClientLocation::Outside => state.id > voters,
         };
         let mut children = states.iter().enumerate();
         let found =

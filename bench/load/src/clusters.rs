@@ -1,4 +1,4 @@
-//! Runs one cluster at a time, and reuses it for consecutive loads that need the same setup.
+//! Runs one cluster at a time, and reuses it for consecutive workloads that need the same setup.
 
 use std::path::Path;
 
@@ -6,7 +6,7 @@ use anyhow::{Context as _, Result};
 
 use crate::cluster::{Cluster, Setup};
 
-/// Holds the cluster of the most recent load.
+/// Keeps the cluster of the most recent workload running, so that it can be reused.
 #[derive(Default)]
 pub(crate) struct ClusterCache {
     current: Option<Cluster>,

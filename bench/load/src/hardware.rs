@@ -1,5 +1,5 @@
-//! The hardware's lower bound on the latency of a proposal: concurrent syncs of three logs and a round trip to a peer.
-//! Also measures a minimal leader with two followers that do nothing else.
+//! Measures the lowest proposal latency that the hardware allows: concurrent syncs of three logs plus a network round
+//! trip. Also measures a minimal leader and two followers that only write and acknowledge messages.
 
 use std::fs::File;
 use std::io::{Read as _, Write as _};
@@ -23,11 +23,11 @@ const TIMEOUT: Duration = Duration::from_secs(10);
 /// Median latencies of the disk and the network, in microseconds.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct HardwareLatency {
-    /// `fdatasync` of one message that overwrites zeros, with three writers at once.
+    /// The time to `fdatasync` one message in a zero-filled file, with three concurrent writers.
     pub(crate) fdatasync_us: f64,
-    /// A message to another thread over loopback TCP, and back.
+    /// The round-trip time of a message to another thread over loopback TCP.
     pub(crate) round_trip_us: f64,
-    /// From when a leader sends a message to two followers until it and one follower have synced the message.
+    /// The time from sending a message to two followers until the leader and one follower have synced it.
     pub(crate) quorum_us: f64,
 }
 
@@ -43,12 +43,12 @@ impl HardwareLatency {
     }
 
     /// Returns the lower bound for a proposal, which must wait for a sync and a round trip.
-    pub(crate) fn bound_us(&self) -> f64 {
+    pub(crate) fn min_latency_us(&self) -> f64 {
         self.fdatasync_us + self.round_trip_us
     }
 }
 
-/// The fastest durable log: it overwrites zeros, so a sync need not record a new file size or block.
+/// The fastest possible durable log. It overwrites a zero-filled file, so a sync need not update the file's metadata.
 struct Log {
     file: File,
     position: u64,
@@ -59,7 +59,7 @@ impl Log {
 
     fn create(path: &Path) -> Result<Self> {
         let mut file = File::create(path)?;
-        // Page by page: after larger writes, the kernel caches the file in larger units, which are slower to sync.
+        // Write page by page. After larger writes, the kernel caches the file in larger units, which sync more slowly.
         for _ in 0..Self::BYTES / 4096 {
             file.write_all(&[0; 4096])?;
         }
@@ -119,7 +119,7 @@ fn round_trip_us(time: Duration) -> Result<f64> {
     let (mut near, mut far) = connected_pair()?;
     let echo = thread::spawn(move || -> std::io::Result<()> {
         let mut message = [0; MESSAGE_BYTES];
-        // Ends when the other side is dropped.
+        // The loop ends when the other end of the connection is dropped.
         while far.read_exact(&mut message).is_ok() {
             far.write_all(&message)?;
         }
@@ -149,7 +149,7 @@ fn quorum_us(folder: &Path, time: Duration) -> Result<f64> {
         followers.push((near, 0));
         ends.push(thread::spawn(move || -> std::io::Result<()> {
             let mut message = [0; MESSAGE_BYTES];
-            // Ends when the other side is dropped.
+            // The loop ends when the other end of the connection is dropped.
             while far.read_exact(&mut message).is_ok() {
                 log.append(&message)?;
                 if far.write_all(&[1]).is_err() {
@@ -222,7 +222,7 @@ mod tests {
             "{latency:?}"
         );
         assert!(latency.quorum_us > 0.0, "{latency:?}");
-        assert!(latency.bound_us() > latency.round_trip_us);
+        assert!(latency.min_latency_us() > latency.round_trip_us);
         assert_eq!(std::fs::read_dir(folder.path()).unwrap().count(), 0);
     }
 }

@@ -1,10 +1,10 @@
 //! Benchmarks raft-actor on one machine, with either store and fsync. The nodes are child processes of this
-//! program. Clients run in the process of the leader, of a follower, or of a node that joins to serve them.
+//! executable. Clients run in the process of the leader, of a follower, or of a learner that forwards their requests.
 //!
 //! - [`run`] the parent: starts a cluster, requests each measurement, prints the table, JSON and figures
 //! - [`matrix`] all benchmarks, in several rounds (`bench matrix`)
-//! - [`cluster`] starts the processes of a cluster and measures one load
-//! - [`clusters`] reuses a cluster for consecutive loads
+//! - [`cluster`] starts the processes of a cluster and measures one workload
+//! - [`clusters`] reuses a cluster for consecutive workloads
 //! - [`node`] a child: runs a node, and clients on request
 //! - [`subscribers`] subscribers that count deliveries
 //! - [`command_counter`] a minimal state machine
@@ -49,7 +49,7 @@ struct Arguments {
 enum Command {
     /// Starts a cluster and measures it (the default command).
     Run(run::Options),
-    /// Measures the whole matrix, with floors and targets.
+    /// Runs all benchmarks, and compares the results with their limits and targets.
     Matrix(matrix::Options),
     /// Runs one node of a cluster.
     #[command(hide = true)]

@@ -2,9 +2,9 @@
 //!
 //! - [`plan`] the clusters and the measurements on each
 //! - [`logs`] replay, restart, opening, and logs of different lengths
-//! - [`ratios`] the figures
+//! - [`ratios`] the figures, which are the metrics that are checked and reported
 //!
-//! Each group is measured once per round on a new cluster, so that none has a longer log than the others.
+//! Each group is measured once per round on a new cluster, so that all groups start with equally long logs.
 
 mod logs;
 mod plan;
@@ -15,7 +15,8 @@ use std::time::Duration;
 
 use anyhow::{Result, ensure};
 use bench_common::{
-    Machine, Place, Repeater, Rounds, Series, Trial, data_folder, plot, tables, target_folder,
+    ClientLocation, Machine, Repeater, Rounds, Series, Trial, data_folder, plot, tables,
+    target_folder,
 };
 use processes::{Verdict, write_figures};
 use raft_storage::StoreKind;
@@ -23,8 +24,8 @@ use raft_storage::StoreKind;
 use crate::cluster::Setup;
 use crate::clusters::ClusterCache;
 use crate::hardware::HardwareLatency;
-use plan::{Experiment, Group, Workload};
-use ratios::{BOUND_US, QUORUM_US, VARIANT_RATIO};
+use plan::{Experiment, Group, WorkloadSpec};
+use ratios::{HARDWARE_LATENCY_KEY, QUORUM_LATENCY_KEY, VARIANT_RATIO_KEY};
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Options {
@@ -48,7 +49,7 @@ pub(crate) struct Options {
     data: Option<PathBuf>,
 }
 
-/// Runs the matrix. Returns whether every figure met its floor.
+/// Runs all benchmarks. Returns whether every figure is within its required limit.
 pub(crate) fn run(options: &Options) -> Result<bool> {
     let target = target_folder()?;
     let mut groups = plan::groups(options.quick, &options.store);
@@ -100,13 +101,13 @@ pub(crate) fn run(options: &Options) -> Result<bool> {
 /// Returns one series for each set of workloads in `group` that differ only in the number of clients.
 fn series(group: &Group, rounds: &Rounds) -> Vec<Series> {
     let mut all: Vec<Series> = Vec::new();
-    for workload in group.workloads() {
-        let name = format!("{}{}", group.name, workload.label());
+    for spec in group.workloads() {
+        let name = format!("{}{}", group.name, spec.label());
         if all.iter().all(|line| line.name != name) {
             let rows = rounds.rows(|name| name == group.name);
             all.push(Series::new(
                 &name,
-                rows.filter(|row| workload.is_same_kind(row)),
+                rows.filter(|row| spec.is_same_kind(row)),
             ));
         }
     }
@@ -124,11 +125,11 @@ struct Matrix {
 impl Matrix {
     fn measure(&mut self, experiment: &Experiment, round: usize) -> Result<Trial> {
         let numbers = match *experiment {
-            Experiment::Loads(ref setup, ref workloads) => {
-                return self.measure_loads(setup, workloads);
+            Experiment::Workloads(ref setup, ref workloads) => {
+                return self.measure_workloads(setup, workloads);
             }
-            Experiment::Comparison(ref setups, workload) => {
-                return self.compare(setups, workload, round);
+            Experiment::Comparison(ref setups, spec) => {
+                return self.compare(setups, spec, round);
             }
             Experiment::Replay { store, entries } => {
                 logs::replay_and_restart(store, entries, &self.data)?
@@ -147,23 +148,28 @@ impl Matrix {
         Ok(trial)
     }
 
-    fn measure_loads(&mut self, setup: &Setup, workloads: &[Workload]) -> Result<Trial> {
+    fn measure_workloads(&mut self, setup: &Setup, workloads: &[WorkloadSpec]) -> Result<Trial> {
         let mut all = Trial::new(Vec::new());
         let mut clusters = ClusterCache::default();
-        for workload in workloads {
-            let load = workload.load(self.window_ms);
-            let cluster = clusters.get_or_start(setup.for_load(&load), &self.data)?;
-            // The latency of a single client is compared with that of the hardware, measured before and after it.
-            let single_client = !setup.memory && *workload == Workload::propose(Place::Leader, 1);
+        for spec in workloads {
+            let workload = spec.workload(self.window_ms);
+            let cluster = clusters.get_or_start(setup.for_workload(&workload), &self.data)?;
+            // The latency of a single client is compared with the hardware latency, measured before and after.
+            let single_client =
+                !setup.memory && *spec == WorkloadSpec::propose(ClientLocation::Leader, 1);
             let hardware = || HardwareLatency::measure(&self.data, Duration::from_millis(400));
             let trial = self.repeater.trial(|| {
                 let before = single_client.then(hardware).transpose()?;
-                let mut trial = Trial::new(vec![cluster.measure(workload.at, load)?]);
+                let mut trial = Trial::new(vec![cluster.measure(spec.at, workload)?]);
                 if let Some(before) = before {
                     let after = hardware()?;
-                    let bound = f64::midpoint(before.bound_us(), after.bound_us());
+                    let bound = f64::midpoint(before.min_latency_us(), after.min_latency_us());
                     let quorum = f64::midpoint(before.quorum_us, after.quorum_us);
-                    trial.numbers = [(BOUND_US.into(), bound), (QUORUM_US.into(), quorum)].into();
+                    trial.numbers = [
+                        (HARDWARE_LATENCY_KEY.into(), bound),
+                        (QUORUM_LATENCY_KEY.into(), quorum),
+                    ]
+                    .into();
                 }
                 Ok(trial)
             })?;
@@ -172,7 +178,7 @@ impl Matrix {
                 println!(
                     "           one write on each of three disks and a round trip: {:.0} µs; with a minimal leader and \
                      two followers: {:.0} µs",
-                    trial.numbers[BOUND_US], trial.numbers[QUORUM_US]
+                    trial.numbers[HARDWARE_LATENCY_KEY], trial.numbers[QUORUM_LATENCY_KEY]
                 );
             }
             all.rows.extend(trial.rows);
@@ -184,18 +190,18 @@ impl Matrix {
 
     /// Measures a baseline and a variant back to back, each on a new cluster. Other groups cannot serve as the
     /// baseline, because even an idle machine drifts by several percent within minutes.
-    fn compare(&mut self, setups: &[Setup; 2], workload: Workload, round: usize) -> Result<Trial> {
+    fn compare(&mut self, setups: &[Setup; 2], spec: WorkloadSpec, round: usize) -> Result<Trial> {
         let mut both = Trial::new(Vec::new());
         let mut rates = [0.0; 2];
-        // The order alternates, so that drift does not always favour the same cluster.
+        // The order alternates, so that gradual changes in machine speed favour neither cluster.
         for index in [round % 2, 1 - round % 2] {
-            let trial = self.measure_loads(&setups[index], &[workload])?;
+            let trial = self.measure_workloads(&setups[index], &[spec])?;
             rates[index] = trial.rows[0].commits_per_s as f64;
             both.delivered &= trial.delivered;
             both.rows.extend(trial.rows);
         }
         both.numbers
-            .insert(VARIANT_RATIO.to_owned(), rates[1] / rates[0]);
+            .insert(VARIANT_RATIO_KEY.to_owned(), rates[1] / rates[0]);
         Ok(both)
     }
 }

@@ -1,4 +1,4 @@
-//! A child process: runs its nodes, subscribers that count deliveries, and clients when the parent requests them.
+//! The child process. It runs nodes and subscribers that count deliveries, and starts clients at the parent's request.
 //!
 //! It exits on request, or when its standard input closes, which happens when the parent exits.
 
@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 
 use actix::prelude::*;
 use anyhow::{Context as _, Result, anyhow, ensure};
-use bench_common::{Load, Measurement, Window};
+use bench_common::{Measurement, MeasurementWindow, Workload};
 use futures_util::future::try_join_all;
 use raft_actor::{
     Config, ConfigArgs, GetMetrics, GetStatus, MemoryDisk, NodeId, Phase, RaftActor, Role,
@@ -192,9 +192,12 @@ async fn serve(members: Vec<LocalNode>, same_thread: bool) -> Result<()> {
                 Ok(Response::States(states.await?))
             }
             Request::WriteCounts => write_counts(&members).await,
-            Request::Measure { node, load } => {
+            Request::Measure {
+                node,
+                load: workload,
+            } => {
                 let raft = raft(node).context("no such node")?;
-                let measured = measure(&members, raft, load, same_thread).await;
+                let measured = measure(&members, raft, workload, same_thread).await;
                 measured.map(Response::Measured)
             }
             Request::Replay { node, commands } => {
@@ -216,30 +219,32 @@ async fn serve(members: Vec<LocalNode>, same_thread: bool) -> Result<()> {
     std::process::exit(1);
 }
 
-/// Runs the clients, and notifies the parent when the window opens and closes.
+/// Runs the clients, and notifies the parent when the measurement starts and ends.
 async fn measure(
     members: &[LocalNode],
     raft: Addr<RaftActor>,
-    load: Load,
+    workload: Workload,
     same_thread: bool,
 ) -> Result<Measurement> {
-    let commands = load.commands();
-    let window = Window::after_warm_up(load);
+    let commands = workload.commands();
+    let window = MeasurementWindow::after_warm_up(workload);
     // An open loop always needs its own threads to keep its rate.
-    let clients = if same_thread && load.rate.is_none() {
-        actix_rt::spawn(clients::run_on_this_thread(raft, load, commands, window))
+    let clients = if same_thread && workload.rate.is_none() {
+        actix_rt::spawn(clients::run_on_this_thread(
+            raft, workload, commands, window,
+        ))
     } else {
         actix_rt::task::spawn_blocking(move || {
-            clients::run_on_threads(&raft, load, commands, window)
+            clients::run_on_threads(&raft, workload, commands, window)
         })
     };
-    for boundary in [window.opens, window.closes] {
+    for boundary in [window.start, window.end] {
         tokio::time::sleep_until(boundary.into()).await;
         respond(&Response::WindowBoundary)?;
         respond(&write_counts(members).await?)?;
     }
     let responses = clients.await.context("the clients failed")??;
-    Ok(responses.summarize(window.closes - window.opens, load.rate))
+    Ok(responses.summarize(window.end - window.start, workload.rate))
 }
 
 /// Sums the log writes in the metrics of all nodes.

@@ -2,7 +2,7 @@
 //!
 //! A child process runs one node, or all nodes if the benchmark uses no network. `node` is an index into its nodes.
 
-use bench_common::{Load, Measurement};
+use bench_common::{Measurement, Workload};
 use serde::{Deserialize, Serialize};
 
 /// A message from the parent to a child.
@@ -12,9 +12,9 @@ pub(crate) enum Request {
     States,
     /// The child responds with [`Response::WriteCounts`].
     WriteCounts,
-    /// Runs clients. At the start and at the end of the window, the child sends [`Response::WindowBoundary`] followed
-    /// by [`Response::WriteCounts`]. Then it sends [`Response::Measured`].
-    Measure { node: usize, load: Load },
+    /// Runs clients. At the start and end of the measurement, the child sends [`Response::WindowBoundary`] followed by
+    /// [`Response::WriteCounts`]. Finally it sends [`Response::Measured`].
+    Measure { node: usize, load: Workload },
     /// Replays a log of `commands` commands to a new subscriber. The child responds with [`Response::Replayed`].
     Replay { node: usize, commands: u64 },
     /// Shuts the nodes down cleanly. The child responds with [`Response::Stopped`] and exits.

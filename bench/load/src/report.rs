@@ -11,7 +11,7 @@ use crate::cluster::{
     SecondThread, Setup,
 };
 
-/// The results of all loads on one kind of cluster.
+/// The results of all workloads on one kind of cluster.
 #[derive(Clone, Debug, PartialEq, Serialize)]
 pub(crate) struct Report {
     pub(crate) machine: Machine,

@@ -1,9 +1,11 @@
-//! `bench run`: starts a cluster, measures each requested load, and prints the results.
+//! `bench run`: starts a cluster, measures each requested workload, and prints the results.
 
 use std::path::{Path, PathBuf};
 
 use anyhow::Result;
-use bench_common::{Load, Machine, Operation, Place, Row, data_folder, plot, target_folder};
+use bench_common::{
+    ClientLocation, Machine, Operation, Row, Workload, data_folder, plot, target_folder,
+};
 use clap::builder::RangedU64ValueParser;
 use processes::{Verdict, write_figures};
 use raft_storage::StoreKind;
@@ -12,7 +14,7 @@ use crate::cluster::{SecondThread, Setup};
 use crate::clusters::ClusterCache;
 use crate::report::Report;
 
-/// The default limit on requests in flight in an open loop. With more, the node would reject them as busy.
+/// The default limit on requests in flight in an open loop. The node would reject additional requests as busy.
 const OPEN_LOOP_IN_FLIGHT: usize = 32_768;
 
 fn at_least_one() -> RangedU64ValueParser<usize> {
@@ -43,11 +45,11 @@ pub(crate) struct Options {
     #[arg(long)]
     compressible: bool,
     /// Where the clients run.
-    #[arg(long, value_enum, default_value_t = Place::Leader)]
-    at: Place,
+    #[arg(long, value_enum, default_value_t = ClientLocation::Leader)]
+    at: ClientLocation,
     /// Send linearizable reads to this node instead of proposals.
     #[arg(long, value_enum, conflicts_with_all = ["at", "payload"])]
-    reads: Option<Place>,
+    reads: Option<ClientLocation>,
     /// The number of subscribers per node.
     #[arg(long, default_value_t = 1)]
     subscribers: usize,
@@ -87,7 +89,7 @@ impl Options {
         Setup {
             store: self.store,
             nodes: self.nodes,
-            outside: self.reads.unwrap_or(self.at) == Place::Outside,
+            outside: self.reads.unwrap_or(self.at) == ClientLocation::Outside,
             memory: self.memory,
             apart: self.apart,
             tls: self.tls,
@@ -98,34 +100,38 @@ impl Options {
         }
     }
 
-    fn loads(&self) -> Vec<Load> {
+    fn workloads(&self) -> Vec<Workload> {
         let (operation, payloads) = match self.reads {
             None => (Operation::Propose, &self.payload[..]),
             Some(_) => (Operation::Read, &[0][..]),
         };
-        let mut loads = Vec::new();
+        let mut workloads = Vec::new();
         for &payload in payloads {
-            let load = |clients, rate, default_in_flight| Load {
+            let workload = |clients, rate, default_in_flight| Workload {
                 operation,
                 rate,
                 in_flight: self.in_flight.unwrap_or(default_in_flight),
                 compressible: self.compressible,
-                ..Load::proposals(clients, payload, self.secs * 1000)
+                ..Workload::proposals(clients, payload, self.secs * 1000)
             };
             if self.rate.is_empty() {
-                loads.extend(self.clients.iter().map(|&clients| load(clients, None, 1)));
+                workloads.extend(
+                    self.clients
+                        .iter()
+                        .map(|&clients| workload(clients, None, 1)),
+                );
             }
-            loads.extend(
+            workloads.extend(
                 self.rate
                     .iter()
-                    .map(|&rate| load(0, Some(rate), OPEN_LOOP_IN_FLIGHT)),
+                    .map(|&rate| workload(0, Some(rate), OPEN_LOOP_IN_FLIGHT)),
             );
         }
-        loads
+        workloads
     }
 }
 
-/// Measures each load. Returns whether no request failed and all subscribers received every command.
+/// Measures each workload. Returns whether no request failed and all subscribers received every command.
 pub(crate) fn run(options: &Options) -> Result<bool> {
     let data = &data_folder(options.data.as_deref())?;
     let mut report = Report {
@@ -137,9 +143,9 @@ pub(crate) fn run(options: &Options) -> Result<bool> {
     if !options.json {
         println!("{}\n{}", report.heading(), Row::COLUMNS);
     }
-    for load in options.loads() {
-        let cluster = clusters.get_or_start(report.setup.for_load(&load), data)?;
-        let row = cluster.measure(options.reads.unwrap_or(options.at), load)?;
+    for workload in options.workloads() {
+        let cluster = clusters.get_or_start(report.setup.for_workload(&workload), data)?;
+        let row = cluster.measure(options.reads.unwrap_or(options.at), workload)?;
         if !options.json {
             println!("{row}");
         }

@@ -19,7 +19,7 @@ use std::path::PathBuf;
 use std::process::Command;
 
 use anyhow::{Context as _, Result};
-use bench_common::{Machine, data_folder, target_folder, this_program};
+use bench_common::{Machine, current_executable, data_folder, target_folder};
 use processes::{Figures, Verdict, write_figures};
 use raft_storage::StoreKind;
 
@@ -27,7 +27,7 @@ pub(crate) use opening::{FillOptions, fill, measure_growth, open};
 pub(crate) use volume::{VolumeOptions, volume};
 
 /// The size of each command in bytes.
-const PAYLOAD: usize = 256;
+const PAYLOAD_BYTES: usize = 256;
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Options {
@@ -49,7 +49,7 @@ pub(crate) struct Options {
     data: Option<PathBuf>,
 }
 
-/// The folder of a store.
+/// The location and the kind of a log store.
 #[derive(Clone, Debug, clap::Args)]
 pub(crate) struct Folder {
     /// The store's folder.
@@ -68,9 +68,9 @@ impl Folder {
         }
     }
 
-    /// Returns a command that runs a subcommand of this program on this folder.
+    /// Returns a command that runs `subcommand` of this executable on this folder.
     fn command(&self, subcommand: &str) -> Result<Command> {
-        let mut command = processes::command(this_program()?);
+        let mut command = processes::command(current_executable()?);
         command
             .args([subcommand, "--store", &self.store.to_string(), "--folder"])
             .arg(&self.path);
@@ -78,7 +78,7 @@ impl Folder {
     }
 }
 
-/// Measures the selected parts for each store. Returns whether every figure met its floor.
+/// Runs the selected benchmarks for each store. Returns whether every figure is within its required limit.
 pub(crate) fn run(options: &Options) -> Result<bool> {
     let data = data_folder(options.data.as_deref())?;
     let folder = tempfile::TempDir::with_prefix_in("bench-storage-", &data)
@@ -86,7 +86,7 @@ pub(crate) fn run(options: &Options) -> Result<bool> {
     let machine = Machine::detect(folder.path())?;
     let (mut text, mut ok) = (String::new(), true);
     for &store in &options.store {
-        println!("{store}, one thread ({machine}), entries of {PAYLOAD} random bytes");
+        println!("{store}, one thread ({machine}), entries of {PAYLOAD_BYTES} random bytes");
         let mut figures = Figures::of(&format!("storage.{store}"));
         for part in &options.parts {
             let path = folder.path().join(part);

@@ -61,7 +61,7 @@ pub(crate) async fn replay(raft: &Addr<RaftActor>, deliveries: u64) -> Result<f6
 
 struct CountingSubscriber {
     delivered: Arc<AtomicU64>,
-    /// A number of deliveries, and a channel that receives the time at which it is reached.
+    /// The number of deliveries to wait for, and a channel that receives the time at which that number is reached.
     goal: Option<(u64, oneshot::Sender<Instant>)>,
 }
 

@@ -20,7 +20,7 @@ use parts::protocol::Protocol;
 use parts::storage::Storage;
 use raft_storage::StoreKind;
 
-/// The batch sizes: one command, the number that a store packs into one value, and the batch of many clients.
+/// The batch sizes: one command, as many as a store packs into one value, and a typical batch with many clients.
 const SIZES: [usize; 3] = [1, 64, 1024];
 
 /// Times `run` on a part that `make` creates. Each sample uses a new part, because a part grows as it runs.
@@ -44,7 +44,7 @@ fn bench_part<P>(
     group.finish();
 }
 
-/// Times three cores, from the proposal until all three have committed it.
+/// Times three Raft instances, from a proposal until all three have committed it.
 fn protocol(criterion: &mut Criterion) {
     for size in SIZES {
         let at = ("protocol", "commit", size);

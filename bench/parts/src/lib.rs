@@ -1,14 +1,14 @@
 //! Runs each part of raft-actor in isolation, in one process. The micro-benchmarks time this code, and `instructions`
 //! counts its instructions.
 //!
-//! - [`protocol`] three cores on one thread
+//! - [`protocol`] three Raft instances on one thread
 //! - [`codec`] encoding and decoding the frames of a batch
 //! - [`storage`] writing a batch to memory, RocksDB or segments
 //! - [`node`] whole nodes (proposal queue, protocol, storage, ledger, delivery): one alone, or three over loopback
 //! - [`mailbox`] actor messages and other communication between threads
 //!
-//! A part is created, warmed up with one run, and then run for a given number of batches of [`BATCH`] commands of
-//! [`PAYLOAD`] random bytes.
+//! A part is created, warmed up with one run, and then run for a given number of batches of [`BATCH_SIZE`] commands of
+//! [`PAYLOAD_BYTES`] random bytes.
 
 pub mod codec;
 pub mod mailbox;
@@ -20,16 +20,16 @@ use processes::Commands;
 use raft_core::{Entry, EntryKind, LogIndex, Term};
 
 /// The size of one command in bytes.
-pub const PAYLOAD: usize = 256;
+pub const PAYLOAD_BYTES: usize = 256;
 /// The default number of commands per batch.
-pub const BATCH: usize = 64;
+pub const BATCH_SIZE: usize = 64;
 
 /// Generates consecutive entries as a leader does, with commands that are slices of one buffer.
 struct Entries(Commands);
 
 impl Entries {
     fn new() -> Self {
-        Self(Commands::new(PAYLOAD, false))
+        Self(Commands::new(PAYLOAD_BYTES, false))
     }
 
     /// Returns `count` entries starting at index `first`.

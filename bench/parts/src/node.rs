@@ -14,7 +14,7 @@ use raft_actor::{
 use tokio::sync::watch;
 use tokio::time::timeout;
 
-use crate::PAYLOAD;
+use crate::PAYLOAD_BYTES;
 
 /// The time limit for an election or for the deliveries of a run.
 const TIMEOUT: Duration = Duration::from_secs(120);
@@ -76,7 +76,7 @@ impl Nodes {
             nodes,
             leader,
             delivered,
-            commands: Commands::new(PAYLOAD, false),
+            commands: Commands::new(PAYLOAD_BYTES, false),
             proposed: 0,
         })
     }

@@ -1,18 +1,18 @@
-//! Three cores with zero-latency disks and network. The first is the leader.
+//! Runs three Raft instances with zero-latency disks and network. The first instance is the leader.
 //!
-//! An entry counts once it is committed and delivered on all three. Its cost is the sum over all three.
+//! An entry counts once all three instances have committed and delivered it. Its cost is summed over the instances.
 
 use std::collections::VecDeque;
 
 use processes::Commands;
 use raft_core::{Config, Effect, Envelope, Input, Message, NodeId, Raft, Recovered, Role};
 
-use crate::PAYLOAD;
+use crate::PAYLOAD_BYTES;
 
-/// The size limit of each core's in-memory log tail. A few thousand entries fill it.
+/// The size limit of each instance's in-memory log tail, in bytes. A few thousand entries fill the tail.
 pub const TAIL_BYTES: usize = 1 << 20;
 
-/// Three protocol cores and the queue of their pending inputs.
+/// Three Raft instances and the queue of their pending inputs.
 pub struct Protocol {
     nodes: Vec<Raft>,
     inputs: VecDeque<(NodeId, Input)>,
@@ -21,7 +21,7 @@ pub struct Protocol {
 }
 
 impl Protocol {
-    /// Creates three cores, elects the first, and fills their in-memory log tails.
+    /// Creates three Raft instances, elects the first as leader, and fills their in-memory log tails.
     ///
     /// # Panics
     /// The election or a commit fails.
@@ -40,18 +40,18 @@ impl Protocol {
             nodes: ids.map(node).into(),
             inputs: VecDeque::new(),
             committed: [0; 3],
-            commands: Commands::new(PAYLOAD, false),
+            commands: Commands::new(PAYLOAD_BYTES, false),
         };
         cores.step(NodeId(1), Input::Campaign);
         assert_eq!(cores.nodes[0].role(), Role::Leader);
-        cores.run(2 * TAIL_BYTES / PAYLOAD / 64, 64);
+        cores.run(2 * TAIL_BYTES / PAYLOAD_BYTES / 64, 64);
         cores
     }
 
     /// Commits `batches` batches of `size` commands, one after the other.
     ///
     /// # Panics
-    /// A command was not committed on all cores.
+    /// A command was not committed on all instances.
     pub fn run(&mut self, batches: usize, size: usize) {
         let before = self.committed[0];
         for _ in 0..batches {
@@ -63,7 +63,7 @@ impl Protocol {
         assert_eq!(self.committed, [self.committed[0]; 3]);
     }
 
-    /// Passes `input` to a core, and processes the resulting effects until no input is pending.
+    /// Passes `input` to the instance `id`, and processes the resulting effects until no input is pending.
     fn step(&mut self, id: NodeId, input: Input) {
         self.inputs.push_back((id, input));
         while let Some((id, input)) = self.inputs.pop_front() {

@@ -1,10 +1,10 @@
-//! Generates the load on one system, in a separate process. Clients run in a closed loop: each waits for its commit
+//! Runs the clients of one system in a separate process. They run in a closed loop: each client waits for its commit
 //! before it sends the next command.
 //!
-//! - As in `bench`, a request that is answered within the window counts with its whole latency. Errors count from the
-//!   start.
-//! - There is no timer or task per command. A client that is still waiting ten seconds after the window counts as an
-//!   error, and is abandoned when the process exits.
+//! - As in `bench`, a request that is answered during the measurement counts with its whole latency. Errors are also
+//!   counted during the warm-up.
+//! - There is no timer or task per command. A client that is still waiting ten seconds after the measurement counts as
+//!   an error, and is abandoned when the process exits.
 
 use std::fs;
 use std::future::Future;
@@ -13,18 +13,18 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, ensure};
-use bench_common::{Load, Place, Responses, Row, UsageSample, Window};
+use bench_common::{ClientLocation, MeasurementWindow, Responses, Row, UsageSample, Workload};
 use processes::lock;
 use serde::{Deserialize, Serialize};
 use tokio::task::JoinSet;
 
-/// How long outstanding requests may take after the window has closed.
+/// How long to wait for outstanding requests after the measurement has ended.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(if cfg!(test) { 1 } else { 10 });
 
 /// The number of histograms that the clients share. One for each of a thousand clients would use too much memory.
-const SHARDS: usize = 16;
+const HISTOGRAM_COUNT: usize = 16;
 
-/// The instructions that the runner passes to a load process.
+/// The instructions that the runner passes to a client process.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct Job {
     /// The name of the system to measure.
@@ -34,11 +34,11 @@ pub(crate) struct Job {
     pub(crate) ports: Vec<u16>,
     /// The cluster member that this process runs, counted from 0, if the system is embedded.
     pub(crate) member: usize,
-    /// Whether the system runs inside the load processes, so that its CPU time includes that of the clients.
+    /// Whether the system runs inside the client processes, so that its CPU time includes that of the clients.
     pub(crate) embedded: bool,
-    /// A file with the ids of the system's processes, one per line. It is complete when the window opens.
+    /// A file with the ids of the system's processes, one per line. It is complete before the measurement starts.
     pub(crate) pids_file: PathBuf,
-    pub(crate) load: Load,
+    pub(crate) load: Workload,
 }
 
 impl Job {
@@ -63,26 +63,26 @@ pub(crate) trait Client: Send + 'static {
     fn commit(&mut self) -> impl Future<Output = Result<u64>> + Send;
 }
 
-/// Runs the clients through the warm-up and the window.
+/// Runs the clients during the warm-up and the measurement.
 pub(crate) async fn closed_loop<C: Client>(clients: Vec<C>, job: &Job) -> Result<Row> {
-    let shards = (0..SHARDS).map(|_| Ok(Arc::new(Mutex::new(Responses::new()?))));
+    let shards = (0..HISTOGRAM_COUNT).map(|_| Ok(Arc::new(Mutex::new(Responses::new()?))));
     let shards = shards.collect::<Result<Vec<_>>>()?;
     let mut unfinished = clients.len();
     ensure!(unfinished > 0, "at least one client is required");
-    let window = Window::after_warm_up(job.load);
+    let window = MeasurementWindow::after_warm_up(job.load);
     let mut tasks = JoinSet::new();
     for (client, shard) in clients.into_iter().zip(shards.iter().cycle()) {
         tasks.spawn(run_client(client, window, Arc::clone(shard)));
     }
 
-    tokio::time::sleep_until(window.opens.into()).await;
+    tokio::time::sleep_until(window.start.into()).await;
     let pids = job.pids()?;
     let start = UsageSample::take(&pids)?;
-    tokio::time::sleep_until(window.closes.into()).await;
+    tokio::time::sleep_until(window.end.into()).await;
     let end = UsageSample::take(&pids)?;
 
     // A client that panicked also counts as unfinished.
-    let deadline = (window.closes + DRAIN_TIMEOUT).into();
+    let deadline = (window.end + DRAIN_TIMEOUT).into();
     while let Ok(Some(result)) = tokio::time::timeout_at(deadline, tasks.join_next()).await {
         unfinished -= usize::from(result.is_ok());
     }
@@ -93,25 +93,29 @@ pub(crate) async fn closed_loop<C: Client>(clients: Vec<C>, job: &Job) -> Result
     for _ in 0..unfinished {
         all.record_error(format!("{unfinished} requests were never answered"));
     }
-    let measured = all.summarize(window.closes - window.opens, None);
+    let measured = all.summarize(window.end - window.start, None);
     let at = if job.embedded {
-        Place::Leader
+        ClientLocation::Leader
     } else {
-        Place::Outside
+        ClientLocation::Outside
     };
     let mut row = start.row(&end, at, job.load, measured);
     (row.processes[0].clients, row.processes[0].leads) = (true, job.embedded);
     Ok(row)
 }
 
-async fn run_client(mut client: impl Client, window: Window, responses: Arc<Mutex<Responses>>) {
+async fn run_client(
+    mut client: impl Client,
+    window: MeasurementWindow,
+    responses: Arc<Mutex<Responses>>,
+) {
     let mut sent_at = Instant::now();
     loop {
         let outcome = client.commit().await.map_err(|error| format!("{error:#}"));
         let now = Instant::now();
         let failed = outcome.is_err();
         lock(&responses).record(outcome, now - sent_at, window.contains(now));
-        if now >= window.closes {
+        if now >= window.end {
             return;
         }
         // The next request follows immediately, so the clock need not be read again.
@@ -150,7 +154,7 @@ mod tests {
         let job = Job {
             embedded: true,
             pids_file: "/dev/null".into(),
-            load: Load::proposals(2, 16, 200),
+            load: Workload::proposals(2, 16, 200),
             ..Job::default()
         };
         let clients = [0, 0].map(|requests| FakeClient { requests, respond });
@@ -158,7 +162,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn only_responses_in_the_window_count() {
+    async fn only_responses_during_the_measurement_count() {
         let row = measure(|_| Some(Ok(1))).await;
         // Each of the two clients completes at most 20 requests in 200 ms.
         assert!((10..=40).contains(&row.measured.commits), "{row}");

@@ -1,11 +1,11 @@
-//! Compares raft-actor with other systems (peers), alternating between them in one run, on one machine and one disk.
+//! Compares raft-actor with other systems, alternating between them in one run, on one machine and one disk.
 //!
 //! - [`run`] starts and measures each system in turn
-//! - [`ours`] runs `bench` from the main workspace and parses its JSON output
+//! - [`ours`] measures raft-actor by running `bench` from the main workspace
 //! - [`peer`] the other systems: one module each, with a common trait
-//! - [`load`] the closed loop, in a separate process
+//! - [`load`] the closed-loop clients, which run in a separate process
 //! - [`process`] child processes that always stop when the runner does
-//! - [`verdict`] medians, ratios, and the figures with their floors
+//! - [`verdict`] medians, ratios, and their required minimums
 //! - [`report`] writes the tables, JSON, plot and figures
 
 mod load;
@@ -34,7 +34,7 @@ struct Arguments {
 
 #[derive(Debug, Subcommand)]
 enum Command {
-    /// Runs the clients of one peer.
+    /// Runs the clients of one system.
     #[command(hide = true)]
     Load {
         /// The job as JSON.
@@ -51,7 +51,7 @@ fn main() -> ExitCode {
     bench_common::exit_code("peers", result)
 }
 
-/// The main function of a load process. Prints the resulting row as one line of JSON.
+/// The main function of a client process. Prints the resulting row as one line of JSON.
 fn run_job(job: &str) -> Result<()> {
     // A thousand connections exceed the usual limit on open files.
     let mut files = getrlimit(Resource::Nofile);
@@ -62,7 +62,7 @@ fn run_job(job: &str) -> Result<()> {
         .enable_all()
         .build()
         .context("cannot start a runtime")?;
-    let row = runtime.block_on(peer::by_name(&job.peer)?.load(&job))?;
+    let row = runtime.block_on(peer::by_name(&job.peer)?.run_clients(&job))?;
     println!("{}", serde_json::to_string(&row)?);
     // Do not wait for clients whose requests never completed.
     runtime.shutdown_background();

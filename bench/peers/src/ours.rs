@@ -10,7 +10,7 @@ use bench_common::{Machine, Row};
 use processes::command;
 use serde::{Deserialize, Serialize};
 
-use crate::process::{Interrupted, Process};
+use crate::process::{InterruptFlag, Process};
 use crate::run::Plan;
 
 /// The log stores, as `bench` names them.
@@ -36,7 +36,7 @@ impl Store {
 pub(crate) enum Mode {
     /// Three processes with the default settings, and clients in the leader's process.
     Leader(Store),
-    /// The same, with clients in a process of their own that joins and forwards.
+    /// Like `Leader`, but the clients run in a separate process whose node joins the cluster and forwards requests.
     Outside(Store),
     /// Three nodes in one process, with in-memory logs and no network.
     Memory,
@@ -60,7 +60,7 @@ impl Mode {
         }
     }
 
-    /// Returns how raft-actor is run, and a remark on the comparison.
+    /// Returns a description of how raft-actor is run, and a note on how to interpret the comparison.
     pub(crate) fn description(self) -> (&'static str, &'static str) {
         match self {
             Self::Leader(_) => (
@@ -91,7 +91,7 @@ pub(crate) fn measure(
     plan: &Plan,
     mode: Mode,
     folder: &Path,
-    interrupted: &Interrupted,
+    interrupted: &InterruptFlag,
 ) -> Result<BenchReport> {
     let clients: Vec<_> = plan.clients.iter().map(usize::to_string).collect();
     let mut command = command(&plan.bench);

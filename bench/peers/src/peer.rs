@@ -1,7 +1,7 @@
 //! The other systems: one small module each, with a common trait.
 //!
-//! The runner starts a peer's servers and then, for each number of clients, `load` processes that connect to them. A
-//! library has no servers: it is embedded in the load processes, one per member.
+//! The runner starts a system's servers and then, for each number of clients, a client process that connects to them. A
+//! library has no servers. It is embedded in the client processes, and there is one such process per cluster member.
 
 #[cfg(feature = "d-engine")]
 mod d_engine;
@@ -29,17 +29,17 @@ use crate::load::Job;
 pub(crate) const START_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// A running measurement. On an embedded member that is not the leader, it never completes.
-pub(crate) type LoadFuture<'a> = Pin<Box<dyn Future<Output = Result<Row>> + 'a>>;
+pub(crate) type MeasurementFuture<'a> = Pin<Box<dyn Future<Output = Result<Row>> + 'a>>;
 
 /// A system that raft-actor is compared with.
-pub(crate) trait Peer: Sync {
+pub(crate) trait System: Sync {
     /// Returns the name that tables and figures use.
     fn name(&self) -> &'static str;
 
     /// Returns one line with the system's version and how it is run.
     fn description(&self) -> String;
 
-    /// Returns one line on how its guarantees or its setup differ from those of raft-actor.
+    /// Returns one line on how the system's guarantees or setup differ from those of raft-actor.
     fn differences(&self) -> &'static str;
 
     /// Returns the server program that must be installed, or `None` for a library.
@@ -55,17 +55,17 @@ pub(crate) trait Peer: Sync {
         Ok(Vec::new())
     }
 
-    /// Returns the number of load processes, which is more than one if each embeds a member of the cluster.
+    /// Returns the number of client processes, which is more than one if each embeds a member of the cluster.
     fn members(&self) -> usize {
         1
     }
 
-    /// Runs the clients. This is called in a load process.
-    fn load<'a>(&'a self, job: &'a Job) -> LoadFuture<'a>;
+    /// Runs the clients. This is called in a client process.
+    fn run_clients<'a>(&'a self, job: &'a Job) -> MeasurementFuture<'a>;
 }
 
-/// Returns the peers whose features are enabled in this build.
-pub(crate) fn all() -> Vec<&'static dyn Peer> {
+/// Returns the systems whose cargo features are enabled in this build.
+pub(crate) fn all() -> Vec<&'static dyn System> {
     vec![
         #[cfg(feature = "etcd")]
         &etcd::Etcd,
@@ -84,7 +84,7 @@ pub(crate) fn all() -> Vec<&'static dyn Peer> {
     ]
 }
 
-/// The names of all peers, including those that this build lacks, in the order of the first round.
+/// The names of all other systems, including those disabled in this build, in the order of the first round.
 pub(crate) const NAMES: [&str; 7] = [
     "etcd",
     "nats",
@@ -95,7 +95,7 @@ pub(crate) const NAMES: [&str; 7] = [
     "openraft_memory",
 ];
 
-pub(crate) fn by_name(name: &str) -> Result<&'static dyn Peer> {
+pub(crate) fn by_name(name: &str) -> Result<&'static dyn System> {
     let found = all().into_iter().find(|peer| peer.name() == name);
     found.with_context(|| format!("unknown peer {name}; the peers are {}", NAMES.join(", ")))
 }
@@ -154,7 +154,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_peer_is_found_by_its_name() {
+    fn every_system_is_found_by_its_name() {
         for peer in all() {
             assert!(NAMES.contains(&peer.name()), "{}", peer.name());
             assert_eq!(by_name(peer.name()).unwrap().name(), peer.name());

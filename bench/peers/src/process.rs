@@ -1,4 +1,4 @@
-//! The servers and load processes of a measurement, and the signals that interrupt it.
+//! The servers and client processes of a measurement, and the signals that interrupt it.
 //!
 //! Each process is in its own process group, so that a ctrl-c in the terminal reaches only the runner, which then stops
 //! the processes in order.
@@ -17,11 +17,11 @@ use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
 
 /// A flag that SIGINT, SIGTERM and SIGHUP set. Every waiting loop checks it.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Interrupted(Arc<AtomicBool>);
+pub(crate) struct InterruptFlag(Arc<AtomicBool>);
 
-impl Interrupted {
+impl InterruptFlag {
     /// Installs signal handlers that set the flag instead of terminating this process.
-    pub(crate) fn install() -> Result<Self> {
+    pub(crate) fn install_handlers() -> Result<Self> {
         let flag = Self::default();
         for signal in [SIGINT, SIGTERM, SIGHUP] {
             signal_hook::flag::register(signal, Arc::clone(&flag.0))
@@ -72,7 +72,11 @@ impl Process {
     }
 
     /// Waits until the process exits.
-    pub(crate) fn wait(&self, timeout: Duration, interrupted: &Interrupted) -> Result<ExitStatus> {
+    pub(crate) fn wait(
+        &self,
+        timeout: Duration,
+        interrupted: &InterruptFlag,
+    ) -> Result<ExitStatus> {
         let ended = wait_for(timeout, || {
             interrupted.check().map(|()| self.ended()).transpose()
         });
@@ -84,7 +88,7 @@ impl Process {
         &self,
         port: u16,
         timeout: Duration,
-        interrupted: &Interrupted,
+        interrupted: &InterruptFlag,
     ) -> Result<()> {
         let listens = wait_for(timeout, || {
             if let Err(error) = interrupted.check() {
@@ -112,7 +116,7 @@ mod tests {
 
     #[test]
     fn check_fails_after_an_interruption() {
-        let interrupted = Interrupted::default();
+        let interrupted = InterruptFlag::default();
         interrupted.check().unwrap();
         interrupted.0.store(true, Ordering::Relaxed);
         assert!(interrupted.check().is_err());

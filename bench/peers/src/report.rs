@@ -6,12 +6,12 @@ use processes::{Verdict, figures_folder, write_figures};
 use serde::Serialize;
 
 use crate::ours::{Mode, Store};
-use crate::peer::Peer;
-use crate::run::{Plan, Skipped};
+use crate::peer::System;
+use crate::run::{Plan, SkippedSystems};
 use crate::verdict::{self, Ratio};
 
 /// The systems in the plot, with their labels. Only these replicate and sync each command before they acknowledge it.
-const PLOTTED: [(&str, &str); 6] = [
+const PLOTTED_SYSTEMS: [(&str, &str); 6] = [
     ("ours_segments", "raft-actor, segments"),
     ("ours_segments_outside", "the same, separate clients"),
     ("ours_rocksdb", "raft-actor, RocksDB"),
@@ -22,11 +22,11 @@ const PLOTTED: [(&str, &str); 6] = [
 
 /// The description of a measured system.
 #[derive(Serialize)]
-struct System {
+struct SystemInfo {
     name: String,
     /// The version of the system and how it was run.
     what: String,
-    /// How its guarantees or its setup differ from those of raft-actor.
+    /// How the system's guarantees or setup differ from those of raft-actor.
     differs: &'static str,
 }
 
@@ -36,8 +36,8 @@ pub(crate) struct Report {
     machine: Machine,
     payload: usize,
     rounds: usize,
-    systems: Vec<System>,
-    skipped: Skipped,
+    systems: Vec<SystemInfo>,
+    skipped: SkippedSystems,
     lines: Vec<Series>,
     figures: Vec<Ratio>,
     /// The median and the maximum fraction of the CPU that other processes used.
@@ -48,23 +48,26 @@ impl Report {
     pub(crate) fn new(
         machine: Machine,
         plan: &Plan,
-        peers: &[&dyn Peer],
-        skipped: Skipped,
+        peers: &[&dyn System],
+        skipped: SkippedSystems,
         rounds: &Rounds,
     ) -> Self {
         let stores = [Store::Rocksdb, Store::Segments];
         let modes = [stores.map(Mode::Leader), stores.map(Mode::Outside)].concat();
-        let ours = modes.into_iter().chain([Mode::Memory]).map(|mode| System {
-            name: mode.name(),
-            what: mode.description().0.to_owned(),
-            differs: mode.description().1,
-        });
-        let theirs = peers.iter().map(|peer| System {
+        let ours = modes
+            .into_iter()
+            .chain([Mode::Memory])
+            .map(|mode| SystemInfo {
+                name: mode.name(),
+                what: mode.description().0.to_owned(),
+                differs: mode.description().1,
+            });
+        let theirs = peers.iter().map(|peer| SystemInfo {
             name: peer.name().to_owned(),
             what: peer.description(),
             differs: peer.differences(),
         });
-        let with_results = |system: System| {
+        let with_results = |system: SystemInfo| {
             let rows = rounds.rows(|group| group.split(' ').next() == Some(&system.name));
             let line = Series::new(&system.name, rows);
             (!line.cells.is_empty()).then_some((system, line))
@@ -83,7 +86,7 @@ impl Report {
         }
     }
 
-    /// Writes the report to the figures folder and prints it. Returns whether every figure met its floor.
+    /// Writes the report to the figures folder and prints it. Returns whether every figure is within its limit.
     pub(crate) fn write(&self, rounds: &Rounds) -> Result<bool> {
         let (text, figures) = (self.markdown(), verdict::figures(&self.figures, rounds));
         let target = target_folder()?;
@@ -102,7 +105,7 @@ impl Report {
     }
 
     fn svg(&self) -> Result<String> {
-        let series = PLOTTED.into_iter().filter_map(|(name, label)| {
+        let series = PLOTTED_SYSTEMS.into_iter().filter_map(|(name, label)| {
             let mut line = self.lines.iter().find(|line| line.name == name)?.clone();
             line.name = label.to_owned();
             Some(line)
@@ -167,7 +170,7 @@ mod tests {
     use crate::verdict::tests::{add_pair, row};
 
     #[test]
-    fn the_report_lists_results_ratios_and_skipped_peers() {
+    fn the_report_lists_results_ratios_and_skipped_systems() {
         let mut rounds = Rounds::default();
         add_pair(&mut rounds, 0, "etcd", row(64, 90_000), row(64, 5_000));
         add_pair(&mut rounds, 1, "etcd", row(64, 110_000), row(64, 7_000));

@@ -1,4 +1,4 @@
-//! Measures each peer and raft-actor back to back, in several rounds.
+//! Measures each of the other systems back to back with raft-actor, in several rounds.
 //!
 //! - Each system starts in an empty folder and is stopped before the next one starts, so no idle system runs during a
 //!   measurement.
@@ -10,20 +10,20 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
 use bench_common::{
-    Load, Machine, Repeater, Rounds, Row, Trial, data_folder, target_folder, this_program,
+    Machine, Repeater, Rounds, Row, Trial, Workload, current_executable, data_folder, target_folder,
 };
 use processes::{command, free_ports, wait_for};
 
 use crate::load::Job;
 use crate::ours::{self, Mode, Store};
-use crate::peer::{self, Peer, START_TIMEOUT};
-use crate::process::{Interrupted, Process};
+use crate::peer::{self, START_TIMEOUT, System};
+use crate::process::{InterruptFlag, Process};
 use crate::report::Report;
 use crate::verdict;
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Options {
-    /// How many times each peer is measured [default: 3, with --quick 1].
+    /// How many times each system is measured [default: 3, with --quick 1].
     #[arg(long)]
     rounds: Option<usize>,
     /// Seconds per measurement, after a warm-up that is a third as long [default: 3, with --quick 1].
@@ -44,7 +44,7 @@ pub(crate) struct Options {
     /// Run one round of short measurements.
     #[arg(long)]
     quick: bool,
-    /// Measure only these peers [default: all that are available].
+    /// Measure only these systems [default: all that are available].
     #[arg(long, value_delimiter = ',')]
     peers: Vec<String>,
     /// The path of an optimized build of the main workspace's bench program [default: release/bench next to this
@@ -93,41 +93,44 @@ impl Plan {
     }
 }
 
-/// Returns the name of the group that measures `peer` or, with a `mode`, raft-actor next to it. The first word is the
-/// name of the measured system.
-pub(crate) fn group_name(peer: &str, mode: Option<Mode>) -> String {
-    mode.map_or(peer.to_owned(), |mode| {
-        format!("{} beside {peer}", mode.name())
+/// Returns the name of the group that measures `system`. With a `mode`, the group instead measures raft-actor for
+/// comparison with `system`. The first word of the name identifies what is measured.
+pub(crate) fn group_name(system: &str, mode: Option<Mode>) -> String {
+    mode.map_or(system.to_owned(), |mode| {
+        format!("{} beside {system}", mode.name())
     })
 }
 
-/// Returns the modes of raft-actor to measure next to `peer`, with `None` for the peer itself in the middle.
-fn measurement_order(peer: &str, stores: &[Store]) -> Vec<Option<Mode>> {
-    let mut modes: Vec<_> = verdict::modes(peer, stores).into_iter().map(Some).collect();
+/// Returns the order in which to measure the modes of raft-actor and `system`. `None`, in the middle, is `system`.
+fn measurement_order(system: &str, stores: &[Store]) -> Vec<Option<Mode>> {
+    let mut modes: Vec<_> = verdict::modes(system, stores)
+        .into_iter()
+        .map(Some)
+        .collect();
     modes.insert(modes.len().div_ceil(2), None);
     modes
 }
 
-/// Runs the comparison. Returns whether every figure met its floor.
+/// Runs the comparison. Returns whether every figure is within its required limit.
 pub(crate) fn run(options: &Options) -> Result<bool> {
     let plan = Plan::new(options)?;
     let folder = data_folder(options.folder.as_deref())?;
-    let interrupted = Interrupted::install()?;
+    let interrupted = InterruptFlag::install_handlers()?;
     let path = folder.join("peers.lock");
     let lock = File::create(&path).with_context(|| format!("cannot write {}", path.display()))?;
     lock.try_lock()
         .with_context(|| format!("another run is in progress in {}", folder.display()))?;
-    let (peers, skipped) = select_peers(&options.peers)?;
+    let (systems, skipped) = select_systems(&options.peers)?;
     for (name, why) in &skipped {
         println!("skipped {name}: {why}");
     }
-    ensure!(!peers.is_empty(), "no peer is available to compare with");
+    ensure!(!systems.is_empty(), "no peer is available to compare with");
 
     let (mut groups, mut names) = (Vec::new(), Vec::new());
-    for peer in &peers {
-        for mode in measurement_order(peer.name(), &plan.stores) {
-            groups.push((*peer, mode));
-            names.push(group_name(peer.name(), mode));
+    for system in &systems {
+        for mode in measurement_order(system.name(), &plan.stores) {
+            groups.push((*system, mode));
+            names.push(group_name(system.name(), mode));
         }
     }
     let mut runner = SystemRunner {
@@ -147,8 +150,8 @@ pub(crate) fn run(options: &Options) -> Result<bool> {
         &[&plan.bench],
     )?;
     rounds.run(plan.rounds, &names, |_, index| {
-        let (peer, mode) = groups[index];
-        let trial = repeater.trial(|| runner.measure(peer, mode))?;
+        let (system, mode) = groups[index];
+        let trial = repeater.trial(|| runner.measure(system, mode))?;
         trial.rows.iter().for_each(|row| println!("{row}"));
         trial
             .failure
@@ -157,16 +160,16 @@ pub(crate) fn run(options: &Options) -> Result<bool> {
         Ok(trial)
     })?;
 
-    let passed = Report::new(runner.machine, &plan, &peers, skipped, &rounds).write(&rounds)?;
+    let passed = Report::new(runner.machine, &plan, &systems, skipped, &rounds).write(&rounds)?;
     rounds.finish()?;
     Ok(passed)
 }
 
-/// The names of unavailable peers, each with the reason.
-pub(crate) type Skipped = Vec<(&'static str, String)>;
+/// The names of unavailable systems, each with the reason.
+pub(crate) type SkippedSystems = Vec<(&'static str, String)>;
 
-/// Splits the `wanted` peers, or all peers if it is empty, into the available and the unavailable ones.
-fn select_peers(wanted: &[String]) -> Result<(Vec<&'static dyn Peer>, Skipped)> {
+/// Splits the `wanted` systems into available and unavailable ones. An empty list selects all systems.
+fn select_systems(wanted: &[String]) -> Result<(Vec<&'static dyn System>, SkippedSystems)> {
     for name in wanted {
         ensure!(
             peer::NAMES.contains(&name.as_str()),
@@ -174,21 +177,24 @@ fn select_peers(wanted: &[String]) -> Result<(Vec<&'static dyn Peer>, Skipped)> 
             peer::NAMES.join(", ")
         );
     }
-    let (mut peers, mut skipped) = (Vec::new(), Vec::new());
+    let (mut systems, mut skipped) = (Vec::new(), Vec::new());
     for name in peer::NAMES {
         if !wanted.is_empty() && !wanted.iter().any(|wanted| wanted == name) {
             continue;
         }
-        let Ok(peer) = peer::by_name(name) else {
+        let Ok(system) = peer::by_name(name) else {
             skipped.push((name, "this program was built without it".to_owned()));
             continue;
         };
-        match peer.program().filter(|name| peer::version(name).is_none()) {
+        match system
+            .program()
+            .filter(|name| peer::version(name).is_none())
+        {
             Some(program) => skipped.push((name, format!("{program} is not installed"))),
-            None => peers.push(peer),
+            None => systems.push(system),
         }
     }
-    Ok((peers, skipped))
+    Ok((systems, skipped))
 }
 
 /// Starts, measures and stops one system at a time.
@@ -196,14 +202,14 @@ struct SystemRunner<'a> {
     plan: &'a Plan,
     /// The data folder of the running system. It is removed after each measurement.
     data: PathBuf,
-    interrupted: Interrupted,
-    /// Replaced by the description from `bench`, which also states whether `bench` is optimized.
+    interrupted: InterruptFlag,
+    /// The machine description. It is replaced by the one from `bench`, which states whether `bench` is optimized.
     machine: Machine,
 }
 
 impl SystemRunner<'_> {
-    /// Measures `peer` or, with a `mode`, raft-actor. A failure of the system is recorded in the trial.
-    fn measure(&mut self, peer: &dyn Peer, mode: Option<Mode>) -> Result<Trial> {
+    /// Measures raft-actor if `mode` is set, and otherwise `system`. A failed measurement is recorded in the trial.
+    fn measure(&mut self, system: &dyn System, mode: Option<Mode>) -> Result<Trial> {
         // A killed run may have left the folder behind.
         remove_folder(&self.data)?;
         let data = data_folder(Some(&self.data))?;
@@ -211,7 +217,7 @@ impl SystemRunner<'_> {
         let outcome = match mode {
             Some(mode) => ours::measure(self.plan, mode, &data, &self.interrupted)
                 .map(|report| (trial.rows, self.machine) = (report.rows, report.machine)),
-            None => self.measure_peer(peer, &mut trial.rows),
+            None => self.measure_other_system(system, &mut trial.rows),
         };
         remove_folder(&data)?;
         // An interruption must not be saved as a failure of the system.
@@ -220,18 +226,18 @@ impl SystemRunner<'_> {
         Ok(trial)
     }
 
-    /// Starts the peer's servers and measures each number of clients, even if an earlier one has failed.
-    fn measure_peer(&self, peer: &dyn Peer, rows: &mut Vec<Row>) -> Result<()> {
+    /// Starts the system's servers and measures each number of clients, even if an earlier measurement has failed.
+    fn measure_other_system(&self, system: &dyn System, rows: &mut Vec<Row>) -> Result<()> {
         let mut job = Job {
-            peer: peer.name().to_owned(),
+            peer: system.name().to_owned(),
             folder: self.data.clone(),
-            ports: free_ports(peer.ports())?,
-            embedded: peer.program().is_none(),
+            ports: free_ports(system.ports())?,
+            embedded: system.program().is_none(),
             pids_file: self.data.join("pids"),
             ..Job::default()
         };
         let mut servers = Vec::new();
-        for command in peer.server_commands(&job.folder, &job.ports)? {
+        for command in system.server_commands(&job.folder, &job.ports)? {
             let name = format!("{}{}", job.peer, servers.len());
             servers.push(Process::start(&name, command, &job.folder)?);
         }
@@ -241,9 +247,9 @@ impl SystemRunner<'_> {
         let mut outcome = Ok(());
         for clients in &self.plan.clients {
             self.interrupted.check()?;
-            job.load = Load::proposals(*clients, self.plan.payload, self.plan.secs * 1_000);
+            job.load = Workload::proposals(*clients, self.plan.payload, self.plan.secs * 1_000);
             job.load.compressible = self.plan.compressible;
-            match self.run_job(&mut job, peer.members(), &servers) {
+            match self.run_job(&mut job, system.members(), &servers) {
                 Ok(row) => rows.push(row),
                 Err(error) => outcome = Err(error.context(format!("{clients} clients"))),
             }
@@ -251,29 +257,36 @@ impl SystemRunner<'_> {
         outcome
     }
 
-    /// Starts one load process per member, and waits until one of them exits with the result.
+    /// Starts one client process per member, and waits until one of them exits with the result.
     fn run_job(&self, job: &mut Job, members: usize, servers: &[Process]) -> Result<Row> {
-        let mut loads = Vec::new();
+        let mut client_processes = Vec::new();
         for member in 0..members {
             job.member = member;
-            let mut command = command(this_program()?);
+            let mut command = command(current_executable()?);
             command.args(["load", &serde_json::to_string(job)?]);
-            loads.push(Process::start(
+            client_processes.push(Process::start(
                 &format!("load{member}"),
                 command,
                 &job.folder,
             )?);
         }
-        let system = if job.embedded { &loads[..] } else { servers };
+        let system = if job.embedded {
+            &client_processes[..]
+        } else {
+            servers
+        };
         let pids: Vec<_> = system.iter().map(|one| one.pid().to_string()).collect();
         fs::write(&job.pids_file, pids.join("\n")).context("cannot write the process ids")?;
 
         let timeout = job.load.duration() + Duration::from_secs(60);
         let exited = wait_for(timeout, || {
-            let exited = loads.iter().find_map(|load| Some((load, load.ended()?)));
+            let exited = client_processes
+                .iter()
+                .find_map(|load| Some((load, load.ended()?)));
             self.interrupted.check().map(|()| exited).transpose()
         });
-        let timed_out = || loads[0].error(&format!("reported no measurement within {timeout:?}"));
+        let timed_out =
+            || client_processes[0].error(&format!("reported no measurement within {timeout:?}"));
         let (load, status) = exited.ok_or_else(timed_out)??;
         ensure!(
             status.success(),
@@ -290,7 +303,7 @@ fn remove_folder(path: &Path) -> Result<()> {
     Ok(())
 }
 
-/// Finds the result in the output of a load process. An embedded system may print other lines around it.
+/// Finds the result in the output of a client process. An embedded system may print other lines around it.
 fn parse_row(output: &str) -> Result<Row> {
     let row = output
         .lines()
@@ -313,7 +326,7 @@ mod tests {
     }
 
     #[test]
-    fn the_peer_is_measured_between_our_modes() {
+    fn the_other_system_is_measured_between_raft_actor_modes() {
         let [leader, outside] =
             [Mode::Leader, Mode::Outside].map(|mode| Some(mode(Store::Segments)));
         assert_eq!(

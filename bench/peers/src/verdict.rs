@@ -1,4 +1,4 @@
-//! Computes the figures: the ratio of raft-actor to each peer, compared with a floor and a target.
+//! Computes the performance ratios of raft-actor to each other system, and checks them against minimums and targets.
 //!
 //! Each ratio compares two measurements taken seconds apart in one round, so machine load in other rounds cannot affect
 //! it. A figure is the median of these ratios.
@@ -14,18 +14,18 @@ use Metric::{Cpu, Latency, Throughput, ThroughputOutside};
 /// The quantity that a ratio compares. A higher ratio is always better for raft-actor.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Metric {
-    /// Our commits per second divided by the peer's.
+    /// The commits per second of raft-actor, divided by those of the other system.
     Throughput,
-    /// Like `Throughput`, but with our clients in a separate process.
+    /// Like `Throughput`, but with the clients of raft-actor in a separate process.
     ThroughputOutside,
-    /// The peer's median latency divided by ours.
+    /// The median latency of the other system, divided by that of raft-actor.
     Latency,
-    /// The peer's CPU time per commit divided by ours, including the clients.
+    /// The CPU time per commit of the other system, divided by that of raft-actor. Both include the clients.
     Cpu,
 }
 
 impl Metric {
-    /// Returns the part of a figure's name between the peer and the number of clients.
+    /// Returns the part of a figure's name between the system's name and the number of clients.
     fn infix(self) -> &'static str {
         match self {
             Throughput => "",
@@ -35,31 +35,33 @@ impl Metric {
         }
     }
 
-    /// Returns the modes in which raft-actor is measured for this comparison with `peer`.
-    fn modes(self, peer: &str, stores: &[Store]) -> Vec<Mode> {
+    /// Returns the modes in which raft-actor is measured for this comparison with `system`.
+    fn modes(self, system: &str, stores: &[Store]) -> Vec<Mode> {
         match self {
-            _ if peer == "openraft_memory" => vec![Mode::Memory],
+            _ if system == "openraft_memory" => vec![Mode::Memory],
             ThroughputOutside => stores.iter().copied().map(Mode::Outside).collect(),
             _ => stores.iter().copied().map(Mode::Leader).collect(),
         }
     }
 
-    /// Returns `None` if one of the systems committed nothing, or if our CPU time was too short to measure.
-    fn ratio(self, ours: &Row, peer: &Row) -> Option<f64> {
-        if ours.commits_per_s == 0 || peer.commits_per_s == 0 {
+    /// Returns `None` if one of the systems committed nothing, or if raft-actor used too little CPU time to measure.
+    fn ratio(self, ours: &Row, other: &Row) -> Option<f64> {
+        if ours.commits_per_s == 0 || other.commits_per_s == 0 {
             return None;
         }
         Some(match self {
-            Throughput | ThroughputOutside => ours.commits_per_s as f64 / peer.commits_per_s as f64,
-            Latency => peer.measured.median_us as f64 / ours.measured.median_us.max(1) as f64,
+            Throughput | ThroughputOutside => {
+                ours.commits_per_s as f64 / other.commits_per_s as f64
+            }
+            Latency => other.measured.median_us as f64 / ours.measured.median_us.max(1) as f64,
             Cpu if ours.cpu_us_per_commit <= 0.0 => return None,
-            Cpu => peer.cpu_us_per_commit / ours.cpu_us_per_commit,
+            Cpu => other.cpu_us_per_commit / ours.cpu_us_per_commit,
         })
     }
 }
 
-/// The comparisons: peer, metric, number of clients, floor and target.
-const GOALS: [(&str, Metric, usize, Option<f64>, f64); 17] = [
+/// The comparisons, each as (other system, metric, number of clients, minimum ratio, target ratio).
+const COMPARISONS: [(&str, Metric, usize, Option<f64>, f64); 17] = [
     ("d_engine", Latency, 1, None, 1.0),
     ("etcd", Throughput, 64, Some(6.0), 15.0),
     ("nats", Throughput, 64, Some(3.0), 7.0),
@@ -79,11 +81,11 @@ const GOALS: [(&str, Metric, usize, Option<f64>, f64); 17] = [
     ("openraft_memory", Throughput, 1_024, Some(0.6), 1.5),
 ];
 
-/// Returns the modes in which raft-actor is measured next to a peer: those for which a ratio is computed.
-pub(crate) fn modes(peer: &str, stores: &[Store]) -> Vec<Mode> {
+/// Returns all modes of raft-actor that are compared with `system`.
+pub(crate) fn modes(system: &str, stores: &[Store]) -> Vec<Mode> {
     let mut modes = Vec::new();
-    let goals = GOALS.iter().filter(|(name, ..)| *name == peer);
-    for mode in goals.flat_map(|(_, metric, ..)| metric.modes(peer, stores)) {
+    let goals = COMPARISONS.iter().filter(|(name, ..)| *name == system);
+    for mode in goals.flat_map(|(_, metric, ..)| metric.modes(system, stores)) {
         if !modes.contains(&mode) {
             modes.push(mode);
         }
@@ -107,13 +109,13 @@ pub(crate) struct Ratio {
     pub(crate) target: f64,
 }
 
-/// Computes the ratios for the measured numbers of clients. A skipped peer has no ratio; a failed one has a ratio
-/// without a median.
+/// Computes the ratios for the measured numbers of clients. A skipped system has no ratio. A system that failed has a
+/// ratio without a median.
 pub(crate) fn ratios(rounds: &Rounds, measured_clients: &[usize]) -> Vec<Ratio> {
     let mut ratios = Vec::new();
-    for (peer, metric, clients, floor, target) in GOALS {
-        for mode in metric.modes(peer, &[Store::Rocksdb, Store::Segments]) {
-            let ours = group_name(peer, Some(mode));
+    for (system, metric, clients, floor, target) in COMPARISONS {
+        for mode in metric.modes(system, &[Store::Rocksdb, Store::Segments]) {
+            let ours = group_name(system, Some(mode));
             if !measured_clients.contains(&clients) || rounds.find(0, &ours).is_none() {
                 continue;
             }
@@ -122,15 +124,15 @@ pub(crate) fn ratios(rounds: &Rounds, measured_clients: &[usize]) -> Vec<Ratio> 
                 rows.iter().find(|row| row.clients == clients)
             };
             let mut of_rounds =
-                rounds.per_round(|round| metric.ratio(row(round, &ours)?, row(round, peer)?));
+                rounds.per_round(|round| metric.ratio(row(round, &ours)?, row(round, system)?));
             of_rounds.sort_by(f64::total_cmp);
             let prefix = match mode {
                 Mode::Leader(store) | Mode::Outside(store) => format!("{}.", store.name()),
                 Mode::Memory => String::new(),
             };
             ratios.push(Ratio {
-                name: format!("{prefix}{peer}{}_{clients}", metric.infix()),
-                peer,
+                name: format!("{prefix}{system}{}_{clients}", metric.infix()),
+                peer: system,
                 mode,
                 median: median(of_rounds.clone()),
                 of_rounds,
@@ -142,7 +144,7 @@ pub(crate) fn ratios(rounds: &Rounds, measured_clients: &[usize]) -> Vec<Ratio> 
     ratios
 }
 
-/// Returns a figure for each ratio, and one for the failed requests of raft-actor. Errors of peers do not fail the run.
+/// Returns a figure for each ratio, and one for the failed requests of raft-actor. Errors of other systems are allowed.
 pub(crate) fn figures(ratios: &[Ratio], rounds: &Rounds) -> Figures {
     let mut figures = Figures::of("peers");
     for ratio in ratios {
@@ -167,11 +169,17 @@ pub(crate) mod tests {
         }
     }
 
-    /// Adds the results of a peer, and of raft-actor with segments next to it.
-    pub(crate) fn add_pair(rounds: &mut Rounds, round: usize, peer: &str, ours: Row, theirs: Row) {
+    /// Adds the results of `system`, and those of raft-actor with the segment store for comparison.
+    pub(crate) fn add_pair(
+        rounds: &mut Rounds,
+        round: usize,
+        system: &str,
+        ours: Row,
+        theirs: Row,
+    ) {
         let mode = Some(Mode::Leader(Store::Segments));
-        rounds.insert(round, &group_name(peer, mode), vec![ours]);
-        rounds.insert(round, peer, vec![theirs]);
+        rounds.insert(round, &group_name(system, mode), vec![ours]);
+        rounds.insert(round, system, vec![theirs]);
     }
 
     fn assert_figure(rounds: &Rounds, clients: usize, expected: &str) {
@@ -195,7 +203,7 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn each_mode_is_compared_with_its_own_floor() {
+    fn each_mode_has_its_own_minimum_ratio() {
         let mut rounds = Rounds::default();
         add_pair(&mut rounds, 0, "nats", row(1_024, 399), row(1_024, 100));
         let outside = group_name("nats", Some(Mode::Outside(Store::Segments)));
@@ -206,17 +214,17 @@ pub(crate) mod tests {
 
     #[test]
     fn lower_latency_and_cpu_time_give_a_higher_ratio() {
-        let (mut ours, mut peer) = (row(1, 1), row(1, 1));
-        assert_eq!(Cpu.ratio(&ours, &peer), None);
-        (ours.measured.median_us, peer.measured.median_us) = (300, 330);
-        (ours.cpu_us_per_commit, peer.cpu_us_per_commit) = (8.0, 60.0);
-        assert_eq!(Latency.ratio(&ours, &peer), Some(1.1));
-        assert_eq!(Cpu.ratio(&ours, &peer), Some(7.5));
+        let (mut ours, mut other) = (row(1, 1), row(1, 1));
+        assert_eq!(Cpu.ratio(&ours, &other), None);
+        (ours.measured.median_us, other.measured.median_us) = (300, 330);
+        (ours.cpu_us_per_commit, other.cpu_us_per_commit) = (8.0, 60.0);
+        assert_eq!(Latency.ratio(&ours, &other), Some(1.1));
+        assert_eq!(Cpu.ratio(&ours, &other), Some(7.5));
     }
 
     #[test]
-    fn a_skipped_peer_has_no_figure_and_a_failed_one_misses() {
-        // The peer has no result for 64 clients, or committed nothing.
+    fn skipped_systems_are_omitted_and_failed_systems_fail_the_check() {
+        // The other system has no result for 64 clients, or committed nothing.
         for etcd in [row(1, 100), row(64, 0)] {
             let mut rounds = Rounds::default();
             add_pair(&mut rounds, 0, "etcd", row(64, 900), etcd);
@@ -226,7 +234,7 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn only_our_errors_count() {
+    fn only_raft_actor_errors_fail_the_run() {
         let (mut rounds, mut failing) = (Rounds::default(), row(64, 1_000));
         failing.measured.errors = 2;
         add_pair(&mut rounds, 0, "redis", failing.clone(), failing);
@@ -234,9 +242,9 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn goals_name_existing_peers_and_targets_are_above_floors() {
-        for (peer, _, _, floor, target) in GOALS {
-            assert!(crate::peer::NAMES.contains(&peer), "{peer}");
+    fn comparisons_name_known_systems_and_targets_reach_minimums() {
+        for (system, _, _, floor, target) in COMPARISONS {
+            assert!(crate::peer::NAMES.contains(&system), "{system}");
             assert!(floor.is_none_or(|floor| floor <= target));
         }
     }

@@ -1,9 +1,9 @@
 //! The configurations in the log: the current one, and those that come into effect again when the log is truncated.
 //!
 //! Invariants:
-//! - The indexes strictly increase. The first one is at or before every entry that can still be removed.
-//! - There is always at least one configuration: the initial one has the index 0.
-//! - All but the latest are committed, even if the node was restarted and does not know its commit index yet.
+//! - The indexes strictly increase. The first index is at or before every entry that can still be truncated.
+//! - There is always at least one configuration. The initial configuration has index 0.
+//! - All configurations except the latest are committed, even if a restarted node does not know its commit index yet.
 
 use std::sync::Arc;
 
@@ -14,7 +14,7 @@ use crate::membership::Configuration;
 pub(crate) struct Configurations(Vec<(LogIndex, Arc<Configuration>)>);
 
 impl Configurations {
-    /// Creates the list. `base` is in effect from the index `at` on, until the first of `later`.
+    /// Creates the list. `base` is in effect from index `at` until the first configuration in `later`.
     pub(crate) fn new(
         at: LogIndex,
         base: Arc<Configuration>,
@@ -53,20 +53,20 @@ impl Configurations {
         &self.0[self.latest_committed(commit)].1
     }
 
-    /// Returns the position of the latest committed configuration if the log is committed up to `index`. All but the
-    /// latest are committed in any case, because leaders append no other one before.
+    /// Returns the position of the latest committed configuration, given that the log is committed up to `index`. All
+    /// but the latest are always committed, because a leader appends one only after the previous one is committed.
     fn latest_committed(&self, index: LogIndex) -> usize {
         let behind = self.0.partition_point(|(at, _)| *at <= index);
         behind.saturating_sub(1).max(self.0.len().saturating_sub(2))
     }
 
-    /// Adds the configuration that the new last entry contains.
+    /// Adds the configuration from a newly appended entry.
     pub(crate) fn push(&mut self, index: LogIndex, configuration: Configuration) {
         self.0.push((index, Arc::new(configuration)));
     }
 
-    /// Removes the configurations from `from` on, because the log was truncated. Returns whether another one is in
-    /// effect now.
+    /// Removes the configurations at or after index `from`, because the log was truncated. Returns whether the
+    /// configuration in effect has changed.
     pub(crate) fn truncate(&mut self, from: LogIndex) -> bool {
         let left = self.0.partition_point(|(at, _)| *at < from).max(1);
         let changed = left < self.0.len();
@@ -80,7 +80,7 @@ impl Configurations {
         self.0.drain(..behind.saturating_sub(1));
     }
 
-    /// Replaces all configurations with that of a snapshot.
+    /// Replaces all configurations with the configuration of a snapshot.
     pub(crate) fn reset(&mut self, at: LogIndex, configuration: Arc<Configuration>) {
         self.0 = vec![(at, configuration)];
     }
@@ -91,7 +91,7 @@ mod tests {
     use super::*;
     use crate::NodeId;
 
-    /// Otherwise, they would accumulate as long as the node runs.
+    /// Old configurations would otherwise accumulate for as long as the node runs.
     #[test]
     fn unneeded_configurations_are_dropped() {
         let of = |voters: u64| Configuration::of((1..=voters).map(NodeId));

@@ -1,4 +1,4 @@
-//! The log: the last entries are in memory, and of all others only the terms are known.
+//! The Raft log. Recent entries are kept in memory; for older entries, only the terms are kept.
 //!
 //! Invariants:
 //! - The log contains the entries after `start`, the last entry that was replaced by a snapshot.
@@ -38,12 +38,12 @@ impl Log {
         }
     }
 
-    /// Returns the last entry before the start of the log.
+    /// Returns the id of the last compacted entry, which directly precedes the log.
     pub(crate) fn start(&self) -> LogId {
         self.start
     }
 
-    /// Returns the last entry.
+    /// Returns the id of the last entry.
     pub(crate) fn last(&self) -> LogId {
         self.last
     }
@@ -75,9 +75,9 @@ impl Log {
         self.term_at(id.index) == Some(id.term)
     }
 
-    /// Returns the last entry at or before `index` whose term is at most `term`, or `start` if there is none. If
-    /// another log has `term` at `index` and differs from this one there, the two cannot match between the returned
-    /// entry and `index`.
+    /// Returns the last entry at or before `index` whose term is at most `term`, or `start` if there is none. This is
+    /// used to skip conflicts: if another log has `term` at `index` and this log does not, the logs cannot match
+    /// anywhere between the returned entry and `index`.
     pub(crate) fn last_at_most(&self, index: LogIndex, term: Term) -> LogId {
         let runs = self
             .terms
@@ -92,7 +92,7 @@ impl Log {
         LogId::new(self.terms[run].term, end.min(index))
     }
 
-    /// Appends `run[from..]`.
+    /// Appends the entries `run[from..]`.
     pub(crate) fn push(&mut self, run: Arc<[Entry]>, from: usize) {
         for entry in &run[from..] {
             debug_assert_eq!(entry.id.index, self.last.index.next());
@@ -141,8 +141,8 @@ impl Log {
         *self = Self::new(last, last, Vec::new(), Vec::new());
     }
 
-    /// Returns the entries from `from` to `through`, which must be in memory. There are at most `entries_max` of them,
-    /// and the one with which they reach `bytes_max` is the last.
+    /// Returns the entries from `from` to `through`, which must be in memory. Stops after `entries_max` entries, or
+    /// after the entry that reaches `bytes_max`.
     pub(crate) fn slice(
         &self,
         from: LogIndex,
@@ -154,12 +154,12 @@ impl Log {
         self.tail.slice(from, through, entries_max, bytes_max)
     }
 
-    /// Removes the oldest entries from memory while there are more than `bytes_max`, but none after `through`.
+    /// Evicts the oldest entries from memory while the tail exceeds `bytes_max`. Entries after `through` are kept.
     pub(crate) fn shrink(&mut self, bytes_max: usize, through: LogIndex) {
         self.tail.shrink(bytes_max, through);
     }
 
-    /// Returns the size of the entries after `after` and up to `through`, as far as they are in memory.
+    /// Returns the size in bytes of the in-memory entries after `after`, up to and including `through`.
     pub(crate) fn tail_bytes_between(&self, after: LogIndex, through: LogIndex) -> usize {
         self.tail.bytes_between(after.next(), through)
     }
@@ -220,7 +220,7 @@ mod tests {
         log.check().unwrap();
     }
 
-    /// Returns a log with an entry of each of `terms`, from index 1 on.
+    /// Returns a log that starts at index 1 and has one entry for each item of `terms`.
     fn log(terms: &[u64]) -> Log {
         let mut log = Log::new(LogId::ZERO, LogId::ZERO, Vec::new(), Vec::new());
         for (term, index) in terms.iter().zip(1..) {
@@ -229,7 +229,7 @@ mod tests {
         log
     }
 
-    /// Returns the same log in runs of other lengths, which must make no difference.
+    /// Returns a copy of `log` whose entries are split into runs of the given lengths. It must behave identically.
     fn in_runs(log: &Log, lengths: &[usize]) -> Log {
         let all = log.slice(log.tail_first(), log.last().index, usize::MAX, usize::MAX);
         let mut other = Log::new(LogId::ZERO, LogId::ZERO, Vec::new(), Vec::new());
@@ -244,7 +244,7 @@ mod tests {
     }
 
     #[test]
-    fn the_division_into_runs_makes_no_difference() {
+    fn splitting_entries_into_runs_does_not_change_the_log() {
         let whole = log(&[1, 1, 3, 3, 4, 4, 4]);
         for lengths in [&[7][..], &[3, 4], &[1, 5, 1], &[2, 2, 2, 1]] {
             for at in 1..=7 {
@@ -345,7 +345,7 @@ mod tests {
     }
 
     #[test]
-    fn hints_skip_whole_terms() {
+    fn conflict_hints_skip_whole_terms() {
         let log = log(&[1, 1, 3, 3, 4]);
         for (index, term, expected) in [
             (9, 9, id(4, 5)),

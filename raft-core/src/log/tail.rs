@@ -1,9 +1,9 @@
-//! The last entries of the log, in the runs in which they arrived. Entries that were proposed together remain one
-//! allocation, which is shared when they are stored, written, sent and returned.
+//! The most recent log entries, kept in memory. They are stored as runs: slices of consecutive entries that arrived
+//! together. Each run is one allocation, which is shared when its entries are written, sent and returned as committed.
 //!
 //! Invariants:
 //! - The runs are consecutive and not empty, and the last one ends at the end of the log.
-//! - It makes no difference how the entries are divided into runs: tails with equal entries are equal.
+//! - Tails with equal entries are equal, regardless of how the entries are divided into runs.
 
 use std::collections::VecDeque;
 use std::hash::{Hash, Hasher};
@@ -18,7 +18,7 @@ pub(super) struct Tail {
     bytes: usize,
 }
 
-/// The entries `all[from..to]`.
+/// A run of consecutive entries: the part `all[from..to]` of a shared allocation.
 #[derive(Clone, Debug)]
 struct Run {
     all: Arc<[Entry]>,
@@ -71,7 +71,7 @@ impl Tail {
         self.runs.iter().flat_map(Run::entries)
     }
 
-    /// Appends `all[from..]`.
+    /// Appends the entries `all[from..]`.
     pub(super) fn push(&mut self, all: Arc<[Entry]>, from: usize) {
         let (to, bytes) = (all.len(), bytes_of(&all[from..]));
         if from < to {
@@ -118,7 +118,7 @@ impl Tail {
         }
     }
 
-    /// Removes runs from the front while there are more than `bytes_max` and the runs end at or before `through`.
+    /// Removes the oldest runs of entries while the tail exceeds `bytes_max`. Runs that end after `through` are kept.
     pub(super) fn shrink(&mut self, bytes_max: usize, through: LogIndex) {
         while self.bytes > bytes_max
             && let Some(run) = self.runs.front()
@@ -130,7 +130,7 @@ impl Tail {
         }
     }
 
-    /// Returns the size of the entries from `from` to `through`.
+    /// Returns the size in bytes of the entries from `from` to `through`.
     pub(super) fn bytes_between(&self, from: LogIndex, through: LogIndex) -> usize {
         let run = |run: &Run| {
             if from <= run.first() && run.last() <= through {
@@ -145,7 +145,7 @@ impl Tail {
             .sum()
     }
 
-    /// Returns the runs, starting with the one that contains `from`.
+    /// Returns the runs of entries, starting with the run that contains index `from`.
     fn runs_from(&self, from: LogIndex) -> impl Iterator<Item = &Run> {
         // Almost always, this is one of the last runs, of tens of thousands.
         let near = self.runs.iter().rev().take(4);
@@ -157,8 +157,8 @@ impl Tail {
         self.runs.range(before..)
     }
 
-    /// Returns the entries from `from` to `through`. There are at most `entries_max` of them, and the one with which
-    /// they reach `bytes_max` is the last.
+    /// Returns the entries from `from` to `through`. Stops after `entries_max` entries, or after the entry that reaches
+    /// `bytes_max`.
     pub(super) fn slice(
         &self,
         from: LogIndex,
@@ -225,7 +225,7 @@ mod tests {
         }
     }
 
-    /// Returns a tail with an entry for each byte of `data`, from index 1 on, in runs of `length`.
+    /// Returns a tail that starts at index 1 and has one entry per byte of `data`, in runs of `length` entries.
     fn tail(data: &'static str, length: usize) -> Tail {
         let entry = |at: usize| {
             let data = Bytes::from_static(&data.as_bytes()[at..=at]);
@@ -239,7 +239,7 @@ mod tests {
     }
 
     #[test]
-    fn tails_are_equal_when_their_entries_are() {
+    fn tails_with_equal_entries_are_equal() {
         let hash = |tail: &Tail| {
             let mut given = Given::default();
             tail.hash(&mut given);

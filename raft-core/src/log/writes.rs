@@ -12,8 +12,8 @@ use std::collections::VecDeque;
 
 use crate::{LogIndex, WriteId};
 
-/// With this many unfinished writes, the disk is stuck. The node then ignores messages that need another write, and its
-/// peers repeat them.
+/// With this many unfinished writes, the disk is considered stuck. The node then ignores messages that need another
+/// write, and its peers resend them later.
 pub(crate) const WRITES_MAX: usize = 1_000;
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -21,7 +21,7 @@ pub(crate) struct Writes {
     last: WriteId,
     unfinished: VecDeque<Unfinished>,
     durable: LogIndex,
-    /// The tick at which a write was last finished.
+    /// The tick at which the most recent write finished.
     finished: u64,
 }
 
@@ -49,12 +49,12 @@ impl Writes {
         self.durable
     }
 
-    /// Returns the number of the next write.
+    /// Returns the id that the next write will get.
     pub(crate) fn next(&self) -> WriteId {
         WriteId(self.last.0 + 1)
     }
 
-    /// Starts a write at the tick `since`, after which the log ends at `through`. Returns its number.
+    /// Starts a write and returns its id. `through` is the last log index after the write; `since` is the current tick.
     pub(crate) fn begin(&mut self, through: LogIndex, since: u64) -> WriteId {
         let write = self.next();
         self.last = write;
@@ -76,20 +76,20 @@ impl Writes {
         self.unfinished.is_empty()
     }
 
-    /// Returns the tick since which writes have been waiting and none was finished.
+    /// Returns the tick since which the disk has had pending writes without finishing any.
     pub(crate) fn stuck_since(&self) -> Option<u64> {
         let oldest = self.unfinished.front();
         oldest.map(|oldest| oldest.since.max(self.finished))
     }
 
-    /// Returns whether `write`, which was started before, is durable.
+    /// Returns whether `write` is durable. The write must already have been started.
     pub(crate) fn is_finished(&self, write: WriteId) -> bool {
         self.unfinished
             .front()
             .is_none_or(|oldest| oldest.write > write)
     }
 
-    /// Adapts to a truncation of the log: earlier writes must not confirm the entry at `from` or later ones.
+    /// Handles a log truncation, so that earlier writes no longer confirm entries at or after `from`.
     pub(crate) fn truncate(&mut self, from: LogIndex) {
         self.durable = self.durable.min(from.prev());
         for unfinished in &mut self.unfinished {
@@ -97,7 +97,7 @@ impl Writes {
         }
     }
 
-    /// Records at the tick `now` that all writes up to `write` are durable. Returns whether one of them was unfinished.
+    /// Records that all writes up to `write` are durable as of tick `now`. Returns whether any of them was unfinished.
     pub(crate) fn finish(&mut self, write: WriteId, now: u64) -> bool {
         let mut any = false;
         while let Some(oldest) = self.unfinished.front()
@@ -129,7 +129,7 @@ mod tests {
 
     /// This ABA problem of asynchronous writes also exists in etcd: an entry is written, removed and written again.
     #[test]
-    fn the_confirmation_of_an_overwritten_entry_does_not_count_for_its_replacement() {
+    fn confirming_an_overwritten_entry_does_not_confirm_its_replacement() {
         let mut writes = Writes::new(LogIndex(3));
         let first = writes.begin(LogIndex(5), 0);
         writes.truncate(LogIndex(4));

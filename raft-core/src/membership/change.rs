@@ -1,4 +1,4 @@
-//! Changes of a [`Configuration`]. The [module above](super) explains which of them are safe in one step.
+//! Changes to a [`Configuration`]. The [parent module](super) explains which changes are safe in one step.
 
 use serde::{Deserialize, Serialize};
 
@@ -8,37 +8,37 @@ use crate::NodeId;
 /// A change that concerns one node.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum MemberChange {
-    /// The node votes from now on, even if it does not have the log yet. [`MemberChange::Join`] is safer.
+    /// Makes the node a voter immediately, even if it does not have the log yet. [`MemberChange::Join`] is safer.
     AddVoter(NodeId),
-    /// The node receives the log and does not vote. A voter is demoted.
+    /// Makes the node a learner, which receives the log but does not vote. If it is a voter, it is demoted.
     AddLearner(NodeId),
-    /// The node becomes a voter as soon as it is up to date. If it is not a member yet, it is first a learner, which
-    /// the leader promotes only if the cluster then tolerates more failures. An existing learner is promoted regardless
-    /// of the number of voters. A voter does not change, unless the same change has demoted it before. In this case, it
-    /// becomes a learner that the leader can promote again.
+    /// Makes the node a voter once it is up to date. A new member starts as a learner, which the leader promotes only
+    /// if the cluster then tolerates more failures. An existing learner is promoted regardless of the number of voters.
+    /// An existing voter is unaffected, unless an earlier part of the same change demoted it. In that case, it becomes
+    /// a learner that the leader can promote again.
     Join(NodeId),
-    /// The node is no longer a member.
+    /// Removes the node from the cluster.
     Remove(NodeId),
-    /// The node has this priority. The default is 0.
+    /// Sets the leadership priority of the node. The default is 0.
     SetPriority(NodeId, u32),
-    /// The address, the TLS name and the data folder of the node. They replace everything that was known before, but a
-    /// known incarnation cannot be changed or removed.
+    /// Sets the address, the TLS name and the data folder id of the node. These replace all previous values, except
+    /// that a known incarnation cannot be changed or removed.
     Describe(NodeId, Member),
 }
 
 // The old name. It is a re-export, because variants cannot be imported from a type alias.
 pub use self::MemberChange as Step;
 
-/// A change of a [`Configuration`]. If two parts of it contradict each other, the later one counts.
+/// A change to a [`Configuration`]. If two of its parts conflict, the later one wins.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum Change {
-    /// In one step if this is safe, otherwise through a joint configuration that is left automatically.
+    /// Applies the changes in one step if that is safe, or else via a joint configuration that is left automatically.
     Auto(Vec<MemberChange>),
-    /// In one step. At most one voter can be added or removed.
+    /// Applies the changes in one step. At most one voter can be added or removed.
     Simple(Vec<MemberChange>),
     /// Enters a joint configuration.
     EnterJoint {
-        /// The changes.
+        /// The changes to apply, in order.
         steps: Vec<MemberChange>,
         /// Whether the leader leaves the joint configuration automatically. If not, [`Change::LeaveJoint`] has to
         /// follow.
@@ -193,7 +193,7 @@ impl Configuration {
         Ok(())
     }
 
-    /// Makes the node a learner. If it is still an outgoing voter, it becomes one when the joint configuration is left.
+    /// Makes the node a learner. For an outgoing voter, this takes effect when the joint configuration is left.
     fn add_learner(&mut self, id: NodeId) {
         if self.voters_outgoing.contains(&id) {
             self.learners_next.insert(id);
@@ -202,7 +202,7 @@ impl Configuration {
         }
     }
 
-    /// Removes the node from all roles except that of an outgoing voter, which ends with the joint configuration.
+    /// Removes the node from all roles. An outgoing voter keeps its vote until the joint configuration is left.
     fn clear_roles(&mut self, id: NodeId) {
         self.voters.remove(&id);
         self.learners.remove(&id);

@@ -3,8 +3,8 @@
 //! Invariants:
 //! - A configuration has exactly one encoding: [`decode`](Configuration::decode) only accepts the bytes that
 //!   [`encode`](Configuration::encode) returns.
-//! - Format 2 is only used for what format 1 cannot express. So a cluster in which only ids are known, and which never
-//!   lost a member, still writes the same bytes as before format 2 existed.
+//! - Format 2 is only used for configurations that format 1 cannot express. So a cluster that stores only node ids, and
+//!   has never removed a member, still writes the same bytes as before format 2 existed.
 
 use std::collections::BTreeSet;
 
@@ -13,15 +13,15 @@ use bytes::{Buf, BufMut, Bytes, BytesMut};
 use super::{Configuration, Member};
 use crate::{Incarnation, NodeId};
 
-/// The ids of the members and their roles.
+/// Format 1, which stores the ids and roles of the members.
 const IDS: u8 = 1;
-/// The same, and what is known about the members.
+/// Format 2, which also stores the addresses and data folders of the members, and the highest removed id.
 const MEMBERS: u8 = 2;
 
 /// Why bytes cannot be decoded as a [`Configuration`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum DecodeError {
-    /// The bytes have this format, which this program does not know. A newer program has written them.
+    /// The bytes use the given format, which this version does not support. A newer version wrote them.
     #[error(
         "the configuration has format {0}, but this program supports only formats {IDS} and {MEMBERS}"
     )]
@@ -129,8 +129,8 @@ impl Member {
     }
 }
 
-/// Decodes a configuration, if there are enough bytes. To check that the bytes are in order, without duplicates and
-/// without a rest, the caller encodes the result again.
+/// Decodes a configuration, or returns `None` if there are too few bytes. The caller encodes the result again to
+/// detect wrong ordering, duplicates and trailing bytes.
 fn take(mut bytes: &[u8]) -> Option<Configuration> {
     let bytes = &mut bytes;
     let format = bytes.try_get_u8().ok()?;

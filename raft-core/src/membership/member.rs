@@ -1,4 +1,4 @@
-//! What a configuration contains about a member in addition to its id: its data folder and its address.
+//! The data that a configuration stores about a member besides its id: its data folder and its address.
 
 use std::collections::BTreeMap;
 
@@ -39,8 +39,8 @@ impl Member {
 }
 
 impl Configuration {
-    /// Creates a configuration with these nodes as voters and no other members. Their data folders are known, and their
-    /// addresses are not.
+    /// Creates a configuration with these nodes as voters and no other members. It records the ids of their data
+    /// folders, but no addresses.
     #[must_use]
     pub fn of_folders(folders: impl IntoIterator<Item = (NodeId, Incarnation)>) -> Self {
         let known = |incarnation| Member {

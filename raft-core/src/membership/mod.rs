@@ -54,7 +54,7 @@ pub struct Configuration {
     /// The leadership priorities of the members. Members that are not listed have priority 0. The leader transfers its
     /// leadership to a voter with a higher priority as soon as that voter is nearly up to date.
     pub priorities: BTreeMap<NodeId, u32>,
-    /// The addresses and data folders of the members, as far as they are known.
+    /// The addresses and data folders of the members, if known.
     pub about: BTreeMap<NodeId, Member>,
     /// The highest id of all nodes that were removed, or 0 if none was. New nodes receive higher ids, so that no id is
     /// used twice.
@@ -141,8 +141,8 @@ impl Configuration {
         !self.contains(id) && id <= self.highest_id()
     }
 
-    /// Removes the descriptions of the nodes that were members in `before` and are no longer, but remembers their
-    /// highest id.
+    /// Removes the descriptions of the nodes that were members in `before` but have since been removed, and records the
+    /// highest of their ids.
     fn record_removed(&mut self, before: &Self) {
         let members = self.members();
         self.about.retain(|id, _| members.contains(id));
@@ -154,7 +154,7 @@ impl Configuration {
     }
 
     /// Returns the first problem that makes this configuration invalid, or `None` if it is valid. An empty
-    /// configuration is valid: a node has it until it knows the members of its cluster.
+    /// configuration is valid, because a node uses one until it learns the members of its cluster.
     #[must_use]
     pub fn validate(&self) -> Option<ChangeError> {
         let members = self.members();

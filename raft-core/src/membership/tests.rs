@@ -92,7 +92,7 @@ fn invalid_changes_are_rejected() {
 }
 
 #[test]
-fn a_joint_configuration_keeps_the_outgoing_half_until_it_is_left() {
+fn a_joint_configuration_keeps_the_outgoing_voters_until_it_is_left() {
     let entered = apply(
         &three(),
         &joint(&[add(4), remove(1), learner(2), learner(5)]),
@@ -119,7 +119,7 @@ fn an_automatic_change_is_joint_only_if_necessary() {
 }
 
 #[test]
-fn the_last_of_contradicting_changes_counts() {
+fn the_last_of_conflicting_changes_wins() {
     let simple = |steps: &[MemberChange]| apply(&three(), &Change::Simple(steps.to_vec())).unwrap();
     assert_eq!(simple(&[add(4), remove(4)]), three());
     assert_eq!(simple(&[remove(1), add(1)]), three());
@@ -132,7 +132,7 @@ fn the_last_of_contradicting_changes_counts() {
 }
 
 #[test]
-fn priorities_go_with_their_nodes() {
+fn priorities_are_removed_with_their_nodes() {
     let set = [
         MemberChange::SetPriority(NodeId(1), 7),
         MemberChange::SetPriority(NodeId(2), 3),
@@ -325,7 +325,7 @@ fn a_description_exists_only_for_members() {
     let known = simple(&three(), &[describe(1, at)]).unwrap();
     let unknown = simple(&known, &[describe(1, Member::default())]);
     assert_eq!(unknown.unwrap(), three());
-    // The later one of two contradicting changes counts.
+    // If two changes conflict, the later one wins.
     assert_eq!(
         simple(&three(), &[&joined[..], &[remove(4)]].concat()).unwrap(),
         three()
@@ -437,7 +437,7 @@ fn a_reduced_configuration_assigns_no_id_twice() {
     assert_eq!(first, three());
 }
 
-/// Every sequence of four of these changes, starting with three voters.
+/// Checks every sequence of four changes from a fixed list, starting with three voters.
 #[test]
 fn ids_never_decrease_and_folders_never_change() {
     let simple = |steps: &[MemberChange]| Change::Simple(steps.to_vec());
@@ -543,7 +543,7 @@ fn the_largest_configuration_is_as_long_as_documented() {
 }
 
 #[test]
-fn members_are_known_by_their_folders() {
+fn members_are_identified_by_their_data_folders() {
     let folders = [1, 2, 9].map(|id| (NodeId(id), Incarnation(u128::from(id) << 70)));
     let known = Configuration::of_folders(folders);
     assert_eq!(known.validate(), None);

@@ -11,14 +11,14 @@ use crate::{
     RequestVote, Term, VoteResponse, WriteId,
 };
 
-/// The number of ticks between two early pre-votes is drawn from this range, without its end. The first tick has
-/// already begun, so with ticks of 10 ms, the first wait takes up to 20 ms.
+/// The delay between two early pre-votes, in ticks, is drawn from this half-open range. The current tick has already
+/// begun, so with ticks of 10 ms, the first delay is at most 20 ms.
 const EARLY_TICKS_MIN: u32 = 1;
 const EARLY_TICKS_END: u32 = 3;
 
 impl Raft {
-    /// Starts the election timer again, with a new random timeout (paper §5.2). The timeout is longer if a voter has a
-    /// higher priority, so that this voter campaigns first.
+    /// Resets the election timer with a new random timeout (paper §5.2). The timeout is longer if another voter has a
+    /// higher priority, so that the other voter campaigns first.
     pub(super) fn reset_election_timer(&mut self) {
         let (min, max) = (
             self.config.election_timeout_ticks_min,
@@ -42,7 +42,7 @@ impl Raft {
         all.copied().filter(|id| *id != self.config.id).collect()
     }
 
-    /// Handles a tick of a node that does not lead.
+    /// Handles a tick on a node that is not the leader.
     pub(super) fn tick_election(&mut self) {
         self.election_elapsed = self.election_elapsed.saturating_add(1);
         if self.election_elapsed >= self.election_timeout {
@@ -58,7 +58,7 @@ impl Raft {
         }
     }
 
-    /// Starts an election on request.
+    /// Starts an election at the caller's request.
     pub(super) fn campaign(&mut self) {
         let lease = self.config.lease_drift_ticks.is_some();
         if matches!(self.role, RoleState::Leader(_))
@@ -72,9 +72,9 @@ impl Raft {
         self.become_pre_candidate();
     }
 
-    /// Handles the end of a peer's process. If the peer was the leader, this node campaigns at once. If leases are
-    /// enabled, it waits for its election timeout, because the lease of the leader may still be valid. It also waits if
-    /// it is the only voter in its log, because it had a leader, so its log may be outdated.
+    /// Handles the exit of a peer's process. If the peer was the leader, this node campaigns at once. With leases, it
+    /// waits for its election timeout instead, because the leader's lease may still be valid. It also waits if its log
+    /// lists it as the only voter: since another node was the leader, that log may be outdated.
     pub(super) fn peer_gone(&mut self, peer: NodeId) {
         self.peer_unreachable(peer);
         let waits = self.config.lease_drift_ticks.is_some() || self.is_only_voter();
@@ -83,17 +83,17 @@ impl Raft {
         }
     }
 
-    /// Asks for pre-votes before the election timeout, and repeats this until the timeout.
+    /// Requests pre-votes without waiting for the election timeout, and retries until that timeout expires.
     fn campaign_early(&mut self) {
         self.early_pre_vote = Some(self.rng.between(EARLY_TICKS_MIN, EARLY_TICKS_END));
         self.become_pre_candidate();
     }
 
-    /// Returns whether this node can lead, and can store its vote for itself.
+    /// Returns whether this node is eligible to become the leader, and is able to persist its own vote.
     ///
-    /// A node that is not a voter in the latest configuration can campaign as long as this configuration is not known
-    /// to be committed. Perhaps no other node has it, and all voters lack entries that this node has (thesis §4.2.2).
-    /// It asks the current voters, and does not count itself.
+    /// A node that is not a voter in the latest configuration can campaign as long as that configuration is not known
+    /// to be committed. It may be the only node with that configuration, and all voters may lack some of its entries
+    /// (thesis §4.2.2). Such a node asks the current voters, and does not count its own vote.
     fn can_campaign(&self) -> bool {
         let votes = |configuration: &Configuration| configuration.votes(self.config.id);
         // A leader has to append entries. A log with such a high index comes from a faulty node, and entries after its
@@ -138,9 +138,8 @@ impl Raft {
         }
     }
 
-    /// If two nodes ask for pre-votes at the same time, one of them gives up: the one with the shorter log or, if both
-    /// are equal, the one with the higher id. Otherwise, both would get the same pre-votes, and neither a majority of
-    /// the votes.
+    /// Breaks the tie if two nodes request pre-votes at the same time. The node with the shorter log gives up or, if
+    /// the logs are equal, the node with the higher id. Otherwise, both would win the pre-vote and then split the vote.
     pub(super) fn defer_to(&mut self, other: NodeId, m: &PreVote) {
         let RoleState::PreCandidate { transfer, .. } = self.role else {
             return;

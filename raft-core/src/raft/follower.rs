@@ -11,7 +11,7 @@ use crate::{
 };
 
 impl Raft {
-    /// Returns whether this node leads, or has heard from its leader within the minimum election timeout.
+    /// Returns whether this node is the leader, or has heard from its leader within the minimum election timeout.
     pub(super) fn has_leader(&self) -> bool {
         matches!(self.role, RoleState::Leader(_))
             || self.leader.is_some() && self.heard_leader_recently()
@@ -27,8 +27,8 @@ impl Raft {
         self.has_leader() || self.config.lease_drift_ticks.is_some() && self.heard_leader_recently()
     }
 
-    /// Returns whether this node has heard from a leader of any term within the minimum election timeout. Right after a
-    /// start, this is assumed, because the node may have promised a lease before.
+    /// Returns whether this node has heard from a leader of any term within the minimum election timeout. This is also
+    /// true right after startup, because the node may have granted a lease before it restarted.
     pub(super) fn heard_leader_recently(&self) -> bool {
         self.ticks - self.leader_heard_at < u64::from(self.config.election_timeout_ticks_min)
     }
@@ -56,7 +56,7 @@ impl Raft {
         self.leader = leader;
     }
 
-    /// Follows the sender of a leader's message of the current term.
+    /// Accepts `from` as the leader, after receiving a message that only the leader of the current term sends.
     pub(super) fn follow(&mut self, from: NodeId) {
         debug_assert!(self.leader.is_none_or(|leader| leader == from));
         self.leader_heard_at = self.ticks;
@@ -93,8 +93,8 @@ impl Raft {
         Ok(())
     }
 
-    /// Checks entries that were replaced by a snapshot on this node. They are committed, so the leader must have the
-    /// same ones. The ids in the message show whether it does.
+    /// Checks the entries of the message that this node has already compacted. They are committed, so the leader must
+    /// have the same entries. Returns a violation if the ids in the message show otherwise.
     fn check_compacted(&self, from: NodeId, m: &AppendEntries) -> Result<(), Violation> {
         let sent = m.entries.iter().map(|entry| entry.id);
         let mut sent = [m.prev].into_iter().chain(sent);
@@ -138,8 +138,8 @@ impl Raft {
         Ok(())
     }
 
-    /// Returns the violation of a leader that contradicts the committed entry at `index`. This means that a disk has
-    /// lost data.
+    /// Returns the violation to report when a leader contradicts the committed entry at `index`. This can only happen
+    /// if a disk has lost data.
     pub(super) fn committed_conflict(&self, leader: NodeId, index: LogIndex) -> Violation {
         let term = self.term();
         Violation::CommittedConflict {
@@ -208,7 +208,7 @@ impl Raft {
     }
 }
 
-/// Returns the configurations among `entries`, which were validated before, with their indexes.
+/// Returns the configurations in `entries`, with their indexes. The entries must already have been validated.
 fn configurations_of(entries: &[Entry]) -> Vec<(LogIndex, Configuration)> {
     let of_that_kind = |entry: &&Entry| entry.kind == EntryKind::Configuration;
     let decode = |entry: &Entry| {

@@ -22,7 +22,7 @@ pub(super) struct LeaderState {
     heartbeat_elapsed: u32,
     quorum_elapsed: u32,
     uncommitted_bytes: usize,
-    /// The slice that was sent last in this step. Followers that are at the same index receive the same slice.
+    /// The entries most recently sent in this step. Followers that are at the same index share this slice.
     pub(super) slice: Option<Arc<[Entry]>>,
     pub(super) rounds: HeartbeatRounds,
     pub(super) transfer: Option<Transfer>,
@@ -33,7 +33,7 @@ pub(super) struct LeaderState {
 }
 
 impl Raft {
-    /// Ends the leadership for another reason than a higher term.
+    /// Steps down as leader, for a reason other than a higher term.
     pub(super) fn step_down(&mut self, reason: StepDownReason) {
         self.end_leadership(reason);
         self.reset_election_timer();
@@ -218,8 +218,8 @@ impl Raft {
         }
     }
 
-    /// Returns what the commit index would be if the leader's own log were durable up to `own`. It does not change if
-    /// the last of these entries is of an earlier term, or if this node does not lead.
+    /// Returns what the commit index would be if the leader's own log were durable up to `own`. Returns the current
+    /// commit index if the resulting entry is from an earlier term, or if this node is not the leader.
     pub(super) fn committed_if(&self, own: LogIndex) -> LogIndex {
         let RoleState::Leader(state) = &self.role else {
             return self.commit;
@@ -243,7 +243,7 @@ impl Raft {
     }
 }
 
-/// Converts the number of a round into an index, for [`committed_index`].
+/// Converts a round number into a log index, so that [`committed_index`] can be reused for rounds.
 pub(super) fn as_index(round: Round) -> LogIndex {
     LogIndex(round.0)
 }

@@ -1,9 +1,9 @@
 //! Membership changes (paper §6, thesis §4). [`membership`](crate::membership) computes the resulting configurations.
 //!
 //! Invariants:
-//! - There is only one change at a time, and none before an entry of the leader's own term is committed.
+//! - Only one change is in progress at a time, and none starts before the leader has committed an entry of its term.
 //! - On each node, a configuration is in effect as soon as it is appended.
-//! - A leader that is no longer a voter leads until this change is committed, and does not count itself.
+//! - A leader that is no longer a voter stays the leader until that change is committed, but does not count itself.
 //! - The leader promotes learners automatically only if the cluster then tolerates more failures; see `promotion`.
 
 use std::collections::BTreeSet;
@@ -16,8 +16,8 @@ use crate::{Effect, EntryKind, NodeId, OpenMessage, Rejection, StepDownReason, T
 impl Raft {
     /// Returns the latest configuration that is known to be committed, and therefore cannot be undone.
     ///
-    /// It can be after the commit index, which a node does not know exactly after a restart: a configuration is
-    /// appended only when the previous one is committed.
+    /// Its index can be higher than the commit index, which a node does not know exactly after a restart. A
+    /// configuration is also known to be committed if a later one has been appended.
     #[must_use]
     pub fn committed_configuration(&self) -> &Configuration {
         self.configurations.committed(self.commit)
@@ -39,9 +39,9 @@ impl Raft {
         all
     }
 
-    /// Returns whether a membership change is in progress: the latest configuration is not known to be committed, or no
-    /// entry of the current term is, so that a leader cannot know. In this case, a leader does not start another
-    /// change.
+    /// Returns whether a membership change may be in progress, in which case a leader does not start another one. This
+    /// is true if the latest configuration is not known to be committed. It is also true until an entry of the current
+    /// term is committed, because a leader cannot tell before then.
     #[must_use]
     pub fn change_is_under_way(&self) -> bool {
         self.configurations.latest_index() > self.commit || !self.has_committed_in_its_term()
@@ -97,7 +97,7 @@ impl Raft {
         self.advance_commit();
     }
 
-    /// Starts to replicate to new members. Nodes that are no longer members receive the log until they know this.
+    /// Starts replicating to new members. Removed nodes keep receiving the log until they learn of their removal.
     pub(super) fn update_peers(&mut self) {
         let (own, last) = (self.config.id, self.log.last().index);
         let members = self.configurations.latest().members();
@@ -166,8 +166,8 @@ impl Raft {
         }
     }
 
-    /// Steps down when it is committed that this leader is no longer a voter. The messages of this step contain the
-    /// commit index, and one of the other voters does not have to wait for its election timeout.
+    /// Steps down once a configuration in which this leader is not a voter is committed. The messages of this step
+    /// carry the commit index, and one of the remaining voters is told to campaign at once.
     pub(super) fn step_down_if_removed(&mut self) {
         if self.configurations.latest().votes(self.config.id)
             || self.leader_state().is_none()

@@ -43,33 +43,33 @@ pub struct Raft {
     log: Log,
     configurations: Configurations,
     snapshot: Option<SnapshotMeta>,
-    /// The snapshots that are being sent, by receiver, with the last index that each one covers. They continue when the
-    /// leader changes.
+    /// The snapshot transfers in progress, as a map from the receiver to the last index of the snapshot. Transfers
+    /// continue even if the leader changes.
     snapshot_transfers: BTreeMap<NodeId, LogIndex>,
-    /// A snapshot that has replaced the log, and the write that must be durable before it replaces the state.
+    /// A snapshot that has replaced the log, and the write that must be durable before the snapshot is restored.
     restoring: Option<(WriteId, SnapshotMeta)>,
     writes: Writes,
     commit: LogIndex,
     handed_out: LogIndex,
-    /// Ticks since the start, without pauses.
+    /// The number of ticks since the node was created, excluding pauses.
     ticks: u64,
-    /// Ticks since the start, including pauses.
+    /// The number of ticks since the node was created, including pauses.
     clock: u64,
-    /// The tick at which this node last heard from a leader of any term. Initially that of the start, because the node
-    /// may have heard from a leader just before.
+    /// The tick at which this node last heard from a leader of any term. It is initialized to the time of startup,
+    /// because the node may have heard from a leader just before it restarted.
     leader_heard_at: u64,
     /// Ticks since the election timer was reset.
     election_elapsed: u32,
     /// The current election timeout, in ticks.
     election_timeout: u32,
-    /// Ticks until the next early pre-vote, which does not wait for the election timeout because the leader has ended.
+    /// Ticks until the next early pre-vote. Early pre-votes skip the election timeout after the leader has exited.
     early_pre_vote: Option<u32>,
-    /// The voters that get no automatic transfer, whatever their priority.
+    /// The voters to which leadership is never transferred automatically, regardless of their priority.
     unreliable: BTreeSet<NodeId>,
     rng: Rng,
-    /// The number of the last read from the log on disk.
+    /// The id of the most recent request to read log entries from disk.
     last_read_request: RequestId,
-    /// The reads for which this node asks its leader.
+    /// The reads that are waiting for a read index from the leader.
     follower_reads: FollowerReads,
     output: StepOutput,
     halted: bool,
@@ -81,8 +81,8 @@ enum RoleState {
     Follower,
     PreCandidate {
         votes: BTreeMap<NodeId, bool>,
-        /// Whether the leader has requested this election (thesis §3.10). In this case, messages from this leader do
-        /// not end it.
+        /// Whether the leader has requested this election (thesis §3.10). If so, messages from that leader do not
+        /// cancel the election.
         transfer: bool,
     },
     Candidate {
@@ -92,14 +92,14 @@ enum RoleState {
     Leader(LeaderState),
 }
 
-/// The effects and the changes to store that the current step has collected so far.
+/// The effects, and the changes to persist, that the current step has collected so far.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 struct StepOutput {
     effects: Vec<Effect>,
     hard_state_changed: bool,
     snapshot: Option<Box<SnapshotWrite>>,
     truncate_from: Option<LogIndex>,
-    /// Runs of consecutive entries.
+    /// The entries to append, as slices of consecutive entries.
     append: Vec<Arc<[Entry]>>,
     then: Vec<(NodeId, DurableMessage)>,
 }
@@ -236,8 +236,8 @@ impl Raft {
         }
     }
 
-    /// Returns whether a write is in progress, and none was finished for an election timeout. Such a node can neither
-    /// vote nor lead.
+    /// Returns whether a write is in progress and no write has finished for an election timeout. A node in this state
+    /// can neither vote nor be the leader.
     fn disk_is_stuck(&self) -> bool {
         let timeout = u64::from(self.config.election_timeout_ticks_min);
         let since = self.writes.stuck_since();
@@ -261,7 +261,7 @@ impl Raft {
         self.output.effects.push(Effect::Ignored { from, reason });
     }
 
-    /// Reports that another configuration is in effect.
+    /// Reports that a different configuration is now in effect.
     fn configuration_changed(&mut self) {
         let configuration = Arc::clone(self.configurations.latest());
         let effect = Effect::ConfigurationChanged(configuration);
@@ -295,7 +295,7 @@ impl Raft {
         output.effects.insert(0, Effect::Persist(persist));
     }
 
-    /// Returns the entries that are committed and durable on this node.
+    /// Passes the entries that are committed and durable on this node to the caller, as an effect.
     fn return_committed(&mut self) {
         if let Some((write, _)) = &self.restoring {
             if !self.writes.is_finished(*write) {

@@ -1,4 +1,4 @@
-//! What a leader knows about a follower.
+//! The leader's view of a follower's replication progress.
 //!
 //! ```text
 //!            accepted                        entries are sent without waiting,
@@ -22,7 +22,7 @@ use std::collections::VecDeque;
 
 use crate::{LogIndex, PeerState, RequestId, Round};
 
-/// How many times the wait before the next snapshot is doubled.
+/// The maximum number of times that the delay before retrying a failed snapshot is doubled.
 const DOUBLINGS_MAX: u32 = 7;
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -30,47 +30,47 @@ pub(super) struct PeerProgress {
     pub(super) state: PeerState,
     pub(super) matched: LogIndex,
     pub(super) next: LogIndex,
-    /// In `Probe`: a message is unanswered. Nothing more is sent until a response to it or to a heartbeat arrives.
+    /// Whether a probe is unanswered. If so, nothing is sent until the follower answers the probe or a heartbeat.
     pub(super) paused: bool,
-    /// How many more responses to heartbeats do not end this pause. This number grows with `failed_snapshots`, the
-    /// number of snapshot transfers that have failed in a row.
+    /// The number of heartbeat responses to ignore before the pause ends. This backoff grows with `failed_snapshots`,
+    /// the number of consecutive failed snapshot transfers.
     pub(super) skipped_responses: u32,
     pub(super) failed_snapshots: u32,
     /// The pending read from disk, and its first index. Nothing is sent until it is complete.
     pub(super) reading: Option<(RequestId, LogIndex)>,
-    /// The highest commit index that the follower has been sent, as far as its log matched.
+    /// The highest commit index sent to the follower, capped at the index up to which its log matched.
     pub(super) commit_sent: LogIndex,
     /// The last round of heartbeats that the follower has answered.
     pub(super) round: Round,
     /// Whether the follower has sent a message since the last quorum check.
     pub(super) active: bool,
-    /// An earlier value of `matched`, and its tick. If `matched` has not changed for a heartbeat interval, messages may
-    /// have been lost.
+    /// An earlier value of `matched`, and the tick at which it was recorded. If `matched` has not changed for a
+    /// heartbeat interval, messages may have been lost.
     pub(super) matched_before: (LogIndex, u64),
     pub(super) catch_up: CatchUp,
     /// Whether the follower was active at the last quorum check.
     pub(super) was_active: bool,
     /// Whether the follower is a joining learner in the current configuration.
     pub(super) joining: bool,
-    /// Whether a membership change has requested to promote this learner, regardless of the number of voters.
+    /// Whether a membership change has requested the promotion of this learner, regardless of the number of voters.
     pub(super) promotion_requested: bool,
     /// The index of the configuration that has removed the follower. The follower receives the log until it knows of
     /// its removal.
     pub(super) removed_at: Option<LogIndex>,
-    /// Ticks since this configuration was committed.
+    /// Ticks since the follower's removal was committed.
     pub(super) removed_ticks: u32,
-    /// The first round of heartbeats that informs the follower that this configuration is committed.
+    /// The first round of heartbeats that tells the follower that its removal is committed.
     pub(super) removed_round: Option<Round>,
     inflight: VecDeque<(LogIndex, usize)>,
     inflight_bytes: usize,
 }
 
-/// How a follower catches up, in rounds (thesis §4.2.1). A round ends when the follower has all entries that were in
-/// the log at its start.
+/// Tracks how a follower catches up, in rounds (thesis §4.2.1). A round ends when the follower has all entries that
+/// were in the log when the round started.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(super) struct CatchUp {
     target: LogIndex,
-    /// Ticks since the start of this round. For this long, the follower has not been known to be up to date.
+    /// Ticks since the start of this round, which is when the follower was last known to be up to date.
     pub(super) ticks: u32,
     pub(super) rounds: u32,
     /// Whether the last round took less than an election timeout.
@@ -78,8 +78,8 @@ pub(super) struct CatchUp {
 }
 
 impl PeerProgress {
-    /// Creates the state of a follower of which nothing is known. The leader looks for the last common entry from
-    /// `next` on.
+    /// Creates the progress of a follower whose log is unknown. The leader searches for the last matching entry,
+    /// starting at `next`.
     pub(super) fn new(next: LogIndex) -> Self {
         Self {
             state: PeerState::Probe,
@@ -140,7 +140,7 @@ impl PeerProgress {
     }
 
     /// Records that the follower has acknowledged all entries up to `matched`. The leader's log starts after `start`.
-    /// Returns whether this is new.
+    /// Returns whether the match index has advanced.
     pub(super) fn record_accepted(&mut self, matched: LogIndex, start: LogIndex) -> bool {
         while let Some((last, bytes)) = self.inflight.front().copied()
             && last <= matched
@@ -162,7 +162,7 @@ impl PeerProgress {
         is_new
     }
 
-    /// Looks for the last common entry again, from `next` on.
+    /// Restarts the search for the last matching entry at `next`.
     pub(super) fn probe(&mut self, next: LogIndex) {
         self.state = PeerState::Probe;
         self.next = next.max(self.matched.next());
@@ -173,15 +173,15 @@ impl PeerProgress {
         self.inflight_bytes = 0;
     }
 
-    /// Waits until the follower has received a snapshot.
+    /// Pauses replication until the follower has received a snapshot.
     pub(super) fn wait_for_snapshot(&mut self) {
         self.probe(self.next);
         self.state = PeerState::Snapshot;
     }
 
-    /// Records that the transfer of a snapshot has ended. An acknowledgement may still follow. With the next response
-    /// to a heartbeat, the leader continues after `arrived`, the last entry that the snapshot covers. If the transfer
-    /// has failed, the leader continues at the same index as before, and waits longer after each failure in a row.
+    /// Records that a snapshot transfer has ended. An acknowledgement may still follow. `arrived` is the last index of
+    /// the snapshot, and replication resumes after it with the next heartbeat response. If the transfer failed
+    /// (`None`), replication resumes at the previous index, after a delay that grows with each consecutive failure.
     pub(super) fn record_snapshot_sent(&mut self, arrived: Option<LogIndex>) {
         if self.state == PeerState::Snapshot {
             self.probe(arrived.map_or(self.next, LogIndex::next));
@@ -196,7 +196,7 @@ impl PeerProgress {
         }
     }
 
-    /// Handles a response to a heartbeat: the last message may be lost, so the next one can be sent.
+    /// Handles a heartbeat response. The last message may have been lost, so another one may be sent.
     pub(super) fn resume(&mut self) {
         match self.skipped_responses.checked_sub(1) {
             Some(skipped_responses) => self.skipped_responses = skipped_responses,
@@ -204,13 +204,13 @@ impl PeerProgress {
         }
     }
 
-    /// Returns whether the follower is up to date: its last round took less than `ticks_max`, and so does the current
-    /// one (thesis §4.2.1). So it is running, and its disk can write.
+    /// Returns whether the follower is up to date: neither its last nor its current catch-up round has reached
+    /// `ticks_max` (thesis §4.2.1). This shows that the follower is running and that its disk works.
     pub(super) fn has_caught_up(&self, ticks_max: u32) -> bool {
         self.catch_up.is_up_to_date && self.catch_up.ticks < ticks_max
     }
 
-    /// Starts the first round, with a log that ends at `last`.
+    /// Starts the first catch-up round. `last` is the leader's last log index.
     pub(super) fn start_catching_up(&mut self, last: LogIndex) {
         self.catch_up = CatchUp {
             target: last,
@@ -220,8 +220,8 @@ impl PeerProgress {
         };
     }
 
-    /// If the follower has completed the current round, starts the next one, with a log that ends at `last`. The
-    /// follower is up to date if the round took less than `ticks_max`.
+    /// Starts the next catch-up round if the follower has completed the current one. `last` is the leader's last log
+    /// index. The follower is up to date if the round took less than `ticks_max`.
     pub(super) fn finish_round(&mut self, last: LogIndex, ticks_max: u32) {
         if self.matched < self.catch_up.target || self.state != PeerState::Replicate {
             return;

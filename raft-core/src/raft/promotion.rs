@@ -14,14 +14,14 @@
 //!
 //! Invariants:
 //! - Only learners that have joined are promoted ([`Configuration::joining`]), not permanent learners.
-//! - The majority grows only while all voters are up to date. Otherwise, the nodes that have never failed could lose
-//!   their majority to voters that have failed already.
+//! - The quorum size grows only while all voters are up to date. Otherwise, voters that have already failed could leave
+//!   the healthy nodes without a majority.
 //! - No node is removed. If a replaced voter returns, it is a spare, and becomes a voter again when it is needed.
 //! - A voter is replaced only if it has been behind for [`FAILED_AFTER`] minimum election timeouts, all of them under
 //!   this leader. So neither a restart nor a change of the leader replaces a voter.
-//! - If a membership change has requested to promote a learner, the learner becomes a voter as soon as it is up to
-//!   date, regardless of the number of voters. Only the current leader remembers the request. If another one is elected
-//!   before, the request has to be repeated.
+//! - If a membership change has requested the promotion of a learner, the learner becomes a voter as soon as it is up
+//!   to date, regardless of the number of voters. Only the current leader remembers the request. If the leader changes
+//!   before the promotion, the request has to be repeated.
 //!
 //! [`Configuration::joining`]: crate::membership::Configuration::joining
 
@@ -34,9 +34,9 @@ use crate::membership::{Change, MemberChange, apply};
 const FAILED_AFTER: u32 = 60;
 
 impl Raft {
-    /// Returns for how many ticks the node `id` has not been known to be up to date: it is offline, slow, or its disk
-    /// hangs. For a healthy follower, this is at most a few heartbeat intervals. Returns `None` for this node itself,
-    /// and for nodes to which it does not replicate.
+    /// Returns the number of ticks since the node `id` was last known to be up to date. The value grows if that node is
+    /// offline or slow, or if its disk hangs. For a healthy follower, it is at most a few heartbeat intervals. Returns
+    /// `None` for the local node, and for nodes to which it does not replicate.
     #[must_use]
     pub fn overdue_ticks(&self, id: NodeId) -> Option<u32> {
         let RoleState::Leader(state) = &self.role else {
@@ -53,16 +53,16 @@ impl Raft {
             if state.peers.get(&id).is_some_and(|peer| peer.has_caught_up(timeout)))
     }
 
-    /// Returns whether a membership change has requested to promote the learner `id`. This leader will do so as soon as
-    /// the learner is up to date.
+    /// Returns whether a membership change has requested the promotion of the learner `id`. This leader promotes the
+    /// learner as soon as it is up to date.
     #[must_use]
     pub fn is_promotion_pending(&self, id: NodeId) -> bool {
         matches!(&self.role, RoleState::Leader(state)
             if state.peers.get(&id).is_some_and(|peer| peer.promotion_requested))
     }
 
-    /// Returns the learners that `change` requests to promote. Nodes that are not members yet are not among them: they
-    /// join first.
+    /// Returns the learners whose promotion `change` requests. Nodes that are not members yet are excluded, because
+    /// they must join first.
     pub(super) fn requested_promotions(&self, change: &Change) -> Vec<NodeId> {
         let (Change::Auto(steps) | Change::Simple(steps) | Change::EnterJoint { steps, .. }) =
             change
@@ -77,9 +77,9 @@ impl Raft {
         requested.collect()
     }
 
-    /// If `change` takes away a vote and leaves an even number of voters, returns this change with a learner that
-    /// replaces the voter, so that the cluster tolerates as many failures as before. Learners whose promotion the
-    /// change requests come first.
+    /// If `change` removes or demotes a voter and leaves an even number of voters, returns an extended change that also
+    /// promotes a learner, so that the cluster tolerates as many failures as before. Learners whose promotion `change`
+    /// requests are preferred.
     pub(super) fn with_replacement(&self, change: &Change) -> Option<Change> {
         let Change::Auto(steps) = change else {
             return None;
@@ -99,7 +99,7 @@ impl Raft {
         Some(Change::Auto(steps))
     }
 
-    /// Promotes these learners as soon as they are up to date once more, which proves that they are running.
+    /// Promotes these learners after they have caught up again, which proves that they are still running.
     pub(super) fn promote_when_caught_up(&mut self, requested: &[NodeId]) {
         let last = self.log.last().index;
         for id in requested {
@@ -114,7 +114,7 @@ impl Raft {
         }
     }
 
-    /// Returns how this leader changes the voters automatically, if at all. See the [module](self).
+    /// Returns the changes to the voters that this leader should make automatically, if any. See the [module](self).
     pub(super) fn promotion(&self) -> Option<Vec<MemberChange>> {
         let RoleState::Leader(state) = &self.role else {
             return None;

@@ -1,4 +1,4 @@
-//! The state of a node, as its caller can see it.
+//! Read-only accessors for the state of a node.
 
 use std::sync::Arc;
 
@@ -42,8 +42,8 @@ impl Raft {
         self.commit
     }
 
-    /// Returns the index up to which [`Effect::Commit`](crate::Effect::Commit) and
-    /// [`Effect::Restore`](crate::Effect::Restore) have returned the log.
+    /// Returns the last index that was passed to the caller with [`Effect::Commit`](crate::Effect::Commit) or
+    /// [`Effect::Restore`](crate::Effect::Restore).
     #[must_use]
     pub fn handed_out(&self) -> LogIndex {
         self.handed_out
@@ -91,7 +91,7 @@ impl Raft {
         self.configurations.latest()
     }
 
-    /// Returns the index of the entry that contains this configuration, or 0 for the initial one.
+    /// Returns the index of the entry that contains the current configuration, or 0 for the initial configuration.
     #[must_use]
     pub fn configuration_index(&self) -> LogIndex {
         self.configurations.latest_index()
@@ -105,15 +105,15 @@ impl Raft {
         configuration.votes(self.config.id) && voters.all(|voter| *voter == self.config.id)
     }
 
-    /// Returns the snapshot of this node. It may not be on its disk yet.
+    /// Returns the latest snapshot of this node. The snapshot may not be on disk yet.
     #[must_use]
     pub fn snapshot(&self) -> Option<&SnapshotMeta> {
         self.snapshot.as_ref()
     }
 
-    /// Returns what a snapshot of the state at `index` covers. Returns `None` if this entry was not returned as
-    /// committed yet, if the current snapshot already covers it, or if this node joined later and does not know the
-    /// members at this index.
+    /// Returns the metadata for a snapshot of the state at `index`. Returns `None` if that entry has not been returned
+    /// as committed yet, if the current snapshot already covers it, or if this node joined later and does not know the
+    /// members at that index.
     #[must_use]
     pub fn snapshot_at(&self, index: LogIndex) -> Option<SnapshotMeta> {
         let newest = self.snapshot.as_ref().map_or(LogId::ZERO, |s| s.last);

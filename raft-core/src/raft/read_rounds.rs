@@ -29,15 +29,15 @@ pub(super) enum ReadOrigin {
 pub(super) struct HeartbeatRounds {
     /// The last round that was started.
     last: Round,
-    /// The rounds that no majority has answered yet, with the time of their start.
+    /// The rounds that no majority has answered yet, each with the tick at which it started.
     unanswered: VecDeque<(Round, u64)>,
-    /// The start of the last round that a majority has answered.
+    /// The tick at which the last round that a majority has answered was started.
     lease_from: Option<u64>,
     lease_given_up: bool,
-    /// The reads for the next round, and the tick since which the first of them has been waiting.
+    /// The reads for the next round. `waiting_since` is the tick at which the first of them arrived.
     waiting: Vec<ReadOrigin>,
     waiting_since: u64,
-    /// The round in progress that answers reads.
+    /// The unfinished round that will confirm a batch of reads.
     in_progress: Option<ReadRound>,
 }
 
@@ -56,13 +56,13 @@ impl HeartbeatRounds {
         self.lease_from = None;
     }
 
-    /// Ends the lease. A round that starts from now on can start a new one.
+    /// Ends the current lease. Only a round that starts after this call can grant a new lease.
     pub(super) fn restart_lease(&mut self) {
         self.lease_from = None;
         self.unanswered.clear();
     }
 
-    /// Returns the leader's own reads, which can no longer be confirmed.
+    /// Returns the pending reads that were requested on the leader itself. They can no longer be confirmed.
     pub(super) fn into_own_reads(self) -> Vec<ReadId> {
         let confirming = self
             .in_progress
@@ -81,7 +81,7 @@ fn own_reads(origins: impl IntoIterator<Item = ReadOrigin>) -> Vec<ReadId> {
 }
 
 impl Raft {
-    /// Handles a request of a follower.
+    /// Handles a follower's request for a read index.
     pub(super) fn read_index(&mut self, from: NodeId, m: &ReadIndex) {
         let Some(state) = self.leader_state() else {
             return;
@@ -112,9 +112,9 @@ impl Raft {
         self.wait_for_round(origin);
     }
 
-    /// Returns whether this leader and `from` are a majority, so that a request of `from` needs no round. The request
-    /// was sent after the reads had arrived, by a node that had not entered a higher term. So it shows as much as a
-    /// response to a heartbeat.
+    /// Returns whether this leader and `from` form a majority, so that a request from that follower needs no heartbeat
+    /// round. The follower sent the request after the reads arrived, and had not entered a higher term. The request
+    /// therefore proves as much as a heartbeat response.
     fn is_majority_with(&self, from: NodeId) -> bool {
         let both = |id| LogIndex(u64::from(id == self.config.id || id == from));
         self.has_committed_in_its_term()
@@ -247,7 +247,7 @@ impl Raft {
         self.start_read_round();
     }
 
-    /// Ends reads that have waited for the maximum election timeout.
+    /// Fails the reads that have waited for the maximum election timeout.
     pub(super) fn tick_read_rounds(&mut self) {
         let ticks = self.ticks;
         let timeout = u64::from(self.config.election_timeout_ticks_max);
@@ -267,7 +267,7 @@ impl Raft {
         }
     }
 
-    /// Ends all waiting reads, because the leadership is being transferred. They can be requested again.
+    /// Fails all waiting reads, because the leadership is being transferred. The caller can retry them.
     pub(super) fn fail_waiting_reads(&mut self, reason: Rejection) {
         let Some(state) = self.leader_state() else {
             return;
@@ -284,7 +284,7 @@ impl Raft {
         self.fail_reads(own_reads(origins), reason);
     }
 
-    /// Returns the time until which this leader can answer reads by its lease.
+    /// Returns the tick until which this leader can use its lease to answer reads.
     pub(super) fn lease_until(&self) -> Option<u64> {
         let drift = self.config.lease_drift_ticks?;
         let RoleState::Leader(state) = &self.role else {

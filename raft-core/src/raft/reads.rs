@@ -20,17 +20,17 @@ use crate::{
     Rejection,
 };
 
-/// The reads for which a follower asks its leader.
+/// The reads on a follower that are waiting for a read index from the leader.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(super) struct FollowerReads {
     last: ReadBatch,
     /// The reads of the batch that was sent and has no response yet.
     sent: Vec<ReadId>,
-    /// The tick since which the first of them has been waiting.
+    /// The tick at which the oldest read in `sent` arrived.
     sent_since: u64,
     /// Ticks until the request is repeated.
     repeat: u32,
-    /// The reads for the next batch, and the tick since which the first of them has been waiting.
+    /// The reads for the next batch. `waiting_since` is the tick at which the first of them arrived.
     waiting: Vec<ReadId>,
     waiting_since: u64,
 }
@@ -106,8 +106,8 @@ impl Raft {
         }
     }
 
-    /// Repeats the request after a while, because it or its response may be lost, and ends reads that have waited too
-    /// long.
+    /// Resends an unanswered request after a while, because the request or its response may have been lost. Also fails
+    /// reads that have waited too long.
     pub(super) fn tick_follower_reads(&mut self) {
         if self.follower_reads.sent.is_empty() {
             return;
@@ -128,7 +128,7 @@ impl Raft {
         }
     }
 
-    /// Ends all waiting reads, because the role, the term or the leader has changed. They can be requested again.
+    /// Fails all waiting reads, because the role, the term or the leader has changed. The caller can retry them.
     pub(super) fn fail_follower_reads(&mut self) {
         let mut reads = std::mem::take(&mut self.follower_reads.sent);
         reads.append(&mut self.follower_reads.waiting);

@@ -1,5 +1,5 @@
-//! How messages are received: invalid ones are ignored, the term rule applies to all others, and then each kind has its
-//! own function.
+//! Receives messages: ignores invalid ones, compares the term of the others with the current term, and dispatches each
+//! kind of message to its handler.
 
 use super::{Raft, RoleState};
 use crate::{
@@ -34,7 +34,7 @@ impl Raft {
         Ok(())
     }
 
-    /// Applies the term rule (paper §5.1) to a message. Returns whether the message is to be processed.
+    /// Compares the message's term with the current term (paper §5.1). Returns whether the message should be processed.
     fn apply_term_rule(&mut self, from: NodeId, message: &Message) -> bool {
         let term = message.term();
         if let Message::Durable(DurableMessage::RequestVote(m)) = message

@@ -78,7 +78,7 @@ impl Raft {
         }
     }
 
-    /// Returns whether the entries from `next` on are so short that a copy with each heartbeat congests no link.
+    /// Returns whether the entries from `next` on are small enough to resend with each heartbeat without congestion.
     fn is_cheap_to_repeat(&self, next: LogIndex) -> bool {
         let last = self.log.last().index;
         next >= self.log.tail_first()
@@ -142,7 +142,7 @@ impl Raft {
         }
     }
 
-    /// Forgets the acknowledgements of a peer that has lost this data.
+    /// Discards the acknowledgements of a peer that has lost the acknowledged entries.
     pub(super) fn peer_forgot(&mut self, id: NodeId) {
         let last = self.log.last().index;
         if let Some(peer) = self.peer(id) {
@@ -206,7 +206,7 @@ impl Raft {
         }
     }
 
-    /// Sends a follower the entries that it lacks, within its limits.
+    /// Sends a follower the entries that it lacks, within the limits on messages in flight.
     pub(super) fn replicate_to(&mut self, to: NodeId) {
         while self.send_next(to) {}
     }

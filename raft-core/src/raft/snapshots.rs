@@ -15,15 +15,15 @@ use crate::{
 };
 
 impl Raft {
-    /// Replaces `compaction_margin_entries` and `compaction_hold_entries_max` for the next snapshots. Only the caller
-    /// knows the sizes of old entries.
+    /// Overrides `compaction_margin_entries` and `compaction_hold_entries_max` for future snapshots. The caller can
+    /// adjust these limits to the sizes of old entries, which this crate does not know.
     #[doc(hidden)]
     pub fn set_compaction_limits(&mut self, margin_entries: u64, hold_entries_max: u64) {
         self.config.compaction_margin_entries = margin_entries;
         self.config.compaction_hold_entries_max = hold_entries_max;
     }
 
-    /// Handles a snapshot that the caller has taken. The log keeps a margin before its end.
+    /// Handles a snapshot that the caller has taken. Compacts the log, but keeps some entries before the snapshot.
     pub(super) fn snapshot_taken(&mut self, snapshot: SnapshotMeta) {
         let last = snapshot.last;
         if self.snapshot_at(last.index).as_ref() != Some(&snapshot) {
@@ -40,9 +40,9 @@ impl Raft {
         }));
     }
 
-    /// Returns up to which entry the log can be compacted if a snapshot covers it up to `last`. A margin remains, and
-    /// so do entries that reachable followers lack. Otherwise, a follower could never catch up with a log that grows
-    /// faster than a snapshot is transferred.
+    /// Returns the index up to which the log can be compacted after a snapshot that ends at `last`. The configured
+    /// margin is kept, and so are entries that reachable followers lack. Otherwise, a follower could never catch up
+    /// with a log that grows faster than a snapshot is transferred.
     fn compaction_limit(&self, last: LogIndex) -> LogIndex {
         let margin = LogIndex(last.0.saturating_sub(self.config.compaction_margin_entries));
         let held = LogIndex(
@@ -127,9 +127,9 @@ impl Raft {
         Ok(())
     }
 
-    /// Returns whether `last` contradicts the entries that this node knows to be committed. `last` must be the last
-    /// entry that a snapshot covers, and is therefore committed, too. The terms in the log of this node show whether it
-    /// does. For compacted entries, only the highest term is known, because terms never decrease.
+    /// Returns whether `last` conflicts with the entries that this node knows to be committed. `last` must be the last
+    /// entry of a snapshot, and is therefore committed too. The check compares it with the terms in the local log. For
+    /// compacted entries, only an upper bound on the term is known, because terms never decrease.
     #[must_use]
     pub fn contradicts_committed(&self, last: LogId) -> bool {
         if last.index > self.commit {

@@ -3,8 +3,8 @@
 //! Invariants:
 //! - During a transfer, the leader accepts no proposals, membership changes or reads. A transfer ends after an election
 //!   timeout at the latest.
-//! - TimeoutNow is only sent to a voter that has the complete log. However late it arrives, its receiver can be elected
-//!   while other nodes still hear from this leader. So from then on, this leader has no lease.
+//! - TimeoutNow is only sent to a voter that has the complete log. However late the message arrives, its receiver can
+//!   be elected while other nodes still hear from this leader. So the leader gives up its lease when it sends one.
 //! - The receiver asks for pre-votes first, and continues with them although it hears from the leader. So a target that
 //!   cannot reach the others does not depose the leader.
 
@@ -25,12 +25,12 @@ pub(super) struct Transfer {
 /// The number of quorum checks between the first two automatic transfers.
 const TRANSFER_WAIT: u32 = 10;
 
-/// How many times this number is doubled. An automatic transfer that fails costs an election timeout without writes.
+/// How many times `TRANSFER_WAIT` is doubled at most. Each failed transfer blocks writes for an election timeout.
 const DOUBLINGS_MAX: u32 = 5;
 
 impl Raft {
-    /// Sets the voters to which this node does not transfer the leadership because of their priority. Only the caller
-    /// knows whether a node applies its log. This lasts until the next call.
+    /// Excludes `voters` from automatic, priority-based leadership transfers, until the next call. Only the caller
+    /// knows whether a node is applying its log.
     #[doc(hidden)]
     pub fn set_unreliable(&mut self, voters: BTreeSet<NodeId>) {
         self.unreliable = voters;
@@ -89,8 +89,8 @@ impl Raft {
         best.map(|(id, _)| *id)
     }
 
-    /// Returns the voter to which a transfer is fastest: it replicates and was active, has the highest priority, and
-    /// then the longest log.
+    /// Returns the best target for a fast transfer. Prefers voters that are replicating and were recently active, then
+    /// the highest priority, and then the longest log.
     fn best_transfer_target(&self) -> Option<NodeId> {
         let RoleState::Leader(state) = &self.role else {
             return None;
@@ -164,8 +164,8 @@ impl Raft {
         self.send_timeout_now_if_ready(to);
     }
 
-    /// Starts a transfer to a voter with a higher priority if one was active and is nearly up to date. This runs at
-    /// each quorum check.
+    /// Starts a transfer to a voter with a higher priority, if that voter was recently active and is nearly up to date.
+    /// This runs at each quorum check.
     pub(super) fn transfer_to_higher_priority(&mut self) {
         let last = self.log.last().index;
         let configuration = self.configurations.latest();

@@ -1,5 +1,4 @@
-//! Checks whether a correct node could have sent a message, as far as the message itself and the state of this node
-//! show it.
+//! Checks whether a correct node could have sent a message, judging only by the message and the state of this node.
 //!
 //! Members are trusted to follow the protocol, but can be faulty or compromised. Some false claims are only visible to
 //! other nodes, for example that the sender leads a new term. Raft does not protect against these. Messages that are
@@ -71,16 +70,16 @@ invalid_message! {
     /// This node already knows another leader of the same term (paper §5.2). If both were elected, a disk has lost a
     /// vote. This node stays with the first one, and does not answer the other.
     AnotherLeads = "another_leads", "another node is the leader of its term";
-    /// No correct leader sends such a snapshot.
+    /// The snapshot is invalid: a correct leader would never send it.
     Snapshot = "snapshot", "its snapshot is invalid";
 }
 
 impl Raft {
     /// Checks whether a correct node could have sent this message, as far as this node can tell. [`step`](Self::step)
-    /// does so itself. Call this if you use a message for anything else before you pass it to `step`.
+    /// performs this check itself. Call this method if you use a message for anything else before passing it to `step`.
     ///
     /// # Errors
-    /// What is wrong with the message.
+    /// The reason why the message is invalid.
     pub fn validate(&self, envelope: &Envelope) -> Result<(), InvalidMessage> {
         let Envelope { from, to, message } = envelope;
         // The sender does not have to be a known member. It can be a new leader, or a candidate with a configuration
@@ -132,7 +131,7 @@ impl Raft {
         Ok(())
     }
 
-    /// Does the same for a snapshot.
+    /// Checks whether a correct leader could have sent this snapshot.
     pub(super) fn validate_snapshot(
         &self,
         from: NodeId,
@@ -200,7 +199,7 @@ fn is_from_leader(message: &Message) -> bool {
     )
 }
 
-/// Checks that `id` is a possible position in a log without terms above `term`.
+/// Checks that `id` could occur in a log whose terms are at most `term`.
 fn check_position(id: LogId, term: Term) -> Result<(), InvalidMessage> {
     let whole = (id.term == Term(0)) == (id.index == LogIndex::ZERO);
     if !whole || id.index > LogIndex::LIMIT || id.term > term {

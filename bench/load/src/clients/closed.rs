@@ -5,16 +5,16 @@ use std::future::Future;
 use std::time::{Duration, Instant};
 
 use anyhow::Result;
-use bench_common::{Responses, Window};
+use bench_common::{MeasurementWindow, Responses};
 
 /// The pause after a failed request, because an immediate retry would probably fail too.
 const ERROR_PAUSE: Duration = Duration::from_millis(10);
 
-/// Runs `clients` clients in the current task until the window closes. Only responses inside the window count.
+/// Runs `clients` clients in the current task until `window` ends. Only responses received during `window` count.
 pub(super) async fn run<F>(
     send: impl Fn() -> F,
     clients: usize,
-    window: Window,
+    window: MeasurementWindow,
 ) -> Result<Responses>
 where
     F: Future<Output = Result<(), String>>,
@@ -27,8 +27,11 @@ where
     Ok(responses.into_inner())
 }
 
-async fn run_client<F>(send: &impl Fn() -> F, window: Window, responses: &RefCell<Responses>)
-where
+async fn run_client<F>(
+    send: &impl Fn() -> F,
+    window: MeasurementWindow,
+    responses: &RefCell<Responses>,
+) where
     F: Future<Output = Result<(), String>>,
 {
     let mut sent_at = Instant::now();
@@ -39,7 +42,7 @@ where
         responses
             .borrow_mut()
             .record(outcome, now - sent_at, window.contains(now));
-        if now >= window.closes {
+        if now >= window.end {
             return;
         }
         // The next request follows immediately, so the clock need not be read again.

@@ -2,9 +2,9 @@
 //!
 //! A closed loop stops sending while the system stalls, and so omits exactly the latencies that users would have seen
 //! (coordinated omission). Here a stall does not shift the schedule:
-//! - every proposal that is due within the window counts, however late it is answered;
-//! - a proposal that is still unsent when the window closes, because too many are in flight, counts with the time it
-//!   has waited so far, which underestimates its latency.
+//! - every proposal that is due during the measurement counts, however late it is answered;
+//! - a proposal that is still unsent at the end, because too many are in flight, is recorded with the time it has
+//!   waited so far, which underestimates its latency.
 //!
 //! A dedicated thread paces the proposals, because the runtime's timers are too coarse. A second thread waits for the
 //! responses.
@@ -14,21 +14,21 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, anyhow};
-use bench_common::{Responses, Window};
+use bench_common::{MeasurementWindow, Responses};
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
 use tokio::sync::mpsc;
 
-/// The shortest sleep of the pacer. The operating system cannot sleep for less anyway.
+/// The minimum time that the pacing thread sleeps. The operating system cannot sleep for less anyway.
 const MIN_SLEEP: Duration = Duration::from_micros(50);
 
-/// Sends `rate` requests per second until the window closes, with at most `in_flight` outstanding, and waits for all
+/// Sends `rate` requests per second until `window` ends, with at most `in_flight` outstanding, and waits for all
 /// responses.
 pub(super) fn run<F>(
     send: impl Fn() -> F + Send + 'static,
     rate: u64,
     in_flight: usize,
-    window: Window,
+    window: MeasurementWindow,
 ) -> Result<Responses>
 where
     F: Future<Output = Result<(), String>> + Send + 'static,
@@ -46,7 +46,7 @@ where
     let unsent = pacer.join().map_err(|_| anyhow!("the pacer panicked"))?;
     for due in unsent {
         if window.contains(due) {
-            responses.record_latency(1, window.closes - due);
+            responses.record_latency(1, window.end - due);
         }
     }
     Ok(responses)
@@ -65,10 +65,10 @@ fn schedule(start: Instant, rate: u64) -> impl Iterator<Item = Instant> {
 fn pace<F>(
     send: &impl Fn() -> F,
     rate: u64,
-    window: Window,
+    window: MeasurementWindow,
     sent: &mpsc::Sender<(Instant, F)>,
 ) -> Vec<Instant> {
-    let mut moments = schedule(Instant::now(), rate).take_while(|due| *due < window.closes);
+    let mut moments = schedule(Instant::now(), rate).take_while(|due| *due < window.end);
     let mut unsent = Vec::new();
     for due in moments.by_ref() {
         loop {
@@ -79,7 +79,7 @@ fn pace<F>(
             thread::sleep((due - now).max(MIN_SLEEP));
         }
         // Reserve a slot first, so that every request that is sent can be awaited.
-        let Some(slot) = reserve_slot(sent, window.closes) else {
+        let Some(slot) = reserve_slot(sent, window.end) else {
             unsent.push(due);
             break;
         };
@@ -104,7 +104,7 @@ fn reserve_slot<T>(sent: &mpsc::Sender<T>, until: Instant) -> Option<mpsc::Permi
 async fn collect<F>(
     mut pending: mpsc::Receiver<(Instant, F)>,
     max_outstanding: usize,
-    window: Window,
+    window: MeasurementWindow,
     responses: &mut Responses,
 ) where
     F: Future<Output = Result<(), String>>,
@@ -123,7 +123,12 @@ async fn collect<F>(
     }
 }
 
-fn record(due: Instant, outcome: Result<(), String>, window: Window, responses: &mut Responses) {
+fn record(
+    due: Instant,
+    outcome: Result<(), String>,
+    window: MeasurementWindow,
+    responses: &mut Responses,
+) {
     let now = Instant::now();
     match outcome {
         Ok(()) => {
@@ -142,12 +147,12 @@ mod tests {
 
     const RATE: u64 = 2_000;
 
-    fn window() -> Window {
+    fn window() -> MeasurementWindow {
         // Long enough for a thread to start on a busy machine.
-        let opens = Instant::now() + Duration::from_millis(500);
-        Window {
-            opens,
-            closes: opens + Duration::from_millis(500),
+        let start = Instant::now() + Duration::from_millis(500);
+        MeasurementWindow {
+            start,
+            end: start + Duration::from_millis(500),
         }
     }
 
@@ -171,7 +176,7 @@ mod tests {
     fn a_stall_delays_every_request_that_was_due_during_it() {
         let window = window();
         // Responds immediately, except during a stall of 200 ms in the middle of the window.
-        let stall = window.opens + Duration::from_millis(150);
+        let stall = window.start + Duration::from_millis(150);
         let over = stall + Duration::from_millis(200);
         let send = move || async move {
             if (stall..over).contains(&Instant::now()) {
@@ -193,10 +198,10 @@ mod tests {
     #[test]
     fn unsent_requests_count_and_the_rate_is_not_sustained() {
         let window = window();
-        let closes = window.closes;
-        // No request completes before the window closes, and only two may be in flight.
+        let end = window.end;
+        // No request completes before the measurement ends, and only two may be in flight.
         let send = move || async move {
-            let left = closes.saturating_duration_since(Instant::now());
+            let left = end.saturating_duration_since(Instant::now());
             thread::sleep(left + Duration::from_millis(1));
             Ok(())
         };
@@ -204,7 +209,7 @@ mod tests {
         let measured = responses.summarize(Duration::from_millis(500), Some(RATE));
         assert!(!measured.held, "{measured:?}");
         assert_eq!(measured.commits, 0);
-        // A thousand requests were due in the window, and the first ones waited for its whole length.
+        // A thousand requests were due during the measurement, and the first ones waited until its end.
         assert!(measured.max_us > 490_000, "{measured:?}");
         assert!(
             (200_000..300_000).contains(&measured.median_us),

@@ -3,12 +3,14 @@
 use std::path::Path;
 
 use anyhow::Result;
-use bench_common::{Load, Place, median};
+use bench_common::{ClientLocation, Workload, median};
 use raft_storage::StoreKind;
 
 use super::Matrix;
-use super::plan::PAYLOAD;
-use super::ratios::{LENGTH_RATIO, MB_PER_GB, OPEN_RATIO, REPLAY_PER_S, RESTART_S};
+use super::plan::PAYLOAD_BYTES;
+use super::ratios::{
+    LENGTH_RATIO_KEY, MEMORY_GROWTH_KEY, OPEN_RATIO_KEY, REPLAY_RATE_KEY, RESTART_TIME_KEY,
+};
 use crate::cluster::{Cluster, Setup};
 use crate::storage::{Folder, measure_growth};
 
@@ -27,7 +29,7 @@ pub(super) fn replay_and_restart(
     let mut setup = Setup::three_voters(store);
     (setup.subscribers, setup.tally) = (0, true);
     let mut cluster = Cluster::start(setup, data)?;
-    cluster.fill(entries, Load::proposals(2_048, PAYLOAD, 500))?;
+    cluster.fill(entries, Workload::proposals(2_048, PAYLOAD_BYTES, 500))?;
     let (mut replays, mut restarts) = (Vec::new(), Vec::new());
     for _ in 0..REPETITIONS {
         let (deliveries, seconds) = (cluster.committed, cluster.replay()?);
@@ -40,7 +42,7 @@ pub(super) fn replay_and_restart(
     }
     cluster.stop()?;
     let [replay, restart] = [replays, restarts].map(|values| median(values).unwrap_or(f64::NAN));
-    Ok(vec![(REPLAY_PER_S, replay), (RESTART_S, restart)])
+    Ok(vec![(REPLAY_RATE_KEY, replay), (RESTART_TIME_KEY, restart)])
 }
 
 /// Measures the throughput with a log of `long` entries, divided by the throughput with a log of `short` entries.
@@ -51,18 +53,18 @@ pub(super) fn compare_lengths(
     long: u64,
 ) -> Result<NamedValues> {
     let mut cluster = Cluster::start(Setup::three_voters(store), &matrix.data)?;
-    let mut load = Load::proposals(1_024, PAYLOAD, matrix.window_ms);
-    load.warm_up_ms = 500;
+    let mut workload = Workload::proposals(1_024, PAYLOAD_BYTES, matrix.window_ms);
+    workload.warm_up_ms = 500;
     let mut rate = |entries| -> Result<f64> {
-        cluster.fill(entries, Load::proposals(2_048, PAYLOAD, 500))?;
-        let measure = || cluster.measure(Place::Leader, load);
+        cluster.fill(entries, Workload::proposals(2_048, PAYLOAD_BYTES, 500))?;
+        let measure = || cluster.measure(ClientLocation::Leader, workload);
         let rate = matrix.repeater.row(measure)?.commits_per_s;
         println!("           {rate}/s with at least {entries} entries");
         Ok(rate as f64)
     };
     let (with_short, with_long) = (rate(short)?, rate(long)?);
     cluster.stop()?;
-    Ok(vec![(LENGTH_RATIO, with_long / with_short)])
+    Ok(vec![(LENGTH_RATIO_KEY, with_long / with_short)])
 }
 
 /// Measures how the time and memory needed to open a log grow with its length.
@@ -70,5 +72,5 @@ pub(super) fn opening(store: StoreKind, entries: u64, data: &Path) -> Result<Nam
     let folder = tempfile::tempdir_in(data)?;
     let path = folder.path().join("store");
     let (time, memory) = measure_growth(&Folder { path, store }, entries)?;
-    Ok(vec![(OPEN_RATIO, time), (MB_PER_GB, memory)])
+    Ok(vec![(OPEN_RATIO_KEY, time), (MEMORY_GROWTH_KEY, memory)])
 }

@@ -1,28 +1,29 @@
-//! The figures of the matrix: computed for each round, then reduced to the median over the rounds.
+//! Computes the reported metrics ("figures") of the matrix for each round, and takes the median over all rounds.
 //!
 //! Invariants:
 //! - A ratio compares two measurements from the same round. Only ratios are combined across rounds, because disk
 //!   performance changes from hour to hour.
 //! - A figure is omitted if no round measured it.
 
-use bench_common::{Place, Rounds, Row, Trial, median};
+use bench_common::{ClientLocation, Rounds, Row, Trial, median};
 use processes::Figures;
 use raft_storage::StoreKind;
 
 use super::plan::{
-    CLIENTS_OUTSIDE, CURRENT_THREAD, FIVE_NODES, LOG_LENGTH, ONE_NODE, OPENING, REPLAY,
-    SUBSCRIBERS, THREE_NODES, TLS, Workload, group_name,
+    CLIENTS_OUTSIDE_GROUP, CURRENT_THREAD_GROUP, FIVE_NODES_GROUP, LOG_LENGTH_GROUP,
+    ONE_NODE_GROUP, OPENING_GROUP, REPLAY_GROUP, SUBSCRIBERS_GROUP, THREE_NODES_GROUP, TLS_GROUP,
+    WorkloadSpec, group_name,
 };
 
 // The keys of `Trial::numbers`.
-pub(super) const BOUND_US: &str = "disk_and_wire_us";
-pub(super) const QUORUM_US: &str = "bare_quorum_us";
-pub(super) const VARIANT_RATIO: &str = "other_over_plain";
-pub(super) const REPLAY_PER_S: &str = "replay_per_s";
-pub(super) const RESTART_S: &str = "restart_s";
-pub(super) const LENGTH_RATIO: &str = "long_over_short";
-pub(super) const OPEN_RATIO: &str = "open_long_over_short";
-pub(super) const MB_PER_GB: &str = "memory_mb_per_gb";
+pub(super) const HARDWARE_LATENCY_KEY: &str = "disk_and_wire_us";
+pub(super) const QUORUM_LATENCY_KEY: &str = "bare_quorum_us";
+pub(super) const VARIANT_RATIO_KEY: &str = "other_over_plain";
+pub(super) const REPLAY_RATE_KEY: &str = "replay_per_s";
+pub(super) const RESTART_TIME_KEY: &str = "restart_s";
+pub(super) const LENGTH_RATIO_KEY: &str = "long_over_short";
+pub(super) const OPEN_RATIO_KEY: &str = "open_long_over_short";
+pub(super) const MEMORY_GROWTH_KEY: &str = "memory_mb_per_gb";
 
 /// Computes all figures of the matrix.
 pub(super) fn figures(rounds: &Rounds, stores: &[StoreKind]) -> Figures {
@@ -35,11 +36,11 @@ pub(super) fn figures(rounds: &Rounds, stores: &[StoreKind]) -> Figures {
         all.store = Some(*store);
         all.add_latency();
         all.add_throughput();
-        all.add_logs();
+        all.add_log_figures();
     }
     all.store = None;
     all.compare_stores();
-    all.add_health();
+    all.add_error_counts();
     all.figures
 }
 
@@ -50,25 +51,25 @@ struct Ratios<'a> {
     figures: Figures,
 }
 
-/// Proposals at the leader from a given number of clients.
-const AT_LEADER: fn(usize) -> Workload = |clients| Workload::propose(Place::Leader, clients);
+/// Returns the workload in which the given number of clients propose at the leader.
+const AT_LEADER: fn(usize) -> WorkloadSpec =
+    |clients| WorkloadSpec::propose(ClientLocation::Leader, clients);
 const THROUGHPUT: fn(&Row) -> f64 = |row| row.commits_per_s as f64;
 
 impl Ratios<'_> {
     /// Adds the ratios of the segment store to RocksDB.
     fn compare_stores(&mut self) {
-        let [segments, rocksdb] =
-            [StoreKind::Segments, StoreKind::RocksDb].map(|store| group_name(THREE_NODES, store));
-        let compare =
-            |workload, value| self.ratio((&segments, workload), (&rocksdb, workload), value);
+        let [segments, rocksdb] = [StoreKind::Segments, StoreKind::RocksDb]
+            .map(|store| group_name(THREE_NODES_GROUP, store));
+        let compare = |spec, value| self.ratio((&segments, spec), (&rocksdb, spec), value);
         let (small, large) = (
             compare(AT_LEADER(1024), THROUGHPUT),
-            compare(Workload::large_proposals(), THROUGHPUT),
+            compare(WorkloadSpec::large_proposals(), THROUGHPUT),
         );
         let cpu = compare(AT_LEADER(1024), |row| row.cpu_us_per_commit);
-        self.require("segments_over_rocksdb_1024", small, "ratio", 1.0, 2.0);
-        self.require("segments_over_rocksdb_16_kib_64", large, "ratio", 1.0, 2.0);
-        self.require("segments_cpu_over_rocksdb_1024", cpu, "ratio", 1.0, 0.6);
+        self.add_with_target("segments_over_rocksdb_1024", small, "ratio", 1.0, 2.0);
+        self.add_with_target("segments_over_rocksdb_16_kib_64", large, "ratio", 1.0, 2.0);
+        self.add_with_target("segments_cpu_over_rocksdb_1024", cpu, "ratio", 1.0, 0.6);
     }
 
     fn add_latency(&mut self) {
@@ -79,12 +80,12 @@ impl Ratios<'_> {
             })
         };
         let (bound, quorum) = (
-            single_client_ratio(THREE_NODES, BOUND_US),
-            single_client_ratio(THREE_NODES, QUORUM_US),
+            single_client_ratio(THREE_NODES_GROUP, HARDWARE_LATENCY_KEY),
+            single_client_ratio(THREE_NODES_GROUP, QUORUM_LATENCY_KEY),
         );
-        let inline = single_client_ratio(CURRENT_THREAD, BOUND_US);
-        self.require("one_client_over_disk_and_wire", bound, "ratio", 3.5, 1.25);
-        self.require(
+        let inline = single_client_ratio(CURRENT_THREAD_GROUP, HARDWARE_LATENCY_KEY);
+        self.add_with_target("one_client_over_disk_and_wire", bound, "ratio", 3.5, 1.25);
+        self.add_with_target(
             "one_client_inline_over_disk_and_wire",
             inline,
             "ratio",
@@ -99,10 +100,12 @@ impl Ratios<'_> {
         };
         for clients in [64, 256, 1024] {
             let tail = self.median_of_rounds(|round| {
-                let m = &self.row(round, THREE_NODES, AT_LEADER(clients))?.measured;
+                let m = &self
+                    .row(round, THREE_NODES_GROUP, AT_LEADER(clients))?
+                    .measured;
                 Some(m.p99_us as f64 / m.median_us as f64)
             });
-            self.require(
+            self.add_with_target(
                 &format!("p99_over_median_{clients}"),
                 tail,
                 "ratio",
@@ -113,62 +116,75 @@ impl Ratios<'_> {
     }
 
     fn add_throughput(&mut self) {
-        let base = (THREE_NODES, AT_LEADER(1024));
-        let many_clients = self.ratio((THREE_NODES, AT_LEADER(4096)), base, THROUGHPUT);
-        self.require("clients_4096_over_1024", many_clients, "ratio", 0.8, 1.0);
+        let base = (THREE_NODES_GROUP, AT_LEADER(1024));
+        let many_clients = self.ratio((THREE_NODES_GROUP, AT_LEADER(4096)), base, THROUGHPUT);
+        self.add_with_target("clients_4096_over_1024", many_clients, "ratio", 0.8, 1.0);
         let follower = self.ratio(
-            (THREE_NODES, Workload::propose(Place::Follower, 1024)),
+            (
+                THREE_NODES_GROUP,
+                WorkloadSpec::propose(ClientLocation::Follower, 1024),
+            ),
             base,
             THROUGHPUT,
         );
-        self.require("follower_over_leader_1024", follower, "ratio", 0.6, 0.8);
-        for at in [Place::Leader, Place::Follower] {
+        self.add_with_target("follower_over_leader_1024", follower, "ratio", 0.6, 0.8);
+        for at in [ClientLocation::Leader, ClientLocation::Follower] {
             let reads = self.ratio(
-                (THREE_NODES, Workload::read(at, 256)),
-                (THREE_NODES, AT_LEADER(256)),
+                (THREE_NODES_GROUP, WorkloadSpec::read(at, 256)),
+                (THREE_NODES_GROUP, AT_LEADER(256)),
                 THROUGHPUT,
             );
             let name = format!("reads_at_{}_over_writes_256", at.name());
-            self.require(&name, reads, "ratio", 2.0, 4.0);
+            self.add_with_target(&name, reads, "ratio", 2.0, 4.0);
         }
-        let subscribers = self.number(SUBSCRIBERS, VARIANT_RATIO);
+        let subscribers = self.number(SUBSCRIBERS_GROUP, VARIANT_RATIO_KEY);
         let cost = subscribers.map(|ratio| (1.0 - ratio) * 100.0);
-        self.require("ten_subscribers_cost", cost, "percent", 25.0, 5.0);
-        let five = self.ratio((FIVE_NODES, AT_LEADER(1024)), base, THROUGHPUT);
-        self.require("five_nodes_over_three_1024", five, "ratio", 0.4, 0.55);
-        let length = self.number(LOG_LENGTH, LENGTH_RATIO);
-        self.require("long_log_over_short_1024", length, "ratio", 0.75, 0.95);
+        self.add_with_target("ten_subscribers_cost", cost, "percent", 25.0, 5.0);
+        let five = self.ratio((FIVE_NODES_GROUP, AT_LEADER(1024)), base, THROUGHPUT);
+        self.add_with_target("five_nodes_over_three_1024", five, "ratio", 0.4, 0.55);
+        let length = self.number(LOG_LENGTH_GROUP, LENGTH_RATIO_KEY);
+        self.add_with_target("long_log_over_short_1024", length, "ratio", 0.75, 0.95);
         for (name, group, at) in [
-            ("outside_over_leader_1024", CLIENTS_OUTSIDE, Place::Outside),
-            ("tls_over_plain_1024", TLS, Place::Leader),
-            ("one_node_over_three_1024", ONE_NODE, Place::Leader),
+            (
+                "outside_over_leader_1024",
+                CLIENTS_OUTSIDE_GROUP,
+                ClientLocation::Outside,
+            ),
+            ("tls_over_plain_1024", TLS_GROUP, ClientLocation::Leader),
+            (
+                "one_node_over_three_1024",
+                ONE_NODE_GROUP,
+                ClientLocation::Leader,
+            ),
             (
                 "current_thread_over_default_1024",
-                CURRENT_THREAD,
-                Place::Leader,
+                CURRENT_THREAD_GROUP,
+                ClientLocation::Leader,
             ),
         ] {
-            let ratio = self.ratio((group, Workload::propose(at, 1024)), base, THROUGHPUT);
+            let ratio = self.ratio((group, WorkloadSpec::propose(at, 1024)), base, THROUGHPUT);
             self.add(name, ratio, "ratio");
         }
     }
 
-    fn add_logs(&mut self) {
-        let replay = self.number(REPLAY, REPLAY_PER_S);
-        self.require("replay_deliveries_per_s", replay, "1/s", 5e5, 1e6);
-        let restart = self.number(REPLAY, RESTART_S);
-        self.require("restart_behind_a_million", restart, "s", 3.0, 1.0);
-        let opening = self.number(OPENING, OPEN_RATIO);
-        self.require("open_ten_times_the_entries", opening, "ratio", 20.0, 11.0);
-        let memory = self.number(OPENING, MB_PER_GB);
+    fn add_log_figures(&mut self) {
+        let replay = self.number(REPLAY_GROUP, REPLAY_RATE_KEY);
+        self.add_with_target("replay_deliveries_per_s", replay, "1/s", 5e5, 1e6);
+        let restart = self.number(REPLAY_GROUP, RESTART_TIME_KEY);
+        self.add_with_target("restart_behind_a_million", restart, "s", 3.0, 1.0);
+        let opening = self.number(OPENING_GROUP, OPEN_RATIO_KEY);
+        self.add_with_target("open_ten_times_the_entries", opening, "ratio", 20.0, 11.0);
+        let memory = self.number(OPENING_GROUP, MEMORY_GROWTH_KEY);
         match self.store {
-            Some(StoreKind::Segments) => self.require("index_memory", memory, "MB/GB", 2.0, 1.0),
+            Some(StoreKind::Segments) => {
+                self.add_with_target("index_memory", memory, "MB/GB", 2.0, 1.0)
+            }
             _ => self.add("index_memory", memory, "MB/GB"),
         }
     }
 
     /// Adds the errors, the missed deliveries, and the CPU use of other processes.
-    fn add_health(&mut self) {
+    fn add_error_counts(&mut self) {
         let rows = || self.rounds.rows(|_| true);
         let foreign = median(rows().map(|row| row.foreign_cores));
         let stolen = median(rows().map(|row| row.stolen_cores));
@@ -182,11 +198,11 @@ impl Ratios<'_> {
             .at_most("undelivered", undelivered as f64, "groups", 0.0);
     }
 
-    /// Returns the median ratio of `value` between two rows, each given by its group and workload.
+    /// Returns the median ratio of `value` between two rows. Each row is identified by its group and workload.
     fn ratio(
         &self,
-        of: (&str, Workload),
-        to: (&str, Workload),
+        of: (&str, WorkloadSpec),
+        to: (&str, WorkloadSpec),
         value: fn(&Row) -> f64,
     ) -> Option<f64> {
         self.median_of_rounds(|round| {
@@ -208,9 +224,9 @@ impl Ratios<'_> {
             .find(round, with_store.as_deref().unwrap_or(group))
     }
 
-    fn row(&self, round: usize, group: &str, workload: Workload) -> Option<&Row> {
+    fn row(&self, round: usize, group: &str, spec: WorkloadSpec) -> Option<&Row> {
         let mut rows = self.trial(round, group)?.rows.iter();
-        rows.find(|row| workload.is_same_kind(row) && row.clients == workload.clients)
+        rows.find(|row| spec.is_same_kind(row) && row.clients == spec.clients)
     }
 
     fn full_name(&self, figure: &str) -> String {
@@ -218,11 +234,18 @@ impl Ratios<'_> {
             .map_or_else(|| figure.to_owned(), |store| format!("{store}.{figure}"))
     }
 
-    /// Adds a figure with a floor and a target, unless it was not measured.
-    fn require(&mut self, name: &str, value: Option<f64>, unit: &str, floor: f64, target: f64) {
+    /// Adds a figure with a required minimum and a target, unless it was not measured.
+    fn add_with_target(
+        &mut self,
+        name: &str,
+        value: Option<f64>,
+        unit: &str,
+        minimum: f64,
+        target: f64,
+    ) {
         if let Some(value) = value {
             self.figures
-                .with_target(&self.full_name(name), value, unit, floor, target);
+                .with_target(&self.full_name(name), value, unit, minimum, target);
         }
     }
 
@@ -241,12 +264,12 @@ mod tests {
 
     const STORES: [StoreKind; 2] = [StoreKind::RocksDb, StoreKind::Segments];
 
-    fn row(workload: Workload, commits_per_s: u64) -> Row {
+    fn row(spec: WorkloadSpec, commits_per_s: u64) -> Row {
         let mut row = Row {
-            operation: workload.operation,
-            at: workload.at,
-            clients: workload.clients,
-            payload: workload.payload,
+            operation: spec.operation,
+            at: spec.at,
+            clients: spec.clients,
+            payload: spec.payload,
             commits_per_s,
             cpu_us_per_commit: 8.5,
             ..Row::default()
@@ -262,11 +285,15 @@ mod tests {
             let at_leader = |clients| row(AT_LEADER(clients), 120_000 / slowdown);
             let mut rows = [1, 64, 256, 1024, 4096].map(at_leader).to_vec();
             rows.push(row(
-                Workload::propose(Place::Follower, 1024),
+                WorkloadSpec::propose(ClientLocation::Follower, 1024),
                 at_follower / slowdown,
             ));
-            let trial = rounds.insert(round, &group_name(THREE_NODES, StoreKind::Segments), rows);
-            trial.numbers = [(BOUND_US.into(), 200.0 * slowdown as f64)].into();
+            let trial = rounds.insert(
+                round,
+                &group_name(THREE_NODES_GROUP, StoreKind::Segments),
+                rows,
+            );
+            trial.numbers = [(HARDWARE_LATENCY_KEY.into(), 200.0 * slowdown as f64)].into();
         }
         rounds
     }
@@ -300,9 +327,13 @@ mod tests {
         let mut rounds = Rounds::default();
         for group in groups(false, &STORES) {
             let rate = 2_000 + 1_000 * u64::from(group.name.contains("segments"));
-            let rows = group.workloads().iter().map(|load| row(*load, rate));
+            let rows = group.workloads().iter().map(|spec| row(*spec, rate));
             let trial = rounds.insert(0, &group.name, rows.collect());
-            trial.numbers = [(BOUND_US.into(), 400.0), (VARIANT_RATIO.into(), 0.875)].into();
+            trial.numbers = [
+                (HARDWARE_LATENCY_KEY.into(), 400.0),
+                (VARIANT_RATIO_KEY.into(), 0.875),
+            ]
+            .into();
         }
         let figures = figures(&rounds, &STORES);
         let aimed = figures.text().lines().filter(|l| l.contains(" target "));

@@ -7,16 +7,16 @@ use super::Folder;
 use super::median;
 use super::writer::{PlainFile, Store, WriteStats, Writer};
 
-/// The entries per batch and the batches per turn. A turn takes about 0.1 s, so other disk activity affects the store
-/// and the plain file equally.
+/// Pairs of (entries per batch, batches per turn). The store and the plain file take turns of about 0.1 s, so other
+/// disk activity affects them equally.
 const SIZES: [(usize, usize); 3] = [(1, 200), (64, 512), (1_024, 64)];
 
-/// The turns of each writer in a round. They are enough for RocksDB to flush its memtable more than once, so the cost
-/// of flushing is included. A flush slows down the turns of both writers.
+/// How many turns each writer takes per round. This is enough for RocksDB to flush its memtable more than once, so the
+/// cost of flushing is included. A flush slows down both writers.
 const TURNS_PER_ROUND: usize = 16;
 
-/// The entries written before the measurement, to reach the steady state in which the store reuses its log files. The
-/// table also shows the performance of a new store.
+/// The number of entries written before the measurement, to reach the steady state in which the store reuses its log
+/// files. The printed table also shows the performance of a new store.
 const WARM_UP_ENTRIES: u64 = 1_000_000;
 
 pub(crate) fn measure(folder: &Folder, quick: bool, figures: &mut Figures) -> Result<()> {

@@ -1,6 +1,6 @@
 //! Measures the time to open a log after another process closed it or was killed.
 //!
-//! Each measurement uses a fresh copy, because opening a log cleans it up.
+//! Each measurement uses a fresh copy of the log, because opening a log modifies its files.
 
 use std::fs::{self, File};
 use std::io::{BufRead as _, BufReader, Write as _};
@@ -14,7 +14,7 @@ use processes::{Figures, Process, run};
 use raft_storage::open_folder;
 
 use super::writer::{NODE, Store};
-use super::{Folder, PAYLOAD, median};
+use super::{Folder, PAYLOAD_BYTES, median};
 
 /// Options of the child process that fills a store.
 #[derive(Debug, clap::Args)]
@@ -96,8 +96,8 @@ pub(crate) fn open(folder: &Folder) -> Result<()> {
     Ok(opened.store.close()?)
 }
 
-/// Opens a log of `entries` entries, and one of ten times as many. Returns the ratio of the times, and the additional
-/// memory in MB for each additional GB of commands.
+/// Opens a log of `entries` entries, and a log that is ten times as long. Returns the ratio of the opening times, and
+/// the additional memory in MB for each additional GB of commands.
 pub(crate) fn measure_growth(folder: &Folder, entries: u64) -> Result<(f64, f64)> {
     let grow_and_open = |more| -> Result<(f64, f64)> {
         fill_in_child(folder, more, 1_024, true)?;
@@ -126,7 +126,7 @@ pub(crate) fn measure_growth(folder: &Folder, entries: u64) -> Result<(f64, f64)
         "           opening {entries} entries takes {:.3} s, and ten times as many {:.3} s",
         short.0, long.0
     );
-    let added = (9 * entries * PAYLOAD as u64) as f64;
+    let added = (9 * entries * PAYLOAD_BYTES as u64) as f64;
     Ok((long.0 / short.0, (long.1 - short.1) / added * 1e3))
 }
 

@@ -16,10 +16,10 @@ use super::writer::{Store, WriteStats, Writer, print_comparison};
 
 /// The number of entries per batch.
 const BATCH_SIZE: usize = 64;
-/// The number of batches per turn.
-const BATCHES_PER_TURN: usize = 512;
-/// The number of turns per round, both with and without the reader.
-const TURNS_PER_ROUND: usize = 12;
+/// The number of batches written before the benchmark switches between writing alone and writing with the reader.
+const BATCHES_PER_SAMPLE: usize = 512;
+/// How often per round the benchmark writes alone and then with the reader.
+const SAMPLES_PER_ROUND: usize = 12;
 /// The maximum size of one read.
 const MAX_READ_BYTES: usize = 1 << 20;
 
@@ -30,8 +30,8 @@ pub(crate) fn measure(folder: &Folder, quick: bool, figures: &mut Figures) -> Re
     let (mut alone, mut contended, mut read) = (Vec::new(), Vec::new(), Vec::new());
     for _ in 0..rounds {
         let (mut alone_times, mut contended_times) = (Vec::new(), Vec::new());
-        for _ in 0..TURNS_PER_ROUND {
-            alone_times.extend(store.write_batches(BATCH_SIZE, BATCHES_PER_TURN)?);
+        for _ in 0..SAMPLES_PER_ROUND {
+            alone_times.extend(store.write_batches(BATCH_SIZE, BATCHES_PER_SAMPLE)?);
             let (times, bytes_per_s) = write_while_reading(&mut store)?;
             contended_times.extend(times);
             read.push(bytes_per_s);
@@ -50,7 +50,7 @@ pub(crate) fn measure(folder: &Folder, quick: bool, figures: &mut Figures) -> Re
     Ok(())
 }
 
-/// Writes one turn while another thread reads. Returns the duration of each write, and the bytes read per second.
+/// Writes batches while another thread reads. Returns the duration of each write, and the bytes read per second.
 fn write_while_reading(store: &mut Store) -> Result<(Vec<Duration>, f64)> {
     let reader = store.reader();
     let stop = Arc::new(AtomicBool::new(false));
@@ -59,7 +59,7 @@ fn write_while_reading(store: &mut Store) -> Result<(Vec<Duration>, f64)> {
         let stop = Arc::clone(&stop);
         move || read_repeatedly(&*reader, end, &stop)
     });
-    let times = store.write_batches(BATCH_SIZE, BATCHES_PER_TURN);
+    let times = store.write_batches(BATCH_SIZE, BATCHES_PER_SAMPLE);
     stop.store(true, Ordering::Relaxed);
     let read = reading
         .join()

@@ -45,7 +45,7 @@ pub(crate) fn measure(folder: &Folder, quick: bool, figures: &mut Figures) -> Re
 }
 
 /// Writes batches while another thread writes a snapshot, and then records the snapshot in the store. Returns the
-/// duration of each batch, and that of the snapshot in seconds.
+/// duration of each batch, and the time to write the snapshot in seconds.
 fn write_during_snapshot(store: &mut Store, bytes: usize) -> Result<(Vec<Duration>, f64)> {
     let last = store.last();
     let snapshots = store.snapshots();

@@ -11,7 +11,7 @@ use raft_core::LogId;
 use serde::{Deserialize, Serialize};
 
 use super::writer::{Store, write_snapshot};
-use super::{Folder, PAYLOAD};
+use super::{Folder, PAYLOAD_BYTES};
 
 /// Options of the child process that writes the entries.
 #[derive(Debug, clap::Args)]
@@ -41,7 +41,7 @@ struct VolumeResult {
 const BATCH_SIZE: u64 = 64;
 /// The time limit for the child, long enough for a slow disk.
 const TIMEOUT: Duration = Duration::from_secs(3600);
-/// The number of entries between compactions, which is also the number that a compaction keeps.
+/// The number of entries between compactions. Each compaction also keeps this many entries.
 const COMPACT_EVERY: u64 = 100_000;
 /// Snapshots are small, so that the results reflect the log itself.
 const SNAPSHOT_BYTES: usize = 64 << 10;
@@ -57,7 +57,7 @@ pub(crate) fn measure(folder: &Folder, quick: bool, figures: &mut Figures) -> Re
         ended.errors
     );
     let result: VolumeResult = serde_json::from_str(&ended.output)?;
-    let payload = (entries * PAYLOAD as u64) as f64;
+    let payload = (entries * PAYLOAD_BYTES as u64) as f64;
     let amplification = result.written as f64 / payload;
     let per_s = entries as f64 / result.seconds;
     let mb = |bytes: u64| bytes as f64 / 1e6;

@@ -1,6 +1,6 @@
 //! The two writers of synced batches: the store, and a plain file for comparison.
 //!
-//! Their input is prepared before timing starts, because the core also passes existing entries to the store.
+//! Entries are created before timing starts, because in a real node they also exist before they reach the store.
 
 use std::fs::File;
 use std::io::Write as _;
@@ -16,7 +16,7 @@ use raft_core::{
 };
 use raft_storage::{Batch, LogReader, LogStore, Snapshots, open_folder};
 
-use super::{Folder, PAYLOAD, median};
+use super::{Folder, PAYLOAD_BYTES, median};
 
 pub(crate) const NODE: NodeId = NodeId(1);
 /// The term changes after this many batches, which is far more often than in production.
@@ -70,7 +70,7 @@ impl Store {
             term: opened.recovered.hard_state.term,
             last: opened.recovered.last.index,
             batches: 0,
-            commands: Commands::new(PAYLOAD, false),
+            commands: Commands::new(PAYLOAD_BYTES, false),
         })
     }
 
@@ -151,7 +151,7 @@ impl PlainFile {
         let file = File::create_new(path);
         Ok(Self {
             file: file.with_context(|| format!("cannot create {}", path.display()))?,
-            commands: Commands::new(PAYLOAD, false),
+            commands: Commands::new(PAYLOAD_BYTES, false),
             buffer: Vec::new(),
         })
     }
@@ -170,7 +170,7 @@ impl Writer for PlainFile {
     }
 }
 
-/// Prints the medians of a writer that ran alone, and of the same writer during the activity that `label` names.
+/// Prints the median results of a writer running alone, and running during the activity described by `label`.
 pub(crate) fn print_comparison(
     batch: usize,
     alone: &[WriteStats],

@@ -1,7 +1,7 @@
-//! d-engine: three processes, each with one member of its embedded engine and files as its store; the clients are in
-//! the leader's process, as ours are.
+//! d-engine: three processes, each of which embeds one member with a file-based store. As with raft-actor, the clients
+//! run in the leader's process.
 //!
-//! It reports commits before they are durable: a follower acknowledges entries from memory and syncs them later.
+//! d-engine reports commits before they are durable: a follower acknowledges entries from memory and syncs them later.
 
 use std::fmt::Write as _;
 use std::fs;
@@ -12,14 +12,14 @@ use bytes::Bytes;
 use d_engine::{EmbeddedClient, EmbeddedEngine, FileStateMachine, FileStorageEngine};
 use processes::Commands;
 
-use super::{LoadFuture, Peer, START_TIMEOUT, locked_version};
+use super::{MeasurementFuture, START_TIMEOUT, System, locked_version};
 use crate::load::{Client, Job, closed_loop};
 
 const NODES: usize = 3;
 
 pub(super) struct DEngine;
 
-impl Peer for DEngine {
+impl System for DEngine {
     fn name(&self) -> &'static str {
         "d_engine"
     }
@@ -45,7 +45,7 @@ impl Peer for DEngine {
         NODES
     }
 
-    fn load<'a>(&'a self, job: &'a Job) -> LoadFuture<'a> {
+    fn run_clients<'a>(&'a self, job: &'a Job) -> MeasurementFuture<'a> {
         Box::pin(async move {
             let folder = job
                 .folder
@@ -64,7 +64,7 @@ impl Peer for DEngine {
                     .await?;
             engine.wait_ready(START_TIMEOUT).await?;
             if !engine.is_leader() {
-                // A follower only takes part in the cluster, until the runner kills it.
+                // A follower runs no clients. It keeps running until the runner kills it.
                 std::future::pending::<()>().await;
             }
             let commands = job.load.commands();
@@ -121,7 +121,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_configuration_lists_the_own_address_and_all_members() {
+    fn the_configuration_lists_the_local_address_and_all_members() {
         let config = configuration(2, &[11, 12, 13], "/data");
         assert!(config.contains("node_id = 3\nlisten_address = \"127.0.0.1:13\""));
         for (id, port) in [(1, 11), (2, 12), (3, 13)] {

@@ -7,7 +7,7 @@ use anyhow::{Result, bail};
 use etcd_client::KvClient;
 use processes::{Commands, command};
 
-use super::{LoadFuture, Peer, retry, version};
+use super::{MeasurementFuture, System, retry, version};
 use crate::load::{Client, Job, closed_loop};
 
 const NODES: usize = 3;
@@ -16,7 +16,7 @@ const CLIENTS_PER_CONNECTION: usize = 16;
 
 pub(super) struct Etcd;
 
-impl Peer for Etcd {
+impl System for Etcd {
     fn name(&self) -> &'static str {
         "etcd"
     }
@@ -62,7 +62,7 @@ impl Peer for Etcd {
         Ok((0..NODES).map(server).collect())
     }
 
-    fn load<'a>(&'a self, job: &'a Job) -> LoadFuture<'a> {
+    fn run_clients<'a>(&'a self, job: &'a Job) -> MeasurementFuture<'a> {
         Box::pin(async move {
             let leader = retry("etcd's leader", || find_leader_port(&job.ports[..NODES])).await?;
             let commands = job.load.commands();

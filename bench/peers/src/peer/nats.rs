@@ -11,7 +11,7 @@ use async_nats::jetstream;
 use async_nats::jetstream::stream::{Config, StorageType};
 use processes::{Commands, command};
 
-use super::{LoadFuture, Peer, retry, version};
+use super::{MeasurementFuture, System, retry, version};
 use crate::load::{Client, Job, closed_loop};
 
 const NODES: usize = 3;
@@ -25,7 +25,7 @@ pub(super) struct Nats {
     pub(super) sync: bool,
 }
 
-impl Peer for Nats {
+impl System for Nats {
     fn name(&self) -> &'static str {
         if self.sync { "nats" } else { "nats_no_fsync" }
     }
@@ -74,7 +74,7 @@ impl Peer for Nats {
         Ok(commands)
     }
 
-    fn load<'a>(&'a self, job: &'a Job) -> LoadFuture<'a> {
+    fn run_clients<'a>(&'a self, job: &'a Job) -> MeasurementFuture<'a> {
         Box::pin(async move {
             let clients = &job.ports[..NODES];
             let leader = retry("the stream's leader", || find_leader_port(clients)).await?;

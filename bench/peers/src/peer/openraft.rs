@@ -28,14 +28,14 @@ use openraft::type_config::alias::{
 use openraft::{Config, EntryPayload, Raft, RaftLogReader};
 use processes::{Commands, lock};
 
-use super::{LoadFuture, Peer, START_TIMEOUT, locked_version};
+use super::{MeasurementFuture, START_TIMEOUT, System, locked_version};
 use crate::load::{Client, Job, closed_loop};
 
 const NODES: u64 = 3;
 
 pub(super) struct Openraft;
 
-impl Peer for Openraft {
+impl System for Openraft {
     fn name(&self) -> &'static str {
         "openraft_memory"
     }
@@ -55,7 +55,7 @@ impl Peer for Openraft {
         0
     }
 
-    fn load<'a>(&'a self, job: &'a Job) -> LoadFuture<'a> {
+    fn run_clients<'a>(&'a self, job: &'a Job) -> MeasurementFuture<'a> {
         Box::pin(async move {
             let leader = start_cluster().await?;
             let commands = job.load.commands();
@@ -97,17 +97,17 @@ async fn start_cluster() -> Result<Node> {
         let node = node.await.context("a node failed")?;
         lock(&nodes.0).insert(id, node);
     }
-    let first = nodes.get(0).context("the first node is missing")?;
-    first
+    let leader = nodes.get(0).context("the first node is missing")?;
+    leader
         .initialize((0..NODES).collect::<BTreeSet<_>>())
         .await
         .context("cannot initialize the membership")?;
-    first
+    leader
         .wait(Some(START_TIMEOUT))
         .current_leader(0, "the first node leads")
         .await
         .context("no leader")?;
-    Ok(first)
+    Ok(leader)
 }
 
 struct WriteClient {
@@ -179,7 +179,7 @@ impl RaftNetworkFactory<Types> for Nodes {
 struct Connection {
     nodes: Nodes,
     target: u64,
-    /// Looked up on the first call, because the node may not exist yet when the connection is created.
+    /// The target node. It is looked up on the first call, because it may not exist when the connection is created.
     node: Option<Node>,
 }
 
@@ -237,14 +237,14 @@ struct Entries {
     vote: Option<VoteOf<Types>>,
     purged: Option<LogIdOf<Types>>,
     /// The index of the first entry in `retained`.
-    first: u64,
+    first_index: u64,
     retained: VecDeque<EntryOf<Types>>,
 }
 
 impl Entries {
     /// Returns the number of retained entries before `index`.
     fn count_before(&self, index: u64) -> usize {
-        usize::try_from(index.saturating_sub(self.first))
+        usize::try_from(index.saturating_sub(self.first_index))
             .map_or(self.retained.len(), |count| count.min(self.retained.len()))
     }
 
@@ -264,7 +264,7 @@ impl Entries {
 
     fn append(&mut self, entry: EntryOf<Types>) {
         if self.retained.is_empty() {
-            self.first = entry.log_id.index();
+            self.first_index = entry.log_id.index();
         }
         self.retained.push_back(entry);
     }
@@ -277,7 +277,7 @@ impl Entries {
     fn purge(&mut self, through: LogIdOf<Types>) {
         let gone = self.count_before(through.index() + 1);
         self.retained.drain(..gone);
-        self.first = self.first.max(through.index() + 1);
+        self.first_index = self.first_index.max(through.index() + 1);
         self.purged = Some(through);
     }
 }
@@ -471,7 +471,7 @@ mod tests {
             log_id: id(3),
             payload: EntryPayload::Blank,
         });
-        assert_eq!((log.first, indexes(&log, ..)), (3, vec![3]));
+        assert_eq!((log.first_index, indexes(&log, ..)), (3, vec![3]));
     }
 
     #[test]

@@ -8,7 +8,7 @@ use processes::{Commands, command};
 use redis::aio::MultiplexedConnection;
 use redis::{AsyncConnectionConfig, Pipeline};
 
-use super::{LoadFuture, Peer, START_TIMEOUT, version};
+use super::{MeasurementFuture, START_TIMEOUT, System, version};
 use crate::load::{Client, Job, closed_loop};
 
 pub(super) struct Redis {
@@ -16,7 +16,7 @@ pub(super) struct Redis {
     pub(super) pipeline: usize,
 }
 
-impl Peer for Redis {
+impl System for Redis {
     fn name(&self) -> &'static str {
         if self.pipeline > 1 {
             "redis_pipelined"
@@ -65,7 +65,7 @@ impl Peer for Redis {
         Ok(vec![command])
     }
 
-    fn load<'a>(&'a self, job: &'a Job) -> LoadFuture<'a> {
+    fn run_clients<'a>(&'a self, job: &'a Job) -> MeasurementFuture<'a> {
         Box::pin(async move {
             let redis = redis::Client::open(format!("redis://127.0.0.1:{}", job.ports[0]))?;
             // `closed_loop` detects requests that get no response.
@@ -89,7 +89,7 @@ impl Peer for Redis {
     }
 }
 
-/// A client sends the same pipeline each time, which saves encoding it. Redis does not compress its log.
+/// Builds the pipeline that a client sends repeatedly. Repeating it is fair, because Redis does not compress its log.
 fn pipeline(client: usize, commands: &Commands, count: usize) -> Pipeline {
     let mut pipeline = redis::pipe();
     for _ in 0..count {

@@ -1,7 +1,7 @@
 //! Stores the baseline and compares the current counts with it.
 //!
 //! Counts vary slightly with the compiler, C library and processor. The file therefore records the toolchain, and the
-//! tolerance is wider with a different one.
+//! tolerance is wider if the current toolchain differs.
 
 use std::fmt::Write as _;
 use std::fs;
@@ -15,12 +15,12 @@ use crate::callgrind::PartCost;
 
 /// The fraction by which a count may exceed the baseline.
 const TOLERANCE: f64 = 0.03;
-/// The tolerance for a whole node, which has threads and timers. Its count varied by 2% on a loaded machine.
-const TOLERANCE_NODE: f64 = 0.05;
-/// An absolute tolerance per commit, for counts close to zero.
-const SLACK: f64 = 0.02;
+/// The tolerance for a whole node, which has threads and timers. Its instruction count varied by 2% on a busy machine.
+const NODE_TOLERANCE: f64 = 0.05;
+/// An additional tolerance in instructions or allocations per commit, which matters for counts close to zero.
+const ABSOLUTE_TOLERANCE: f64 = 0.02;
 /// The tolerance if the baseline was recorded with a different toolchain.
-const TOLERANCE_OTHER_TOOLCHAIN: f64 = 0.25;
+const OTHER_TOOLCHAIN_TOLERANCE: f64 = 0.25;
 
 /// The parsed baseline file.
 struct Baseline(toml::Table);
@@ -71,7 +71,7 @@ pub(crate) fn toolchain() -> Result<Option<String>> {
     )))
 }
 
-/// Names the vector extension, because the C library and the hash functions select their code by it.
+/// Returns the CPU's vector extension, which determines the code that the C library and the hash functions run.
 fn vector_extension() -> &'static str {
     #[cfg(target_arch = "x86_64")]
     if std::arch::is_x86_feature_detected!("avx2") {
@@ -122,9 +122,9 @@ pub(crate) fn compare(
             ("instructions", cost.instructions),
             ("allocations", cost.allocations),
         ] {
-            // A part without a baseline fails, so that one gets recorded.
+            // A part without a baseline fails the check, as a reminder to record its baseline.
             let recorded = baseline.cost(part, what).unwrap_or_default();
-            let limit = recorded * (1.0 + tolerance) + SLACK;
+            let limit = recorded * (1.0 + tolerance) + ABSOLUTE_TOLERANCE;
             let verdict = if value <= limit { "ok" } else { "missed" };
             // Writing to a string cannot fail.
             let _ = writeln!(
@@ -132,7 +132,8 @@ pub(crate) fn compare(
                 "FIGURE speed.{what}_per_commit_{part} {value:.2} {what} {limit:.2} {verdict}"
             );
             missed |= value > limit;
-            improved |= value < recorded * (1.0 - tolerance) - SLACK && !other_toolchain;
+            improved |=
+                value < recorded * (1.0 - tolerance) - ABSOLUTE_TOLERANCE && !other_toolchain;
         }
     }
     print!("{lines}");
@@ -152,8 +153,8 @@ pub(crate) fn compare(
 
 fn tolerance(part: &str, other_toolchain: bool) -> f64 {
     match part {
-        _ if other_toolchain => TOLERANCE_OTHER_TOOLCHAIN,
-        "node" => TOLERANCE_NODE,
+        _ if other_toolchain => OTHER_TOOLCHAIN_TOLERANCE,
+        "node" => NODE_TOLERANCE,
         _ => TOLERANCE,
     }
 }

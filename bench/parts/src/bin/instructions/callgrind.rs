@@ -115,7 +115,7 @@ mod tests {
         fn=other\ncfn=realloc\ncalls=2 4\n0 80\ncfn=_int_malloc\ncalls=100 1\n0 5\n";
 
     #[test]
-    fn a_dump_is_summed() {
+    fn the_counts_in_a_dump_are_summed() {
         assert_eq!(parse_dump(DUMP).unwrap(), (50_050, 9));
     }
 

@@ -1,8 +1,8 @@
 //! Counts the instructions per commit in each part, under valgrind's callgrind. The counts do not depend on machine
 //! load, and are compared with the baseline in `bench/parts/instructions.toml`. An increase beyond the tolerance fails.
-//! After a decrease beyond it, update the baseline with `make instructions KEEP=1` and give the reason in the commit.
+//! After a larger decrease, update the baseline with `make instructions KEEP=1` and give the reason in the commit.
 //!
-//! - [`measured`] the measured code: this program's `run` command, under valgrind
+//! - [`measured`] the code that runs under valgrind (the `run` subcommand)
 //! - [`callgrind`] parses valgrind's output
 //! - [`baseline`] the baseline and the comparison
 //!
