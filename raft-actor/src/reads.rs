@@ -18,7 +18,7 @@ use crate::error::ReadTimeoutReason;
 use crate::group::Group;
 use crate::group::ports::{Ports, Wake};
 use crate::ledger::Lookup;
-use crate::machine::guarded;
+use crate::machine::call_catching_panic;
 use crate::message::reply::{DeferredReply, deferred_reply};
 use crate::message::{Consistency, Read, ReadIndex, ReadValue, Resolve};
 use crate::proposals::queue::MAX_TIMEOUT;
@@ -86,7 +86,7 @@ impl ReadLimiter {
                 let replica = replica?;
                 let machine = replica.machine().and_then(<dyn Any>::downcast_ref::<S>);
                 let machine = machine.ok_or(ReadError::NoSuchMachine)?;
-                let value = guarded(|| read(machine)).map_err(ReadError::Panicked)?;
+                let value = call_catching_panic(|| read(machine)).map_err(ReadError::Panicked)?;
                 let index = replica.applied().index;
                 Ok(ReadValue { value, index })
             },
@@ -267,7 +267,7 @@ impl<P: Ports> Group<P> {
     }
 
     /// Confirms reads again, because the lease that they relied on has expired.
-    pub(crate) fn confirm_again(&mut self, jobs: Vec<ReadJob>) {
+    pub(crate) fn reconfirm_reads(&mut self, jobs: Vec<ReadJob>) {
         self.pending_reads.waiting.extend(jobs);
         self.check_reads();
     }

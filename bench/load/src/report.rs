@@ -123,18 +123,18 @@ impl Report {
         for row in &self.rows {
             let (n, m) = (self.row_name(row), &row.measured);
             let rate = row.commits_per_s as f64;
-            figures.without_limit(&format!("commits_per_s_{n}"), rate, "1/s");
-            figures.without_limit(&format!("median_us_{n}"), m.median_us as f64, "us");
-            figures.without_limit(&format!("p99_us_{n}"), m.p99_us as f64, "us");
-            figures.without_limit(
+            figures.add_without_limit(&format!("commits_per_s_{n}"), rate, "1/s");
+            figures.add_without_limit(&format!("median_us_{n}"), m.median_us as f64, "us");
+            figures.add_without_limit(&format!("p99_us_{n}"), m.p99_us as f64, "us");
+            figures.add_without_limit(
                 &format!("cpu_us_per_commit_{n}"),
                 row.cpu_us_per_commit,
                 "us",
             );
         }
-        figures.without_limit("fsync_us", self.machine.fsync_us as f64, "us");
+        figures.add_without_limit("fsync_us", self.machine.fsync_us as f64, "us");
         let errors: u64 = self.rows.iter().map(|row| row.measured.errors).sum();
-        figures.at_most("errors", errors, "count", 0);
+        figures.add_at_most("errors", errors, "count", 0);
         figures
     }
 }

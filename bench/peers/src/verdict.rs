@@ -149,11 +149,11 @@ pub(crate) fn figures(ratios: &[Ratio], rounds: &Rounds) -> Figures {
     let mut figures = Figures::of("peers");
     for ratio in ratios {
         let value = ratio.median.unwrap_or(f64::NAN);
-        figures.with_target(&ratio.name, value, "ratio", ratio.floor, ratio.target);
+        figures.add_with_target(&ratio.name, value, "ratio", ratio.floor, ratio.target);
     }
     let ours = rounds.rows(|group| group.starts_with("ours_"));
     let errors: u64 = ours.map(|row| row.measured.errors).sum();
-    figures.at_most("our_errors", errors, "count", 0);
+    figures.add_at_most("our_errors", errors, "count", 0);
     figures
 }
 

@@ -49,7 +49,7 @@ pub struct RaftActor {
     pub(crate) parts: Parts,
     /// The status to report when the node's actor has died.
     pub(crate) last_status: NodeStatus,
-    pub(crate) observed: Rc<PublishedState>,
+    pub(crate) published: Rc<PublishedState>,
     pub(crate) metrics: Registry,
     pub(crate) has_own_thread: bool,
 }
@@ -79,7 +79,7 @@ impl RaftActor {
         }
         let failure = NodeFailure::PartStopped("the node's actor");
         tracing::error!(node = %self.last_status.id, "the node has failed: {failure}");
-        self.observed.publish_failure(failure.clone());
+        self.published.publish_failure(failure.clone());
         self.queue.fail(failure);
         drop(self.queue.take());
         let parts = self.parts.clone();
@@ -230,7 +230,7 @@ impl Handler<LeaveWithChannel> for RaftActor {
 
     fn handle(&mut self, message: LeaveWithChannel, _: &mut Self::Context) {
         let (node, unconfirmed) = (self.node.clone(), self.unconfirmed.clone());
-        let mut views = self.observed.subscribe();
+        let mut views = self.published.subscribe();
         actix_rt::spawn(async move {
             match unconfirmed.drain().await {
                 Ok(()) => drop(node.send(message).await),
@@ -310,7 +310,7 @@ impl Handler<Watch> for RaftActor {
     type Result = MessageResult<Watch>;
 
     fn handle(&mut self, _: Watch, _: &mut Self::Context) -> Self::Result {
-        MessageResult(self.observed.subscribe())
+        MessageResult(self.published.subscribe())
     }
 }
 
@@ -318,7 +318,7 @@ impl Handler<WatchStatus> for RaftActor {
     type Result = ();
 
     fn handle(&mut self, WatchStatus(to): WatchStatus, _: &mut Self::Context) {
-        actix_rt::spawn(send_status_changes(self.observed.subscribe(), to));
+        actix_rt::spawn(send_status_changes(self.published.subscribe(), to));
     }
 }
 
@@ -338,7 +338,7 @@ impl Handler<GetHealth> for RaftActor {
     fn handle(&mut self, _: GetHealth, _: &mut Self::Context) -> Self::Result {
         // The next regular check can be up to 100 ms away.
         self.check_node_alive();
-        MessageResult(self.observed.health())
+        MessageResult(self.published.health())
     }
 }
 
@@ -346,7 +346,7 @@ impl Handler<GetMissingLeader> for RaftActor {
     type Result = MessageResult<GetMissingLeader>;
 
     fn handle(&mut self, _: GetMissingLeader, _: &mut Self::Context) -> Self::Result {
-        MessageResult(self.observed.missing_leader())
+        MessageResult(self.published.missing_leader())
     }
 }
 

@@ -159,7 +159,7 @@ impl<P: ApplierPorts> Applier<P> {
             ToDelivery::Apply(apply) => self.commit(apply),
             ToDelivery::LeadershipChanged { leads } => self.set_leader(leads),
             ToDelivery::Peers { links, voters } => (self.peers, self.voters) = (links, voters),
-            ToDelivery::LogBegins(log) => self.set_log_start(log.first, log.snapshot),
+            ToDelivery::NewLogStart(log) => self.set_log_start(log.first, log.snapshot),
             // Once the applier has ended, all other messages are dropped. A dropped read fails with
             // `ReadError::NodeEnded`.
             _ if self.ended => {}
@@ -225,7 +225,7 @@ impl<P: ApplierPorts> Applier<P> {
         match captured {
             Ok(captured) => self
                 .ports
-                .send_to_node(FromDelivery::Captured(Box::new(captured))),
+                .send_to_node(FromDelivery::CapturedState(Box::new(captured))),
             Err(failure) => self.fail(failure),
         }
     }

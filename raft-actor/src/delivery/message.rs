@@ -9,8 +9,8 @@ use tokio::sync::OwnedSemaphorePermit;
 use super::reads::{ReadJob, ReadsReady};
 use crate::NodeFailure;
 use crate::proposals::{Proposal, Settled};
-use crate::snapshots::LogBegins;
-use crate::snapshots::file::Captured;
+use crate::snapshots::NewLogStart;
+use crate::snapshots::file::CapturedState;
 
 /// A part of the node has failed.
 #[derive(Message)]
@@ -39,7 +39,7 @@ pub(crate) enum ToDelivery<L> {
         voters: BTreeSet<NodeId>,
     },
     /// The log has been compacted.
-    LogBegins(LogBegins),
+    NewLogStart(NewLogStart),
     Digest(PeerDigest),
     /// Asks the applier to capture the state for a snapshot.
     Capture,
@@ -77,7 +77,7 @@ pub(crate) enum FromDelivery {
     /// Proposals that have no final outcome. The node may send them again.
     Returned(Vec<Returned>),
     /// The captured state, to be written to a snapshot.
-    Captured(Box<Captured>),
+    CapturedState(Box<CapturedState>),
     /// The state cannot be captured, because the application does not support the state's version.
     NotCaptured,
     /// The cluster id found in a restored snapshot.

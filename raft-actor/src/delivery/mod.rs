@@ -183,7 +183,7 @@ impl Delivery {
             snapshots: Arc::clone(&parts.snapshots),
             reads: parts.reads,
             begins: Cell::new((parts.first, parts.snapshot)),
-            at_start: parts.last,
+            last_index_at_start: parts.last,
             subscriptions: Cell::new(0),
             shared: RefCell::new(None),
             memory: RefCell::default(),

@@ -12,10 +12,10 @@ use raft_storage::Snapshots;
 use crate::NodeFailure;
 use crate::ledger::ApplyProgress;
 use crate::ledger::{ApplyStep, LIBRARY_VERSION, Ledger, OutOfOrder, Settlement, Versions};
-use crate::machine::guarded;
+use crate::machine::call_catching_panic;
 use crate::machine::stack::DropOnLargeStack;
 use crate::machine::{BytesStateMachine, EntryContext, Machine, codec, snapshot_check_of, stack};
-use crate::snapshots::file::{self, Captured, CapturedMachine};
+use crate::snapshots::file::{self, CapturedMachine, CapturedState};
 
 /// See the [module](self).
 pub(crate) struct Replica {
@@ -66,8 +66,8 @@ impl Replica {
         if let Some(machine) = &mut self.machine
             && machine.is_persistent()
         {
-            let persisted =
-                guarded(|| machine.load_persisted()).map_err(RecoverError::MachineStorage)?;
+            let persisted = call_catching_panic(|| machine.load_persisted())
+                .map_err(RecoverError::MachineStorage)?;
             let persisted =
                 persisted.map_err(|error| RecoverError::MachineStorage(error.to_string()))?;
             if let Some(persisted) = persisted {
@@ -107,7 +107,9 @@ impl Replica {
         let machine = self.machine.as_mut();
         machine
             .map(|machine| {
-                guarded(|| codec::with_library_version(library, || call(machine.as_mut())))
+                call_catching_panic(|| {
+                    codec::with_library_version(library, || call(machine.as_mut()))
+                })
             })
             .transpose()
     }
@@ -117,9 +119,9 @@ impl Replica {
     /// # Errors
     /// Returns the reason why the snapshot cannot be restored. In that case, the state may be incomplete.
     pub(crate) fn restore(&mut self, snapshots: &dyn Snapshots, last: LogId) -> Result<(), String> {
-        let kept_snapshots = codec::keeps_snapshots();
-        stack::large(|| match self.try_restore(snapshots, last) {
-            Err(_) if codec::keeps_snapshots() != kept_snapshots => {
+        let kept_snapshots = codec::retains_whole_snapshots();
+        stack::with_large_stack(|| match self.try_restore(snapshots, last) {
+            Err(_) if codec::retains_whole_snapshots() != kept_snapshots => {
                 self.try_restore(snapshots, last)
             }
             restored => restored,
@@ -284,15 +286,15 @@ impl Replica {
     ///
     /// # Errors
     /// The state machine panicked.
-    pub(crate) fn capture(&mut self) -> Result<Captured, NodeFailure> {
+    pub(crate) fn capture(&mut self) -> Result<CapturedState, NodeFailure> {
         let index = self.applied().index;
         let version = self.ledger.versions().machine;
         let machine = self.call(|machine| CapturedMachine {
             // Many small commands can build a state that is nested more deeply than any decoded value.
-            state: DropOnLargeStack(Some(stack::large(|| machine.snapshot()))),
+            state: DropOnLargeStack(Some(stack::with_large_stack(|| machine.snapshot()))),
             check: snapshot_check_of(machine, version),
         });
-        Ok(Captured {
+        Ok(CapturedState {
             cluster: self.cluster,
             ledger: self.ledger.clone(),
             machine: machine.map_err(|message| NodeFailure::StateMachine { index, message })?,

@@ -63,7 +63,7 @@ pub(crate) struct Log {
     /// The first index of the log, and the last entry of the snapshot that precedes it.
     pub(crate) begins: Cell<(LogIndex, LogId)>,
     /// The last log index when the node started. Entries up to this index may have been delivered before the restart.
-    pub(crate) at_start: LogIndex,
+    pub(crate) last_index_at_start: LogIndex,
     pub(crate) subscriptions: Cell<usize>,
     /// The most recently built batch, reused by other subscribers at the same position. It never contains replays.
     pub(crate) shared: RefCell<Option<Batch>>,
@@ -173,7 +173,12 @@ impl Subscription {
             to,
             compacted,
             next,
-            replays_through: log.replica.borrow().applied().index.max(log.at_start),
+            replays_through: log
+                .replica
+                .borrow()
+                .applied()
+                .index
+                .max(log.last_index_at_start),
             cursor: None,
             progress,
             log: Rc::clone(log),

@@ -69,7 +69,7 @@ impl<P: Ports> Group<P> {
             }
             PeerEvent::Accepted { peer, .. } => {
                 // Answers that were sent on the peer's previous connection may have been lost.
-                self.router.send_again(|to| to == peer);
+                self.router.resend_forwarded(|to| to == peer);
                 self.add_if_provisional(peer);
                 // This node may be unable to connect to the peer, but must still understand the peer's reports.
                 if let Some(known) = self.view.peers.get_mut(&peer) {

@@ -137,7 +137,7 @@ impl<P: Ports> Group<P> {
             Event::FromApplier(message) => self.handle_applier_message(message),
             Event::OwnSessionOpened(opened) => {
                 let now = self.view.now.instant;
-                if self.router.own_session_opened(opened, now) {
+                if self.router.on_own_session_opened(opened, now) {
                     self.flush();
                 }
             }
@@ -146,7 +146,7 @@ impl<P: Ports> Group<P> {
                 self.flush();
             }
             Event::BatchTimerExpired => {
-                self.router.is_gathering = false;
+                self.router.is_hold_timer_set = false;
                 self.flush();
             }
             Event::ReadsQueued => self.confirm_reads(),
@@ -225,13 +225,13 @@ impl<P: Ports> Group<P> {
     fn handle_applier_message(&mut self, message: FromDelivery) {
         match message {
             FromDelivery::Returned(proposals) => {
-                self.router.take_back(proposals, &self.view);
+                self.router.handle_returned(proposals, &self.view);
                 self.flush();
             }
-            FromDelivery::Captured(captured) => self.on_state_captured(captured),
+            FromDelivery::CapturedState(captured) => self.on_state_captured(captured),
             FromDelivery::NotCaptured => self.snapshots.on_capture_unsupported(),
             FromDelivery::Cluster(cluster) => self.check_snapshot_cluster(cluster),
-            FromDelivery::Reads(jobs) => self.confirm_again(jobs),
+            FromDelivery::Reads(jobs) => self.reconfirm_reads(jobs),
         }
     }
 }

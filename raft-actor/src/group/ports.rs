@@ -21,7 +21,7 @@ pub(crate) use crate::delivery::ToDelivery;
 use crate::ledger::ApplyProgress;
 use crate::membership::joining::{Invitation, JoinRequest};
 use crate::proposals::OwnSessionReply;
-use crate::snapshots::file::Captured;
+use crate::snapshots::file::CapturedState;
 use crate::view::{Link, NotSent, Urgency};
 
 /// The interface between a group and the outside world. See the [module documentation](self).
@@ -66,7 +66,7 @@ pub(crate) trait Ports: Sized + 'static {
     fn wake(&mut self, wake: Wake);
     /// Schedules [`Event::BatchTimerExpired`](crate::group::event::Event::BatchTimerExpired) after `time`, replacing
     /// any earlier timer. `None` only cancels the earlier timer.
-    fn gather_for(&mut self, time: Option<Duration>);
+    fn set_batch_timer(&mut self, time: Option<Duration>);
     /// Starts a task outside the group.
     fn start(&mut self, task: Task);
     /// Returns the function that receives the id of a session which the node opens for itself.
@@ -104,7 +104,7 @@ pub(crate) enum Task {
     },
     /// Writes a snapshot to a file.
     WriteSnapshot {
-        captured: Box<Captured>,
+        captured: Box<CapturedState>,
         meta: SnapshotMeta,
     },
     /// Sends this node's snapshot to a peer. Fails immediately if the peer's address is unknown.

@@ -59,7 +59,7 @@ pub(crate) struct GroupStart<L> {
 pub(crate) struct GroupHandles {
     pub(crate) queue: Rc<ProposalQueue>,
     pub(crate) metrics: Registry,
-    pub(crate) observed: Rc<PublishedState>,
+    pub(crate) published: Rc<PublishedState>,
     pub(crate) lag: Arc<Lag>,
     /// Receives snapshots from the leader.
     pub(crate) incoming: Arc<IncomingSnapshots>,
@@ -189,7 +189,7 @@ impl<L: Link> GroupStart<L> {
         GroupHandles {
             queue: Rc::new(ProposalQueue::new(&self.view.config, &metrics, now)),
             metrics,
-            observed: PublishedState::new(),
+            published: PublishedState::new(),
             lag: Arc::new(Lag::new(max_unapplied_bytes)),
             incoming: Arc::new(IncomingSnapshots {
                 snapshots: store.snapshots(),
@@ -278,7 +278,7 @@ impl<L: Link> GroupStart<L> {
             handover: Handover::new(now.instant),
             disk_check: DiskCheck::new(config.election_timeout_min, now.instant),
             turn: Turn::default(),
-            observer: Observer::new(view.id, &shared.metrics, Rc::clone(&shared.observed)),
+            observer: Observer::new(view.id, &shared.metrics, Rc::clone(&shared.published)),
             incoming_snapshots: Arc::clone(&shared.incoming),
             refused: RefusalTracker::new(&shared.metrics),
             view,

@@ -94,7 +94,7 @@ impl<P: Ports> Group<P> {
             self.ports.write(std::mem::take(&mut self.turn.writes));
         }
         self.admissions.report_steps(&self.view);
-        self.update_rhythm();
+        self.update_pacer();
         for apply in std::mem::take(&mut self.turn.applies) {
             self.ports.deliver(ToDelivery::Apply(apply));
         }

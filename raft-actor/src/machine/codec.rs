@@ -94,7 +94,7 @@ impl Encoded {
             let (first, nested) = match nils.somes {
                 0 => (bytes.into(), None),
                 _ => (
-                    stack::for_machine(|| CodecError::encode(value))?,
+                    stack::with_machine_stack(|| CodecError::encode(value))?,
                     Some(bytes.into()),
                 ),
             };
@@ -203,7 +203,7 @@ pub(crate) fn write<T: Serialize>(value: &T, to: &mut dyn Write) -> io::Result<(
 pub(crate) fn read<T: DeserializeOwned>(from: &mut dyn Read) -> io::Result<T> {
     let (somes, max_kept) = match library() {
         ..NESTED_OPTIONS_VERSION => (SomeRule::Ignored, 0),
-        _ if keeps_snapshots() => (SomeRule::Lenient, usize::MAX),
+        _ if retains_whole_snapshots() => (SomeRule::Lenient, usize::MAX),
         _ => (SomeRule::Lenient, MAX_RETAINED_BYTES),
     };
     let limit = LIBRARY.get().map_or(max_nesting(), |_| MAX_LEGACY_NESTING);
@@ -217,7 +217,7 @@ pub(crate) fn read<T: DeserializeOwned>(from: &mut dyn Read) -> io::Result<T> {
 }
 
 /// Whether [`read`] keeps whole snapshots in memory. A failed `read` can turn this on, and a retry may then succeed.
-pub(crate) fn keeps_snapshots() -> bool {
+pub(crate) fn retains_whole_snapshots() -> bool {
     RETAIN_WHOLE_SNAPSHOTS.load(Ordering::Relaxed)
 }
 

@@ -28,7 +28,7 @@ mod undecodable;
 
 pub use check::SnapshotCheck;
 pub(crate) use check::{snapshot_check_of, write_and_check};
-pub(crate) use stack::guarded;
+pub(crate) use stack::call_catching_panic;
 
 /// A state that every node replicates. You define the types of its commands and responses. All nodes apply the same
 /// commands in the same order, each to its own copy of the state.
@@ -325,7 +325,7 @@ impl<S: StateMachine> BytesStateMachine for S {
         // The command may be nested more deeply than any earlier value, so reserve stack space again.
         let apply =
             || StateMachine::apply(self, at, command).map(|response| codec::encode(&response));
-        stack::for_machine(apply)?.map_err(|error| {
+        stack::with_machine_stack(apply)?.map_err(|error| {
             let (CodecError::Encode(why) | CodecError::Decode(why)) = error;
             ApplyError::new(format!("{RESPONSE_NOT_ENCODED}{why}"))
         })

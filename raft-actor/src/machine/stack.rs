@@ -36,16 +36,16 @@ fn remaining() -> usize {
 
 /// Runs application code with enough stack for the most deeply nested value seen so far. Nested calls allocate no
 /// further stack.
-pub(crate) fn for_machine<R>(call: impl FnOnce() -> R) -> R {
+pub(crate) fn with_machine_stack<R>(call: impl FnOnce() -> R) -> R {
     reserve(
         DEEPEST_NESTING.load(Ordering::Relaxed) * MACHINE_LEVEL_BYTES,
         call,
     )
 }
 
-/// Runs the application's code like [`for_machine`], and turns a panic into an error.
-pub(crate) fn guarded<T>(call: impl FnOnce() -> T) -> Result<T, String> {
-    catch_unwind(AssertUnwindSafe(|| for_machine(call))).map_err(|panic| {
+/// Runs the application's code like [`with_machine_stack`], and turns a panic into an error.
+pub(crate) fn call_catching_panic<T>(call: impl FnOnce() -> T) -> Result<T, String> {
+    catch_unwind(AssertUnwindSafe(|| with_machine_stack(call))).map_err(|panic| {
         let text = panic.downcast_ref::<&str>().copied();
         let text = text.or_else(|| panic.downcast_ref().map(String::as_str));
         format!("panicked: {}", text.unwrap_or("without a message"))
@@ -53,7 +53,7 @@ pub(crate) fn guarded<T>(call: impl FnOnce() -> T) -> Result<T, String> {
 }
 
 /// Runs `call` with enough stack to encode or decode [`MAX_NESTING`] levels. This takes a few system calls.
-pub(crate) fn large<R>(call: impl FnOnce() -> R) -> R {
+pub(crate) fn with_large_stack<R>(call: impl FnOnce() -> R) -> R {
     reserve(MAX_NESTING * CODEC_LEVEL_BYTES, call)
 }
 
@@ -63,7 +63,7 @@ pub(crate) struct DropOnLargeStack<T>(pub(crate) Option<T>);
 impl<T> Drop for DropOnLargeStack<T> {
     fn drop(&mut self) {
         if let Some(state) = self.0.take() {
-            for_machine(|| large(|| drop(state)));
+            with_machine_stack(|| with_large_stack(|| drop(state)));
         }
     }
 }
@@ -103,7 +103,7 @@ impl Depth {
         attempt: impl FnOnce(&Self) -> Result<T, E>,
     ) -> Result<T, E> {
         let depth = Self::new(limit);
-        let value = large(|| attempt(&depth))?;
+        let value = with_large_stack(|| attempt(&depth))?;
         DEEPEST_NESTING.fetch_max(depth.deepest.get(), Ordering::Relaxed);
         Ok(value)
     }
@@ -128,7 +128,7 @@ impl Depth {
                 self.limit
             ))),
             ..=MAX_NESTING => call(),
-            _ => large(call),
+            _ => with_large_stack(call),
         }
     }
 }

@@ -29,7 +29,7 @@ use crate::{CodecError, ProposalId, ProposeError, SessionId};
 pub struct Propose {
     pub(crate) command: Bytes,
     /// The command in the encoding that newer library versions use for nested options, if it differs from `command`.
-    pub(crate) later: Option<Box<Bytes>>,
+    pub(crate) nested_encoding: Option<Box<Bytes>>,
     pub(crate) timeout: Option<Duration>,
     pub(crate) id_source: IdSource,
 }
@@ -52,7 +52,7 @@ impl Propose {
     pub fn new(command: impl Into<Bytes>) -> Self {
         Self {
             command: command.into(),
-            later: None,
+            nested_encoding: None,
             timeout: None,
             id_source: IdSource::Node,
         }
@@ -65,7 +65,7 @@ impl Propose {
     pub fn of<C: Serialize>(command: &C) -> Result<Self, CodecError> {
         let Encoded { first, nested } = Encoded::of(command)?;
         Ok(Self {
-            later: nested.map(Box::new),
+            nested_encoding: nested.map(Box::new),
             ..Self::new(first)
         })
     }

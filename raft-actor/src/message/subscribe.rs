@@ -12,7 +12,7 @@ use crate::CodecError;
 use crate::SubscribeError;
 use crate::machine::codec;
 use crate::message::ending::Ending;
-use crate::snapshots::file::Reading;
+use crate::snapshots::file::SnapshotContentReader;
 use serde::de::DeserializeOwned;
 
 /// A committed command, as a subscriber receives it. Each subscription receives each command once and in log order,
@@ -63,7 +63,7 @@ pub enum Compacted {
 /// loaded from disk while you read, and remains available until this value is dropped.
 pub struct SnapshotReader {
     pub(crate) last: LogId,
-    pub(crate) reading: Reading,
+    pub(crate) reading: SnapshotContentReader,
 }
 
 impl SnapshotReader {

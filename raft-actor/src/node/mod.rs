@@ -37,7 +37,7 @@ use crate::{
 /// The actor that runs a [`Group`]. See the [module documentation](self).
 pub(crate) struct Node {
     pub(crate) group: Group<Shell>,
-    /// The timer that implements [`Ports::gather_for`](crate::group::ports::Ports::gather_for).
+    /// The timer that implements [`Ports::set_batch_timer`](crate::group::ports::Ports::set_batch_timer).
     pub(crate) timer: Option<SpawnHandle>,
 }
 

@@ -21,7 +21,7 @@ use crate::RaftActor;
 use crate::group::event::Event;
 use crate::group::ports::{Ports, Task, ToDelivery, Wake, Written};
 use crate::ledger::ApplyProgress;
-use crate::machine::guarded;
+use crate::machine::call_catching_panic;
 use crate::membership::joining::{
     InquiryAnswer, InquiryRequest, Invitation, JoinRequest, Reachability,
 };
@@ -30,7 +30,7 @@ use crate::node::join::ask_for_nodes;
 use crate::node::parts::Parts;
 use crate::node::write_report::WriteReport;
 use crate::proposals::OwnSessionReply;
-use crate::snapshots::file::{Captured, OutgoingSnapshot};
+use crate::snapshots::file::{CapturedState, OutgoingSnapshot};
 use crate::view::link::send_frame;
 use crate::view::{NotSent, Urgency};
 
@@ -61,7 +61,7 @@ pub(crate) struct ContextActions {
     pub(crate) proposals: bool,
     pub(crate) reads: bool,
     pub(crate) disk: bool,
-    /// A pending change to the batch timer; see [`Ports::gather_for`].
+    /// A pending change to the batch timer; see [`Ports::set_batch_timer`].
     pub(crate) gather: Option<Option<Duration>>,
     pub(crate) stop: bool,
 }
@@ -118,7 +118,7 @@ impl Ports for Shell {
         }
     }
 
-    fn gather_for(&mut self, time: Option<Duration>) {
+    fn set_batch_timer(&mut self, time: Option<Duration>) {
         self.next.gather = Some(time);
     }
 
@@ -207,12 +207,12 @@ impl Shell {
         });
     }
 
-    fn write_snapshot(&self, captured: Box<Captured>, meta: SnapshotMeta) {
+    fn write_snapshot(&self, captured: Box<CapturedState>, meta: SnapshotMeta) {
         let (snapshots, node) = (Arc::clone(&self.snapshots), self.node.clone());
         let last = meta.clone();
         let write = move || {
             let began = Instant::now();
-            let written = guarded(|| captured.write(snapshots.as_ref(), &meta));
+            let written = call_catching_panic(|| captured.write(snapshots.as_ref(), &meta));
             let result = written.and_then(|written| written);
             let took = began.elapsed();
             node.do_send(Event::SnapshotWritten { meta, result, took });

@@ -360,7 +360,7 @@ fn assemble(
         reading: ReadLimiter::new(config.propose_timeout),
         unconfirmed: Unconfirmed::new(config.propose_timeout),
         parts,
-        observed: shared.observed,
+        published: shared.published,
         metrics: shared.metrics,
         has_own_thread: !config.current_thread,
     }

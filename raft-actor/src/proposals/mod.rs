@@ -73,7 +73,7 @@ impl BatchClock {
 pub(crate) struct Proposal {
     pub(crate) request: Request,
     /// The command as newer library versions encode it. Set only if the encodings differ and none is chosen yet.
-    pub(crate) later: Option<Box<Bytes>>,
+    pub(crate) nested_encoding: Option<Box<Bytes>>,
     /// Whether the proposal still needs an id from the node's own session.
     pub(crate) needs_id: bool,
     /// Tracks the proposal's sequence number as outstanding. Set only if the id comes from the node's own session.
@@ -128,7 +128,7 @@ impl Proposal {
     pub(crate) fn new(request: Request, waiter: Waiter) -> Self {
         Self {
             request,
-            later: None,
+            nested_encoding: None,
             needs_id: false,
             ticket: None,
             copies: 0,
@@ -138,11 +138,11 @@ impl Proposal {
 
     /// Selects the encoding of the command that matches the library version `library`.
     pub(crate) fn choose_encoding(&mut self, library: u32) {
-        if let Some(later) = self.later.take()
+        if let Some(nested_encoding) = self.nested_encoding.take()
             && let Request::Plain { command } | Request::InSession { command, .. } =
                 &mut self.request
         {
-            let (first, nested) = (std::mem::take(command), Some(*later));
+            let (first, nested) = (std::mem::take(command), Some(*nested_encoding));
             *command = Encoded { first, nested }.into_version(library);
         }
     }

@@ -281,7 +281,7 @@ impl ProposalQueue {
     fn proposal(&self, message: Propose, to: ReplyTo, permit: Permit) -> Proposal {
         let Propose {
             command,
-            later,
+            nested_encoding,
             timeout,
             id_source,
         } = message;
@@ -295,7 +295,8 @@ impl ProposalQueue {
         };
         let mut proposal =
             Proposal::new(request, self.waiter(self.since.get(), to, timeout, permit));
-        (proposal.needs_id, proposal.later) = (id_source == IdSource::Node, later);
+        (proposal.needs_id, proposal.nested_encoding) =
+            (id_source == IdSource::Node, nested_encoding);
         proposal
     }
 

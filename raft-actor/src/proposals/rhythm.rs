@@ -170,8 +170,8 @@ impl<P: Ports> Group<P> {
             }
         } else {
             router.rhythm.release();
-            if std::mem::take(&mut router.is_gathering) {
-                self.ports.gather_for(None);
+            if std::mem::take(&mut router.is_hold_timer_set) {
+                self.ports.set_batch_timer(None);
             }
         }
         should_hold_proposals
@@ -179,7 +179,7 @@ impl<P: Ports> Group<P> {
 
     /// Decides at the end of a turn whether to wait for further proposals, because callers that were just answered may
     /// propose again at once.
-    pub(crate) fn update_rhythm(&mut self) {
+    pub(crate) fn update_pacer(&mut self) {
         let is_uncommitted = |raft: &Raft| raft.last().index > raft.commit();
         let has_uncommitted = self.view.leads() && self.view.raft().is_some_and(is_uncommitted);
         let outstanding = self.queue.waiting_count();
@@ -201,8 +201,8 @@ impl<P: Ports> Group<P> {
         self.queue.notify_at(count);
         let alone = count <= 1;
         if !alone || !self.turn.held_back.is_empty() && !rhythm.is_steady() {
-            self.router.is_gathering = true;
-            self.ports.gather_for(Some(MAX_CALLER_WAIT));
+            self.router.is_hold_timer_set = true;
+            self.ports.set_batch_timer(Some(MAX_CALLER_WAIT));
         }
     }
 

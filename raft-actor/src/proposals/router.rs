@@ -71,8 +71,8 @@ pub(crate) struct ProposalRouter {
     last_request: u64,
     pub(crate) rhythm: BatchPacer,
     /// Whether the timer that releases held-back proposals is running
-    /// ([`Ports::gather_for`](crate::group::ports::Ports::gather_for)).
-    pub(crate) is_gathering: bool,
+    /// ([`Ports::set_batch_timer`](crate::group::ports::Ports::set_batch_timer)).
+    pub(crate) is_hold_timer_set: bool,
     /// A lower bound on the deadlines of all proposals in the router.
     next_deadline: Option<Instant>,
 }
@@ -104,7 +104,7 @@ impl ProposalRouter {
             backoff: None,
             last_request: starts << REQUEST_COUNTER_BITS,
             rhythm: BatchPacer::new(),
-            is_gathering: false,
+            is_hold_timer_set: false,
             next_deadline: None,
         }
     }
@@ -147,7 +147,7 @@ impl ProposalRouter {
         now: Instant,
     ) {
         move_to_front(&mut self.without_id, gathered);
-        if let Some(first) = gathered.iter().position(|p| p.later.is_some()) {
+        if let Some(first) = gathered.iter().position(|p| p.nested_encoding.is_some()) {
             match library {
                 Some(library) => gathered.iter_mut().for_each(|p| p.choose_encoding(library)),
                 None => gathered.drain(first..).for_each(|p| self.wait_for_id(p)),
@@ -184,11 +184,11 @@ impl ProposalRouter {
             proposal.ticket = Some(named.ticket);
         }
         if is_any_left {
-            let mut later = std::mem::take(&mut self.without_id);
+            let mut nested_encoding = std::mem::take(&mut self.without_id);
             for proposal in gathered.extract_if(.., |proposal| proposal.needs_id) {
                 self.wait_for_id(proposal);
             }
-            self.without_id.append(&mut later);
+            self.without_id.append(&mut nested_encoding);
         }
     }
 
@@ -286,11 +286,11 @@ impl ProposalRouter {
     pub(crate) fn leader_changed(&mut self, leader: Option<NodeId>) {
         self.backoff = None;
         let Some(leader) = leader else { return };
-        self.send_again(|to| to != leader);
+        self.resend_forwarded(|to| to != leader);
     }
 
     /// Requeues the proposals that were forwarded to a node for which `to` returns true, if resending them is safe.
-    pub(crate) fn send_again(&mut self, to: impl Fn(NodeId) -> bool) {
+    pub(crate) fn resend_forwarded(&mut self, to: impl Fn(NodeId) -> bool) {
         let again = |sent: &InFlight| to(sent.leader) && sent.proposal.may_be_sent_again();
         for proposal in self.take_forwarded(again).into_iter().rev() {
             self.waiting.push_front(proposal);

@@ -174,7 +174,7 @@ pub struct Node {
     disk: Disk,
     reader: Arc<dyn LogReader>,
     snapshots: Arc<dyn Snapshots>,
-    observed: Rc<PublishedState>,
+    published: Rc<PublishedState>,
     abilities: Abilities,
     base: Instant,
 }
@@ -248,7 +248,7 @@ impl Node {
             disk: Disk::new(store),
             reader,
             snapshots,
-            observed: shared.observed,
+            published: shared.published,
             base: now.instant,
         })
     }
@@ -533,7 +533,7 @@ impl Node {
     /// The health of the node.
     #[must_use]
     pub fn health(&self) -> Health {
-        self.observed.health()
+        self.published.health()
     }
 
     /// The versions that the cluster uses, and those that the node supports.

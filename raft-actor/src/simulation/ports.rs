@@ -181,7 +181,7 @@ impl Ports for SimPorts {
         });
     }
 
-    fn gather_for(&mut self, time: Option<Duration>) {
+    fn set_batch_timer(&mut self, time: Option<Duration>) {
         self.gather = time;
     }
 

@@ -56,7 +56,7 @@ impl Subscribers {
             snapshots: store.snapshots(),
             reads: reader.start(|| LogReads::start_on_current_thread(store.reader())),
             begins: Cell::new((start.first, start.snapshot)),
-            at_start: start.last,
+            last_index_at_start: start.last,
             subscriptions: Cell::new(0),
             shared: RefCell::default(),
             memory: RefCell::default(),

@@ -24,7 +24,7 @@ use raft_storage::{
 };
 
 use crate::ledger::Ledger;
-use crate::machine::guarded;
+use crate::machine::call_catching_panic;
 use crate::machine::stack::DropOnLargeStack;
 use crate::machine::{SnapshotCheck, SnapshotWriter, codec, stack, write_and_check};
 
@@ -37,7 +37,7 @@ const HEADER_LEN: usize = 26;
 const MAX_LEDGER_BYTES: u64 = 1 << 30;
 
 /// The state as of one log entry, captured so that it can be written to a snapshot file.
-pub(crate) struct Captured {
+pub(crate) struct CapturedState {
     /// The cluster to which the state belongs, if known.
     pub(crate) cluster: Option<ClusterId>,
     pub(crate) ledger: Ledger,
@@ -51,7 +51,7 @@ pub(crate) struct CapturedMachine {
     pub(crate) check: SnapshotCheck,
 }
 
-impl Captured {
+impl CapturedState {
     /// The index of the last entry that the captured state includes.
     pub(crate) fn index(&self) -> LogIndex {
         self.ledger.applied().index
@@ -85,7 +85,7 @@ impl Captured {
                 bytes: 0,
             };
             let write = || state(&mut writer).map(|()| writer.bytes);
-            let written = stack::large(|| {
+            let written = stack::with_large_stack(|| {
                 codec::with_library_version(library, || write_and_check(check, write))
             });
             read_back =
@@ -95,8 +95,10 @@ impl Captured {
         if let Some(read_back) = read_back {
             let checked = open(snapshots, meta.last).and_then(|opened| {
                 let mut machine = opened.machine.ok_or("it has no state machine")?;
-                guarded(|| codec::with_library_version(library, || read_back(&mut machine)))?
-                    .map_err(|error| error.to_string())
+                call_catching_panic(|| {
+                    codec::with_library_version(library, || read_back(&mut machine))
+                })?
+                .map_err(|error| error.to_string())
             });
             if let Err(why) = checked {
                 snapshots.remove(meta.last).map_err(text)?;
@@ -134,7 +136,7 @@ impl Write for SinkWriter<'_> {
 }
 
 /// Reads the content of a snapshot, chunk by chunk.
-pub(crate) struct Reading {
+pub(crate) struct SnapshotContentReader {
     source: Box<dyn SnapshotSource>,
     next: u64,
     chunk: Bytes,
@@ -142,7 +144,7 @@ pub(crate) struct Reading {
     unread: Option<usize>,
 }
 
-impl Reading {
+impl SnapshotContentReader {
     /// Frees the current chunk until the next read, because a subscriber may never read.
     fn without_cached_chunk(mut self) -> Self {
         self.unread = Some(std::mem::take(&mut self.chunk).len()).filter(|unread| *unread > 0);
@@ -151,7 +153,7 @@ impl Reading {
     }
 }
 
-impl Read for Reading {
+impl Read for SnapshotContentReader {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         if self.chunk.is_empty() {
             if self.next >= self.source.info().chunks() {
@@ -177,7 +179,7 @@ pub(crate) struct OpenedSnapshot {
     pub(crate) cluster: Option<ClusterId>,
     pub(crate) ledger: Ledger,
     /// The data of the state machine, if there is one.
-    pub(crate) machine: Option<Reading>,
+    pub(crate) machine: Option<SnapshotContentReader>,
 }
 
 /// Opens the snapshot whose last entry is `last`, and reads its ledger.
@@ -186,13 +188,13 @@ pub(crate) struct OpenedSnapshot {
 /// Fails if the file is damaged or has an unknown format.
 pub(crate) fn open(snapshots: &dyn Snapshots, last: LogId) -> Result<OpenedSnapshot, String> {
     let source = snapshots.open(last).map_err(text)?;
-    let mut reading = Reading {
+    let mut reading = SnapshotContentReader {
         source,
         next: 0,
         chunk: Bytes::new(),
         unread: None,
     };
-    let ledger = |reading: &mut Reading| -> io::Result<(Vec<u8>, bool, u128)> {
+    let ledger = |reading: &mut SnapshotContentReader| -> io::Result<(Vec<u8>, bool, u128)> {
         let mut header = [0; HEADER_LEN];
         reading.read_exact(&mut header)?;
         let mut header = header.as_slice();

@@ -25,13 +25,13 @@ use crate::group::Group;
 use crate::group::ports::{Ports, Task, ToDelivery};
 use crate::message::reply::Reply;
 use crate::metrics::SnapshotEvent;
-use crate::snapshots::file::Captured;
+use crate::snapshots::file::CapturedState;
 use crate::snapshots::retention::Retention;
 use crate::snapshots::sizes::MIB;
 use crate::view::Lifecycle;
 
 /// Reports that the log now begins at index `first`, and that `snapshot` covers the entries before it.
-pub(crate) struct LogBegins {
+pub(crate) struct NewLogStart {
     pub(crate) first: LogIndex,
     pub(crate) snapshot: LogId,
 }
@@ -66,7 +66,7 @@ pub(crate) struct SnapshotSchedule {
     failures: u32,
     callers: Vec<Reply<Result<LogId, SnapshotError>>>,
     /// The pending writes that record a snapshot, each with the position at which the log will then begin.
-    pending_writes: VecDeque<(WriteId, LogBegins)>,
+    pending_writes: VecDeque<(WriteId, NewLogStart)>,
 }
 
 enum SnapshotStage {
@@ -115,7 +115,7 @@ impl SnapshotSchedule {
     pub(crate) fn track_write(&mut self, persist: &Persist, applied_bytes: u64) {
         if let Some(write) = &persist.snapshot {
             let (last, first) = (write.snapshot.last, write.log_start.index.next());
-            let begins = LogBegins {
+            let begins = NewLogStart {
                 first,
                 snapshot: last,
             };
@@ -202,7 +202,7 @@ impl<P: Ports> Group<P> {
     }
 
     /// Starts a thread that writes the captured state to a file.
-    pub(crate) fn on_state_captured(&mut self, mut captured: Box<Captured>) {
+    pub(crate) fn on_state_captured(&mut self, mut captured: Box<CapturedState>) {
         let Some(raft) = self.view.life.running() else {
             return self.snapshots.end();
         };
@@ -288,7 +288,7 @@ impl<P: Ports> Group<P> {
                 schedule.finish(&Ok(begins.snapshot));
             }
             self.backlog.sizes().forget(begins.first.prev());
-            self.ports.deliver(ToDelivery::LogBegins(begins));
+            self.ports.deliver(ToDelivery::NewLogStart(begins));
         }
     }
 }

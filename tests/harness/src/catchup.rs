@@ -86,23 +86,23 @@ fn measure(report: &mut Report, mib: u64, rate: Option<u64>) -> Result<()> {
     let (long, short) = MAX_P99_PERCENT;
     let percent_max = report.full_or_quick(long, short);
     let figures = &mut report.figures;
-    figures.exactly("catchup_state", mib, "MiB", mib);
-    figures.exactly(
+    figures.add_exactly("catchup_state", mib, "MiB", mib);
+    figures.add_exactly(
         "catchup_breaks",
         taken.interruptions,
         "count",
         INTERRUPTIONS,
     );
-    figures.at_most("catchup_sent_again", again, "MiB", MAX_EXTRA_MIB);
-    figures.exactly("catchup_elections", taken.elections, "elections", 0);
-    figures.at_most(
+    figures.add_at_most("catchup_sent_again", again, "MiB", MAX_EXTRA_MIB);
+    figures.add_exactly("catchup_elections", taken.elections, "elections", 0);
+    figures.add_at_most(
         "catchup_p99_of_quiet",
         percent as u64,
         "percent",
         percent_max,
     );
-    figures.at_most("catchup_sender_extra", sender, "MiB", MAX_EXTRA_MIB);
-    figures.at_most("catchup_receiver_extra", receiver, "MiB", MAX_EXTRA_MIB);
+    figures.add_at_most("catchup_sender_extra", sender, "MiB", MAX_EXTRA_MIB);
+    figures.add_at_most("catchup_receiver_extra", receiver, "MiB", MAX_EXTRA_MIB);
     Ok(())
 }
 

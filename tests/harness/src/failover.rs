@@ -38,9 +38,9 @@ fn measure(report: &mut Report, rounds: u64) -> Result<()> {
     let (long, short) = MAX_MEDIAN_MS;
     let median_max = report.full_or_quick(long, short);
     let figures = &mut report.figures;
-    figures.exactly("failover_rounds", early.rounds(), "count", rounds);
-    figures.at_most("failover_median_ms", early.median(), "ms", median_max);
-    figures.at_most(
+    figures.add_exactly("failover_rounds", early.rounds(), "count", rounds);
+    figures.add_at_most("failover_median_ms", early.median(), "ms", median_max);
+    figures.add_at_most(
         "failover_worst_ms",
         early.worst(),
         "ms",
@@ -48,7 +48,7 @@ fn measure(report: &mut Report, rounds: u64) -> Result<()> {
     );
     // An early election must be clearly faster than waiting for the timeout.
     let least = early.median() + 100;
-    figures.at_least(
+    figures.add_at_least(
         "failover_by_the_clock_median_ms",
         waiting.median(),
         "ms",
@@ -87,9 +87,9 @@ fn measure_partitions(report: &mut Report, hosts: &Hosts) -> Result<()> {
         report.print(&format!("silent, {name}: {times}"));
         let figures = &mut report.figures;
         let median = format!("silent_{name}_median_ms");
-        figures.at_most(&median, times.median(), "ms", 2 * ELECTION_TIMEOUT_MS);
+        figures.add_at_most(&median, times.median(), "ms", 2 * ELECTION_TIMEOUT_MS);
         let worst = format!("silent_{name}_worst_ms");
-        figures.at_most(&worst, times.worst(), "ms", 4 * ELECTION_TIMEOUT_MS);
+        figures.add_at_most(&worst, times.worst(), "ms", 4 * ELECTION_TIMEOUT_MS);
     }
     Ok(())
 }

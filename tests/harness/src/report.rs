@@ -208,11 +208,11 @@ impl Report {
     fn end(mut self) -> Result<Verdict> {
         for (kind, count) in &self.faults {
             let name = format!("{}{kind}", self.prefix);
-            self.figures.exactly(&name, *count, "count", 0);
+            self.figures.add_exactly(&name, *count, "count", 0);
         }
         if !self.quick {
             let name = format!("{}skipped_parts", self.prefix);
-            self.figures.exactly(&name, self.skipped, "count", 0);
+            self.figures.add_exactly(&name, self.skipped, "count", 0);
         }
         self.print_figures();
         let file = format!("{}.txt", self.title.replace(' ', "-"));

@@ -52,13 +52,19 @@ impl Figures {
     }
 
     /// Adds a figure that must be exactly `wanted`.
-    pub fn exactly<T: Display + PartialEq>(&mut self, name: &str, value: T, unit: &str, wanted: T) {
+    pub fn add_exactly<T: Display + PartialEq>(
+        &mut self,
+        name: &str,
+        value: T,
+        unit: &str,
+        wanted: T,
+    ) {
         let ok = value == wanted;
         self.push_line(name, value, unit, wanted, ok);
     }
 
     /// Adds a figure that must be at least `floor`.
-    pub fn at_least<T: Display + PartialOrd>(
+    pub fn add_at_least<T: Display + PartialOrd>(
         &mut self,
         name: &str,
         value: T,
@@ -70,7 +76,7 @@ impl Figures {
     }
 
     /// Adds a figure that must be at most `ceiling`.
-    pub fn at_most<T: Display + PartialOrd>(
+    pub fn add_at_most<T: Display + PartialOrd>(
         &mut self,
         name: &str,
         value: T,
@@ -83,7 +89,7 @@ impl Figures {
 
     /// Adds a figure that must not be worse than the limit `floor`, if there is one, and that should reach `target`.
     /// Higher values are better if the target is at or above the limit. NaN always fails.
-    pub fn with_target(
+    pub fn add_with_target(
         &mut self,
         name: &str,
         value: f64,
@@ -92,8 +98,8 @@ impl Figures {
         target: f64,
     ) {
         match floor.into() {
-            Some(floor) if target >= floor => self.at_least(name, value, unit, floor),
-            Some(floor) => self.at_most(name, value, unit, floor),
+            Some(floor) if target >= floor => self.add_at_least(name, value, unit, floor),
+            Some(floor) => self.add_at_most(name, value, unit, floor),
             None => self.push_line(name, value, unit, "-", !value.is_nan()),
         }
         self.text.pop();
@@ -102,7 +108,7 @@ impl Figures {
     }
 
     /// Adds a figure that is only reported and has no limit.
-    pub fn without_limit(&mut self, name: &str, value: f64, unit: &str) {
+    pub fn add_without_limit(&mut self, name: &str, value: f64, unit: &str) {
         self.push_line(name, value, unit, "-", true);
     }
 
@@ -167,21 +173,21 @@ mod tests {
     #[test]
     fn missed_takes_precedence_over_slow() {
         let mut figures = Figures::of("area");
-        figures.at_most("gap", 3, "ms", 2);
+        figures.add_at_most("gap", 3, "ms", 2);
         assert_eq!(figures.verdict(), Verdict::Slow);
-        figures.exactly("lost", 1, "count", 0);
-        figures.at_most("gap", 3, "ms", 2);
+        figures.add_exactly("lost", 1, "count", 0);
+        figures.add_at_most("gap", 3, "ms", 2);
         assert_eq!(figures.verdict(), Verdict::Missed);
     }
 
     #[test]
     fn the_target_determines_the_direction_of_the_limit() {
         let mut figures = Figures::of("area");
-        figures.with_target("more", 0.7, "ratio", 0.6, 0.8);
-        figures.with_target("less", 1.2, "ratio", 1.35, 1.1);
-        figures.with_target("well", 1.0, "ratio", 1.35, 1.1);
+        figures.add_with_target("more", 0.7, "ratio", 0.6, 0.8);
+        figures.add_with_target("less", 1.2, "ratio", 1.35, 1.1);
+        figures.add_with_target("well", 1.0, "ratio", 1.35, 1.1);
         assert_eq!(figures.verdict(), Verdict::Ok);
-        figures.with_target("bad", 1.4, "ratio", 1.35, 1.1);
+        figures.add_with_target("bad", 1.4, "ratio", 1.35, 1.1);
         assert_eq!(figures.verdict(), Verdict::Missed);
         assert_eq!(
             figures.text().lines().collect::<Vec<_>>(),
@@ -197,7 +203,7 @@ mod tests {
     #[test]
     fn nan_never_meets_a_limit() {
         let mut figures = Figures::of("area");
-        figures.with_target("none", f64::NAN, "ratio", 1.35, 1.1);
+        figures.add_with_target("none", f64::NAN, "ratio", 1.35, 1.1);
         assert_eq!(figures.verdict(), Verdict::Missed);
     }
 }

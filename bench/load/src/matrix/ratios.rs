@@ -193,9 +193,10 @@ impl Ratios<'_> {
         let undelivered = undelivered.count();
         self.add("foreign_cores", foreign, "cores");
         self.add("stolen_cores", stolen, "cores");
-        self.figures.at_most("errors", errors as f64, "count", 0.0);
         self.figures
-            .at_most("undelivered", undelivered as f64, "groups", 0.0);
+            .add_at_most("errors", errors as f64, "count", 0.0);
+        self.figures
+            .add_at_most("undelivered", undelivered as f64, "groups", 0.0);
     }
 
     /// Returns the median ratio of `value` between two rows. Each row is identified by its group and workload.
@@ -245,14 +246,14 @@ impl Ratios<'_> {
     ) {
         if let Some(value) = value {
             self.figures
-                .with_target(&self.full_name(name), value, unit, minimum, target);
+                .add_with_target(&self.full_name(name), value, unit, minimum, target);
         }
     }
 
     fn add(&mut self, name: &str, value: Option<f64>, unit: &str) {
         if let Some(value) = value {
             self.figures
-                .without_limit(&self.full_name(name), value, unit);
+                .add_without_limit(&self.full_name(name), value, unit);
         }
     }
 }

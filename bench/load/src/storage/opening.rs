@@ -78,11 +78,11 @@ pub(crate) fn measure(folder: &Folder, quick: bool, figures: &mut Figures) -> Re
         let middle = median(times);
         println!("  {what:<44}{middle:>16.3} {slowest:>9.3}");
         if batch == 64 {
-            figures.without_limit(&format!("open_million_{end}"), middle, "s");
+            figures.add_without_limit(&format!("open_million_{end}"), middle, "s");
             slowest_kind = slowest_kind.max(middle);
         }
     }
-    figures.at_most("open_million", slowest_kind, "s", 1.0);
+    figures.add_at_most("open_million", slowest_kind, "s", 1.0);
     Ok(())
 }
 

@@ -39,8 +39,8 @@ pub(crate) fn measure(folder: &Folder, quick: bool, figures: &mut Figures) -> Re
         let pairs = meanwhile.iter().zip(&alone);
         median(pairs.map(|(m, a)| of(m) / of(a)))
     };
-    figures.without_limit("snapshot_median", ratio(|round| round.median_us), "ratio");
-    figures.without_limit("snapshot_p99", ratio(|round| round.p99_us), "ratio");
+    figures.add_without_limit("snapshot_median", ratio(|round| round.median_us), "ratio");
+    figures.add_without_limit("snapshot_p99", ratio(|round| round.p99_us), "ratio");
     Ok(())
 }
 

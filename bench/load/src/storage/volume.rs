@@ -72,10 +72,10 @@ pub(crate) fn measure(folder: &Folder, quick: bool, figures: &mut Figures) -> Re
         mb(result.disk),
         result.slowest_compaction * 1e3,
     );
-    figures.without_limit("write_amplification", amplification, "ratio");
-    figures.without_limit("memory_peak", mb(result.peak_rss), "MB");
-    figures.without_limit("disk_peak", mb(result.disk_peak), "MB");
-    figures.without_limit("volume_throughput", per_s, "1/s");
+    figures.add_without_limit("write_amplification", amplification, "ratio");
+    figures.add_without_limit("memory_peak", mb(result.peak_rss), "MB");
+    figures.add_without_limit("disk_peak", mb(result.disk_peak), "MB");
+    figures.add_without_limit("volume_throughput", per_s, "1/s");
     Ok(())
 }
 

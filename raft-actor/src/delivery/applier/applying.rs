@@ -35,7 +35,7 @@ impl<P: ApplierPorts> Applier<P> {
                 break;
             }
             // If the commands need a larger stack, that stack is allocated once for the whole run of entries.
-            let applied = stack::for_machine(|| self.apply(&run, next, began, &mut settled));
+            let applied = stack::with_machine_stack(|| self.apply(&run, next, began, &mut settled));
             if let Err(failure) = applied {
                 self.fail(failure);
                 break;

@@ -1,7 +1,7 @@
 //! Tests which events subscribers receive, from memory and after a compaction.
 
 use super::*;
-use crate::snapshots::LogBegins;
+use crate::snapshots::NewLogStart;
 
 /// Records the events that it receives.
 struct Collector(Arc<Mutex<Vec<u64>>>);
@@ -148,11 +148,14 @@ async fn suppressed_commands_are_not_delivered_from_memory_after_a_compaction() 
         .await
         .unwrap();
     assert_eq!(collected(&delivery, 1, 10).await, [2, 10]);
-    let begins = LogBegins {
+    let begins = NewLogStart {
         first: LogIndex(8),
         snapshot: LogId::new(Term(1), LogIndex(9)),
     };
-    delivery.send(ToDelivery::LogBegins(begins)).await.unwrap();
+    delivery
+        .send(ToDelivery::NewLogStart(begins))
+        .await
+        .unwrap();
     assert_eq!(collected(&delivery, 2, 10).await, [8_000, 10]);
 }
 

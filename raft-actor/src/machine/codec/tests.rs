@@ -342,7 +342,7 @@ fn a_long_snapshot_is_kept_in_memory_only_if_necessary() {
     );
     let bytes = encode(&value).unwrap();
     let read = || read::<(String, Buffered<Mixed>)>(&mut &bytes[..]);
-    assert!(read().is_err() && keeps_snapshots());
+    assert!(read().is_err() && retains_whole_snapshots());
     assert!(read().unwrap() == value);
 }
 
@@ -396,7 +396,7 @@ fn every_kind_of_nesting_is_limited_on_a_small_stack() {
             let deep = (0..MAX_NESTING / levels).fold(Deep::End, |deep, _| wrap(deep));
             let bytes = encode(&deep).unwrap();
             let decoded = with_library_version(2, || decode::<Buffered<Deep>>(&bytes));
-            stack::large(|| drop(decoded.unwrap()));
+            stack::with_large_stack(|| drop(decoded.unwrap()));
             let deeper = wrap(with_library_version(2, || decode(&bytes)).unwrap());
             assert!(Encoded::of(&deeper).is_err() && write(&deeper, &mut io::sink()).is_err());
             let bytes = with_library_version(1, || encode(&deeper)).unwrap();
@@ -404,7 +404,7 @@ fn every_kind_of_nesting_is_limited_on_a_small_stack() {
             let old = with_library_version(1, || {
                 (decode::<Deep>(&bytes), read::<Deep>(&mut &bytes[..]))
             });
-            stack::large(|| drop((deep, deeper, old.0.unwrap(), old.1.unwrap())));
+            stack::with_large_stack(|| drop((deep, deeper, old.0.unwrap(), old.1.unwrap())));
         }
         for level in [&b"\x81\x01"[..], b"\x91", b"\x81\x02\x92\x00"] {
             let bytes = level.repeat((1 << 20) / level.len());

@@ -55,7 +55,7 @@ fn proposal_from(message: Propose, copies: u32) -> (View, ProposalRouter, Propos
     let (view, mut router, queue) = node();
     let caller = propose(&view, &queue, message);
     let (mut gathered, now) = (queue.take(), view.now.instant);
-    router.own_session_opened(Ok(SESSION), now);
+    router.on_own_session_opened(Ok(SESSION), now);
     router.assign_ids(&mut gathered, Some(0), now);
     let mut proposal = gathered.remove(0);
     proposal.copies = copies;
@@ -224,7 +224,7 @@ fn proposals_wait_for_one_session_unless_the_cluster_has_no_room_for_it() {
     assert!(gathered.is_empty());
     assert!(router.begin_opening_session());
     assert!(!router.begin_opening_session());
-    router.own_session_opened(Err(ProposeError::TooManySessions), now);
+    router.on_own_session_opened(Err(ProposeError::TooManySessions), now);
     router.assign_ids(&mut gathered, Some(0), now);
     assert_eq!(gathered.len(), 1);
 }

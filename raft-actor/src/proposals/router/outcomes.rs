@@ -105,7 +105,7 @@ impl ProposalRouter {
     }
 
     /// Takes back the proposals for which the applier has no final outcome.
-    pub(crate) fn take_back<L>(&mut self, proposals: Vec<Returned>, view: &GroupView<L>) {
+    pub(crate) fn handle_returned<L>(&mut self, proposals: Vec<Returned>, view: &GroupView<L>) {
         for returned in proposals {
             match returned {
                 Returned::Superseded(proposal) => self.superseded(proposal, view),
@@ -173,7 +173,7 @@ impl ProposalRouter {
     }
 
     /// Handles the result of opening the node's own session. Returns whether the waiting proposals can be sent now.
-    pub(crate) fn own_session_opened(
+    pub(crate) fn on_own_session_opened(
         &mut self,
         opened: Result<SessionId, ProposeError>,
         now: Instant,

@@ -62,11 +62,11 @@ pub(crate) fn run(report: &mut Report) -> Result<()> {
         gap.as_millis()
     ));
     let figures = &mut report.figures;
-    figures.exactly("big_state", u64::from(chunks), "MiB", u64::from(chunks));
+    figures.add_exactly("big_state", u64::from(chunks), "MiB", u64::from(chunks));
     for (name, mib) in peaks {
-        figures.at_most(name, mib, "MiB", MAX_EXTRA_MIB);
+        figures.add_at_most(name, mib, "MiB", MAX_EXTRA_MIB);
     }
-    figures.at_most(
+    figures.add_at_most(
         "big_longest_gap",
         gap.as_millis() as u64,
         "ms",

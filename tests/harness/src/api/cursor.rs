@@ -90,16 +90,16 @@ pub(crate) fn run(report: &mut Report, mut random: Random) -> Result<()> {
         found.snapshots
     ));
     let figures = &mut report.figures;
-    figures.exactly(
+    figures.add_exactly(
         "cursor_kills",
         found.subscriptions.saturating_sub(1),
         "count",
         kills,
     );
-    figures.exactly("cursor_gaps", found.gaps, "count", 0);
-    figures.exactly("cursor_out_of_order_or_twice", found.misordered, "count", 0);
-    figures.exactly("cursor_wrong", found.wrong, "count", 0);
-    figures.at_least("cursor_snapshots_handed", found.snapshots, "count", 1);
+    figures.add_exactly("cursor_gaps", found.gaps, "count", 0);
+    figures.add_exactly("cursor_out_of_order_or_twice", found.misordered, "count", 0);
+    figures.add_exactly("cursor_wrong", found.wrong, "count", 0);
+    figures.add_at_least("cursor_snapshots_handed", found.snapshots, "count", 1);
     Ok(())
 }
 

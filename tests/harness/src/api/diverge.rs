@@ -90,16 +90,16 @@ pub(crate) fn run(report: &mut Report) -> Result<()> {
         }
     }
     let figures = &mut report.figures;
-    figures.exactly("diverged_named", detected, "count", rounds);
+    figures.add_exactly("diverged_named", detected, "count", rounds);
     let slowest = slowest.as_millis() as u64;
-    figures.at_most(
+    figures.add_at_most(
         "diverged_after",
         slowest,
         "ms",
         MAX_DETECTION_TIME.as_millis() as u64,
     );
-    figures.exactly("diverged_served", served, "count", 0);
-    figures.exactly("diverged_others_went_on", continued, "count", rounds);
+    figures.add_exactly("diverged_served", served, "count", 0);
+    figures.add_exactly("diverged_others_went_on", continued, "count", rounds);
     Ok(())
 }
 

@@ -71,11 +71,11 @@ pub(crate) fn run(report: &mut Report) -> Result<()> {
     if report.quick {
         report
             .figures
-            .without_limit("first_build_cpu", seconds as f64, "s");
+            .add_without_limit("first_build_cpu", seconds as f64, "s");
     } else {
         report
             .figures
-            .at_most("first_build_cpu", seconds, "s", MAX_BUILD_CPU_SECONDS);
+            .add_at_most("first_build_cpu", seconds, "s", MAX_BUILD_CPU_SECONDS);
     }
 
     kill_and_restart(&project, || {

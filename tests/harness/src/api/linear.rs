@@ -59,16 +59,16 @@ pub(crate) fn run(report: &mut Report, mut random: Random) -> Result<()> {
     let floor = report.full_or_quick(10_000, 500);
     report
         .figures
-        .at_least("linear_operations", operations, "count", floor);
+        .add_at_least("linear_operations", operations, "count", floor);
     report
         .figures
-        .exactly("linear_clients", CLIENTS, "count", CLIENTS);
+        .add_exactly("linear_clients", CLIENTS, "count", CLIENTS);
     report
         .figures
-        .exactly("linear_violations", violations, "count", 0);
+        .add_exactly("linear_violations", violations, "count", 0);
     report
         .figures
-        .exactly("linear_undecided", undecided, "count", 0);
+        .add_exactly("linear_undecided", undecided, "count", 0);
 
     let scenario = Scenario {
         name: "stale",
@@ -84,7 +84,7 @@ pub(crate) fn run(report: &mut Report, mut random: Random) -> Result<()> {
     let found = u64::from(matches!(verdict, Verdict::Violated(_)));
     report
         .figures
-        .exactly("stale_reads_found", found, "bool", 1);
+        .add_exactly("stale_reads_found", found, "bool", 1);
     Ok(())
 }
 

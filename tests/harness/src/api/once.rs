@@ -39,11 +39,11 @@ pub(crate) fn run(report: &mut Report, mut random: Random) -> Result<()> {
         ));
     }
     let figures = &mut report.figures;
-    figures.exactly("once_increments", increments, "count", increments);
-    figures.exactly("once_strikes", faults, "count", faults);
+    figures.add_exactly("once_increments", increments, "count", increments);
+    figures.add_exactly("once_strikes", faults, "count", faults);
     let wrong = totals.final_count.abs_diff(increments);
-    figures.exactly("once_lost_or_twice", wrong, "count", 0);
-    figures.at_least("once_attempts_repeated", totals.retries, "count", faults);
+    figures.add_exactly("once_lost_or_twice", wrong, "count", 0);
+    figures.add_at_least("once_attempts_repeated", totals.retries, "count", faults);
 
     // Duplicates occur by chance, so there must be enough increments that some are in flight at each fault.
     let (increments, faults) = (SESSIONLESS_INCREMENTS, faults.div_ceil(3));
@@ -61,7 +61,7 @@ pub(crate) fn run(report: &mut Report, mut random: Random) -> Result<()> {
     let differs = u64::from(loose.final_count > increments);
     report
         .figures
-        .exactly("without_sessions_differs", differs, "bool", 1);
+        .add_exactly("without_sessions_differs", differs, "bool", 1);
     Ok(())
 }
 

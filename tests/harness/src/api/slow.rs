@@ -108,16 +108,16 @@ pub(crate) fn run(report: &mut Report) -> Result<()> {
         without.committed.len()
     ));
     let figures = &mut report.figures;
-    figures.at_least("slow_withheld", withheld, "MiB", min_backlog(phase));
-    figures.at_most("slow_memory", most_kib >> 10, "MiB", MAX_EXTRA_MIB);
+    figures.add_at_least("slow_withheld", withheld, "MiB", min_backlog(phase));
+    figures.add_at_most("slow_memory", most_kib >> 10, "MiB", MAX_EXTRA_MIB);
     let latency_percent = latency_percent(&with, &without).unwrap_or(u64::MAX);
-    figures.at_most(
+    figures.add_at_most(
         "slow_median_of_without",
         latency_percent,
         "percent",
         MAX_LATENCY_PERCENT,
     );
-    figures.exactly("slow_lost", lost, "count", 0);
+    figures.add_exactly("slow_lost", lost, "count", 0);
     Ok(())
 }
 

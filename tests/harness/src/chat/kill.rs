@@ -53,9 +53,9 @@ fn test_kills(report: &mut Report, stores: &[StoreKind], rounds: u64) -> Result<
     })?;
     found.report(report);
     let figures = &mut report.figures;
-    figures.at_least("rounds", done, "count", rounds);
+    figures.add_at_least("rounds", done, "count", rounds);
     // Without enough acknowledged messages, the audit would prove nothing.
-    figures.at_least("acks", found.acks, "count", 50 * rounds);
+    figures.add_at_least("acks", found.acks, "count", 50 * rounds);
     Ok(())
 }
 

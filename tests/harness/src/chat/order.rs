@@ -71,8 +71,8 @@ fn test_order(report: &mut Report, messages: u64) -> Result<()> {
         acks += found.acks;
     }
     let figures = &mut report.figures;
-    figures.at_least("messages", sent, "count", 3 * messages);
-    figures.at_least("acks", acks, "count", messages + 2 * (messages * 4 / 5));
+    figures.add_at_least("messages", sent, "count", 3 * messages);
+    figures.add_at_least("acks", acks, "count", messages + 2 * (messages * 4 / 5));
     Ok(())
 }
 

@@ -78,7 +78,9 @@ pub(crate) fn run(report: &mut Report, mut random: Random, store: Store) -> Resu
         cuts += 1;
         right += u64::from(is_right);
     }
-    report.figures.exactly("calls_cut", right, "count", cuts);
+    report
+        .figures
+        .add_exactly("calls_cut", right, "count", cuts);
 
     let (mut failed, mut right) = (0, 0);
     let store = store.with_segment_bytes(64 << 10);
@@ -101,7 +103,7 @@ pub(crate) fn run(report: &mut Report, mut random: Random, store: Store) -> Resu
         right += u64::from(folder.reopens(report, &format!("{what}, then the power"))?);
     }
     let figures = &mut report.figures;
-    figures.exactly("syncs_failed", right, "count", failed);
+    figures.add_exactly("syncs_failed", right, "count", failed);
     Ok(())
 }
 

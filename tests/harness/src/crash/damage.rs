@@ -92,10 +92,12 @@ pub(crate) fn run(report: &mut Report, mut random: Random, store: Store) -> Resu
             ));
         }
     }
-    report.figures.exactly("damages", rounds, "count", rounds);
     report
         .figures
-        .exactly("damages_judged_right", whole + refused, "count", rounds);
+        .add_exactly("damages", rounds, "count", rounds);
+    report
+        .figures
+        .add_exactly("damages_judged_right", whole + refused, "count", rounds);
     if store.has_segments() {
         damage_each_byte(report, &mut random, store.with_segment_bytes(2048))?;
     }
@@ -148,8 +150,8 @@ fn damage_each_byte(report: &mut Report, random: &mut Random, store: Store) -> R
         }
     }
     let figures = &mut report.figures;
-    figures.at_least("small_log_segments", segments.len(), "count", 3);
-    figures.exactly("small_log_damages", right, "count", tried);
+    figures.add_at_least("small_log_segments", segments.len(), "count", 3);
+    figures.add_exactly("small_log_damages", right, "count", tried);
     Ok(())
 }
 

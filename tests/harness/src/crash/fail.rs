@@ -142,10 +142,10 @@ pub(crate) fn run(report: &mut Report, mut random: Random, store: Store) -> Resu
     let kinds = kinds.len() as u64;
     report
         .figures
-        .exactly("failed_calls", failed, "count", each * kinds);
+        .add_exactly("failed_calls", failed, "count", each * kinds);
     report
         .figures
-        .exactly("stalled_calls", stalled, "count", stalls);
+        .add_exactly("stalled_calls", stalled, "count", stalls);
     Ok(())
 }
 

@@ -33,7 +33,9 @@ pub(crate) fn run(report: &mut Report, mut random: Random, store: Store) -> Resu
     report.print(&format!(
         "{rounds} disks filled, {while_full} folders opened on a full disk"
     ));
-    report.figures.exactly("full_disks", right, "count", rounds);
+    report
+        .figures
+        .add_exactly("full_disks", right, "count", rounds);
     Ok(())
 }
 

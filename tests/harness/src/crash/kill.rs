@@ -63,9 +63,11 @@ pub(crate) fn run(report: &mut Report, mut random: Random, mut store: Store) -> 
             ));
         }
     }
-    report.figures.exactly("killed", rounds, "count", rounds);
     report
         .figures
-        .exactly("opened_after_kill", opened, "count", rounds);
+        .add_exactly("killed", rounds, "count", rounds);
+    report
+        .figures
+        .add_exactly("opened_after_kill", opened, "count", rounds);
     Ok(())
 }

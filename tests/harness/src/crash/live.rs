@@ -58,6 +58,6 @@ pub(crate) fn run(report: &mut Report, mut random: Random, store: Store) -> Resu
         ));
     }
     let figures = &mut report.figures;
-    figures.exactly("live_backups", right, "count", rounds);
+    figures.add_exactly("live_backups", right, "count", rounds);
     Ok(())
 }

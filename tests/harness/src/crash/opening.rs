@@ -68,7 +68,7 @@ pub(crate) fn run(report: &mut Report, mut random: Random, store: Store) -> Resu
     writer.kill();
     writer.end(TIMEOUT)?;
 
-    report.figures.exactly("openings", right, "count", 6);
+    report.figures.add_exactly("openings", right, "count", 6);
     if store.has_segments() {
         test_many_segments(report, &mut random, store)?;
     }
@@ -94,7 +94,7 @@ fn test_many_segments(report: &mut Report, random: &mut Random, store: Store) ->
     let segments = store.log_files(&dir).map_or(0, |segments| segments.len());
     report
         .figures
-        .at_least("segments_with_128_files", segments, "count", wanted);
+        .add_at_least("segments_with_128_files", segments, "count", wanted);
     Ok(())
 }
 

@@ -73,6 +73,6 @@ pub(crate) fn run(report: &mut Report, mut random: Random, store: Store) -> Resu
         }
     }
     let figures = &mut report.figures;
-    figures.exactly("failed_reads", right, "count", failed.max(1));
+    figures.add_exactly("failed_reads", right, "count", failed.max(1));
     Ok(())
 }

@@ -69,7 +69,7 @@ pub(crate) fn run(report: &mut Report, mut random: Random, store: Store) -> Resu
     }
     report
         .figures
-        .exactly("tears_judged_right", right, "count", rounds);
+        .add_exactly("tears_judged_right", right, "count", rounds);
     lose_sector_subsets(report, &mut random, store)
 }
 
@@ -109,7 +109,7 @@ fn lose_sector_subsets(report: &mut Report, random: &mut Random, store: Store) -
     }
     report
         .figures
-        .exactly("sector_subsets", right, "count", tried);
+        .add_exactly("sector_subsets", right, "count", tried);
     Ok(())
 }
 

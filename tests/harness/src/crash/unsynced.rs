@@ -38,7 +38,7 @@ pub(crate) fn run(report: &mut Report, random: Random, store: Store, lie: bool) 
     let opened = PowerLossTest::new(report, random, store, lie)?.rounds(rounds)?;
     report
         .figures
-        .exactly("unsynced_opened", opened, "count", rounds);
+        .add_exactly("unsynced_opened", opened, "count", rounds);
     Ok(())
 }
 

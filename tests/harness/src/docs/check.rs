@@ -109,7 +109,9 @@ pub(crate) fn run(report: &mut Report, repository: &Repository, only: &[String])
         }
     }
     let floor = if only.is_empty() { MIN_COMMANDS } else { 0 };
-    report.figures.at_least("commands", done, "count", floor);
+    report
+        .figures
+        .add_at_least("commands", done, "count", floor);
     Ok(())
 }
 

@@ -68,12 +68,12 @@ pub(crate) fn slow(report: &mut Report, replicas: &Replicas) -> Result<()> {
     let worst = u64::try_from(worst.as_millis()).unwrap_or(u64::MAX);
     report
         .figures
-        .at_most("hostile_slow_cut", worst, "ms", 5_000);
+        .add_at_most("hostile_slow_cut", worst, "ms", 5_000);
     let times = times as u64;
     let named = wait_for_metric(replicas, &counter, before + times)? - before;
     report
         .figures
-        .exactly("hostile_slow_refused", named.min(times), "count", times);
+        .add_exactly("hostile_slow_refused", named.min(times), "count", times);
     Ok(())
 }
 
@@ -113,7 +113,7 @@ impl Flood<'_> {
         // The node keeps only as many of these connections as its limit allows.
         let each = most.div_ceil(MAX_HANDSHAKES as u64);
         let name = format!("{}_connection_memory", self.name);
-        report.figures.at_most(&name, each, "KiB", 64);
+        report.figures.add_at_most(&name, each, "KiB", 64);
         Ok(())
     }
 
@@ -148,8 +148,8 @@ impl Flood<'_> {
         }
         let name = |what| format!("{}_crowd_{what}", self.name);
         let figures = &mut report.figures;
-        figures.exactly(&name("failed_proposals"), failed, "count", 0);
-        figures.at_most(&name("latency"), latency, "%", MAX_LATENCY_PERCENT);
+        figures.add_exactly(&name("failed_proposals"), failed, "count", 0);
+        figures.add_at_most(&name("latency"), latency, "%", MAX_LATENCY_PERCENT);
         Ok(())
     }
 

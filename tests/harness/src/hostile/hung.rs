@@ -54,7 +54,7 @@ pub(crate) fn run(report: &mut Report, impostor: &Impostor<'_>) -> Result<()> {
     let more = during.saturating_sub(before).div_ceil(1 << 10);
     report
         .figures
-        .at_most("hostile_hung_memory", more, "MiB", QUEUE_MIB + MARGIN_MIB);
+        .add_at_most("hostile_hung_memory", more, "MiB", QUEUE_MIB + MARGIN_MIB);
     Ok(())
 }
 

@@ -80,10 +80,10 @@ fn attack(report: &mut Report) -> Result<()> {
     ));
     report
         .figures
-        .exactly("hostile_failed_proposals", seen.failed, "count", 0);
+        .add_exactly("hostile_failed_proposals", seen.failed, "count", 0);
     report
         .figures
-        .exactly("hostile_refused", refused, "count", sent);
+        .add_exactly("hostile_refused", refused, "count", sent);
     leadership.check(report, &replicas, "hostile_elections")?;
 
     let leadership = Leadership::of(&replicas)?;
@@ -114,7 +114,7 @@ fn run_cases(report: &mut Report, impostor: &Impostor<'_>) -> Result<(u64, u64)>
     let in_core = sum_metric(impostor.replicas, &name)? - before;
     report
         .figures
-        .exactly("hostile_in_core", in_core, "count", 0);
+        .add_exactly("hostile_in_core", in_core, "count", 0);
     Ok((refused, sent))
 }
 
@@ -163,7 +163,7 @@ impl Leadership {
         for (id, term) in self.terms {
             elections += replicas.slot(id).status()?.term.abs_diff(term);
         }
-        report.figures.exactly(name, elections, "count", 0);
+        report.figures.add_exactly(name, elections, "count", 0);
         Ok(())
     }
 }
@@ -191,6 +191,6 @@ fn check_health(
     }
     let stopped = replicas.ids().find(|id| !nodes.contains(id));
     ensure!(replicas.leader(stopped).is_some(), "no leader");
-    report.figures.exactly(figure, hurt, "count", 0);
+    report.figures.add_exactly(figure, hurt, "count", 0);
     Ok(())
 }

@@ -160,8 +160,8 @@ pub(super) fn run(report: &mut Report) -> Result<()> {
     });
     let sent = REPEATS * cases.len() as u64;
     let figures = &mut report.figures;
-    figures.exactly("hostile_tls_failed_proposals", seen.failed, "count", 0);
-    figures.exactly("hostile_tls_refused", tried?, "count", sent);
+    figures.add_exactly("hostile_tls_failed_proposals", seen.failed, "count", 0);
+    figures.add_exactly("hostile_tls_refused", tried?, "count", sent);
     leadership.check(report, &replicas, "hostile_tls_elections")?;
     super::check_health(report, &replicas, &nodes, "hostile_tls_hurt")
 }

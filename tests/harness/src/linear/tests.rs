@@ -369,8 +369,8 @@ fn three_checkers_agree() {
     }
     assert!(explained > 0);
     let mut figures = Figures::of("linear");
-    figures.exactly("checkers_agreed", agreed, "count", count + count / 20);
-    figures.at_least(
+    figures.add_exactly("checkers_agreed", agreed, "count", count + count / 20);
+    figures.add_at_least(
         "checkers_agreed_on_violations",
         impossible,
         "count",

@@ -65,11 +65,11 @@ pub(crate) fn run(report: &mut Report) -> Result<()> {
     })?;
     report.print(&format!("{killed} steps, {stats}"));
     let figures = &mut report.figures;
-    figures.exactly("kill_steps", killed, "count", steps.len() as u64);
-    figures.exactly("phantoms", orphan_members as u64, "count", 0);
-    figures.exactly("kill_lost_or_twice", stats.lost + stats.twice, "count", 0);
+    figures.add_exactly("kill_steps", killed, "count", steps.len() as u64);
+    figures.add_exactly("phantoms", orphan_members as u64, "count", 0);
+    figures.add_exactly("kill_lost_or_twice", stats.lost + stats.twice, "count", 0);
     let (worst, most) = (stats.longest_gap().as_millis(), MAX_GAP.as_millis());
-    figures.at_most("kill_gap_worst_ms", worst, "ms", most);
+    figures.add_at_most("kill_gap_worst_ms", worst, "ms", most);
     Ok(())
 }
 

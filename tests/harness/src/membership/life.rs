@@ -34,10 +34,10 @@ pub(crate) fn run(report: &mut Report, runs: u64) -> Result<()> {
         worst = worst.max(stats.longest_gap());
     }
     let figures = &mut report.figures;
-    figures.exactly("lost", lost, "count", 0);
-    figures.exactly("twice", twice, "count", 0);
-    figures.exactly("runs", runs, "count", runs);
-    figures.at_most("gap_worst_ms", worst.as_millis(), "ms", MAX_GAP.as_millis());
+    figures.add_exactly("lost", lost, "count", 0);
+    figures.add_exactly("twice", twice, "count", 0);
+    figures.add_exactly("runs", runs, "count", runs);
+    figures.add_at_most("gap_worst_ms", worst.as_millis(), "ms", MAX_GAP.as_millis());
     Ok(())
 }
 

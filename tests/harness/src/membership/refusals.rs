@@ -56,7 +56,7 @@ pub(crate) fn run(report: &mut Report) -> Result<()> {
         "swapped folders (found at new addresses)",
         ours.swap_folders(),
     )?;
-    report.figures.exactly("refusals", refused, "count", 9);
+    report.figures.add_exactly("refusals", refused, "count", 9);
     Ok(())
 }
 

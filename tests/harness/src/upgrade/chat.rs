@@ -30,7 +30,9 @@ pub(super) fn run(run: &Run, report: &mut Report) -> Result<()> {
     let found = rolling_upgrade(run, &mut cluster).inspect_err(|_| cluster.write_statuses())?;
     found.report(report);
     // Without enough acknowledged messages, the audit would prove nothing.
-    report.figures.at_least("acks", found.acks, "count", 1000);
+    report
+        .figures
+        .add_at_least("acks", found.acks, "count", 1000);
     Ok(())
 }
 

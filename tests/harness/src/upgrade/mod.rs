@@ -163,7 +163,7 @@ fn upgrade(report: &mut Report, released: &Path, release: Release) -> Result<()>
     let wanted = folder::OPENINGS.len() as u64;
     report
         .figures
-        .exactly("folder_opened", opened, "count", wanted);
+        .add_exactly("folder_opened", opened, "count", wanted);
     Ok(())
 }
 

@@ -55,10 +55,10 @@ pub(super) fn run(run: &Run, report: &mut Report) -> Result<()> {
     })?;
     report.print(&format!("state: {joined} joined and left, {stats}"));
     let figures = &mut report.figures;
-    figures.exactly("state_lost", stats.lost, "count", 0);
-    figures.exactly("state_twice", stats.twice, "count", 0);
-    figures.at_least("state_marks", stats.marks, "count", 500);
-    figures.at_least("joined", joined, "count", run.full_or_quick(12, 2));
+    figures.add_exactly("state_lost", stats.lost, "count", 0);
+    figures.add_exactly("state_twice", stats.twice, "count", 0);
+    figures.add_at_least("state_marks", stats.marks, "count", 500);
+    figures.add_at_least("joined", joined, "count", run.full_or_quick(12, 2));
     Ok(())
 }
 
