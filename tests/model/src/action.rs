@@ -15,9 +15,9 @@ pub enum Action {
     Duplicate(Packet),
     /// A snapshot transfer fails, and the sender is notified.
     LoseSnapshot(Packet),
-    /// This number of a node's oldest pending writes become durable.
+    /// The node's oldest pending writes become durable. The second field is the number of writes.
     Sync(NodeId, usize),
-    /// A node crashes and restarts. This number of its oldest pending writes survive.
+    /// A node crashes and restarts. The second field is how many of its oldest pending writes survive.
     Crash(NodeId, usize),
     /// A node's election timer expires.
     Campaign(NodeId),
@@ -29,7 +29,7 @@ pub enum Action {
     AnswerRead(NodeId),
     /// A node takes a snapshot of its applied state, which is durable at once.
     TakeSnapshot(NodeId),
-    /// A leader receives the membership change with this index in `Scene::changes`.
+    /// A leader receives the membership change with this index in `Scenario::changes`.
     Change(NodeId, usize),
     /// The first node is asked to transfer its leadership to the second.
     Transfer(NodeId, NodeId),

@@ -5,30 +5,30 @@
 /// How often each kind of action may still happen in the whole cluster.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Budget {
-    /// Election timeouts.
+    /// The number of election timeouts left.
     pub campaigns: u8,
-    /// Heartbeat rounds sent by leaders.
+    /// The number of heartbeat rounds that leaders may still send.
     pub heartbeats: u8,
-    /// Commands that clients propose.
+    /// The number of commands that clients may still propose.
     pub proposals: u8,
-    /// Crashes, each followed by a restart.
+    /// The number of crashes left. Each crash is followed by a restart.
     pub crashes: u8,
-    /// Packets that are delivered more than once.
+    /// The number of times a packet may still be duplicated.
     pub duplicates: u8,
-    /// Snapshots that are taken.
+    /// The number of snapshots that nodes may still take.
     pub snapshots: u8,
-    /// Snapshot transfers that fail.
+    /// The number of snapshot transfers that may still fail.
     pub lost_snapshots: u8,
-    /// Requests to change the membership.
+    /// The number of membership change requests left.
     pub changes: u8,
-    /// Requests to transfer the leadership.
+    /// The number of leadership transfer requests left.
     pub transfers: u8,
-    /// Linearizable reads by clients.
+    /// The number of linearizable reads that clients may still start.
     pub reads: u8,
 }
 
 impl Budget {
-    /// A budget that the prologue of a scene cannot exhaust.
+    /// A budget so large that the setup actions of a scenario (its `prologue`) cannot exhaust it.
     pub const UNLIMITED: Self = Self {
         campaigns: 100,
         heartbeats: 100,
@@ -43,7 +43,7 @@ impl Budget {
     };
 
     /// Decrements `left`. Returns `false` if it was already zero.
-    pub(crate) fn spend(left: &mut u8) -> bool {
+    pub(crate) fn try_consume(left: &mut u8) -> bool {
         let one = *left > 0;
         *left -= u8::from(one);
         one

@@ -13,16 +13,16 @@ use crate::action::Action;
 use crate::cluster::{Cluster, State};
 use crate::figures;
 use crate::invariant::Violation;
-use crate::scene::Scene;
+use crate::scene::Scenario;
 
-/// The result of checking one scene.
+/// The result of checking one scenario.
 #[derive(Debug, Default)]
 pub struct Report {
     /// The name of the model.
     pub model: &'static str,
-    /// The name of the scene.
-    pub scene: &'static str,
-    /// Whether the scene ran with the small bounds of `--quick`.
+    /// The name of the scenario.
+    pub scenario: &'static str,
+    /// Whether the scenario ran with the small bounds of `--quick`.
     pub quick: bool,
     /// The number of distinct states.
     pub states: u64,
@@ -72,7 +72,7 @@ impl Report {
     fn print(&self) {
         let Self {
             model,
-            scene,
+            scenario,
             states,
             visits,
             depth,
@@ -81,7 +81,7 @@ impl Report {
             ..
         } = self;
         println!(
-            "{model}, {scene}: {states} states, depth {depth}, {:.1} s",
+            "{model}, {scenario}: {states} states, depth {depth}, {:.1} s",
             time.as_secs_f64()
         );
         let (nodes, steps) = cache_sizes;
@@ -112,12 +112,17 @@ impl std::fmt::Display for PropertyResult {
     }
 }
 
-/// Checks every state of `scene`. The search uses one thread, so that a counterexample is as short as possible and the
-/// same in every run.
+/// Checks every state of `scenario`. The search uses one thread, so that a counterexample is as short as possible and
+/// the same in every run.
 #[must_use]
-pub fn run(scene: Scene) -> Report {
-    let (model, name, quick, begin) = (scene.model, scene.name, scene.quick, Instant::now());
-    let cluster = match Cluster::new(scene) {
+pub fn run(scenario: Scenario) -> Report {
+    let (model, name, quick, begin) = (
+        scenario.model,
+        scenario.name,
+        scenario.quick,
+        Instant::now(),
+    );
+    let cluster = match Cluster::new(scenario) {
         Ok(cluster) => cluster,
         Err(violation) => return prologue_failed(model, name, violation),
     };
@@ -155,7 +160,7 @@ pub fn run(scene: Scene) -> Report {
     });
     Report {
         model,
-        scene: name,
+        scenario: name,
         quick,
         states: checker.unique_state_count() as u64,
         visits: checker.state_count() as u64,
@@ -167,8 +172,8 @@ pub fn run(scene: Scene) -> Report {
     }
 }
 
-/// Returns the report for a scene whose prologue already violates an invariant.
-fn prologue_failed(model: &'static str, scene: &'static str, violation: Violation) -> Report {
+/// Returns the report for a scenario whose setup actions already violate an invariant.
+fn prologue_failed(model: &'static str, scenario: &'static str, violation: Violation) -> Report {
     let violation = Counterexample {
         property: violation.invariant.name(),
         detail: violation.detail,
@@ -176,7 +181,7 @@ fn prologue_failed(model: &'static str, scene: &'static str, violation: Violatio
     };
     Report {
         model,
-        scene,
+        scenario,
         violation: Some(violation),
         ..Report::default()
     }
@@ -200,29 +205,29 @@ fn format_path(path: &[(State, Option<Action>)]) -> Vec<String> {
     lines
 }
 
-/// Checks all `scenes` on `threads` threads and prints their reports. Exits the process at the first violation.
+/// Checks all `scenarios` on `threads` threads and prints their reports. Exits the process at the first violation.
 ///
 /// # Errors
-/// The figures cannot be written.
-pub fn run_all(scenes: Vec<Scene>, threads: usize) -> Result<ExitCode> {
+/// Fails if the file with the measurements cannot be written.
+pub fn run_all(scenarios: Vec<Scenario>, threads: usize) -> Result<ExitCode> {
     let begin = Instant::now();
     // Do not print panics of the core: they are reported as violations of `no-panic`.
     std::panic::set_hook(Box::new(|_| {}));
-    let waiting = Mutex::new(VecDeque::from(scenes));
+    let queue = Mutex::new(VecDeque::from(scenarios));
     let (done, reports) = mpsc::channel();
     let mut all = Vec::new();
     thread::scope(|scope| {
         for _ in 0..threads.max(1) {
-            let (waiting, done) = (&waiting, done.clone());
+            let (queue, done) = (&queue, done.clone());
             scope.spawn(move || {
                 let next = || {
-                    waiting
+                    queue
                         .lock()
                         .unwrap_or_else(PoisonError::into_inner)
                         .pop_front()
                 };
-                while let Some(scene) = next() {
-                    if done.send(run(scene)).is_err() {
+                while let Some(scenario) = next() {
+                    if done.send(run(scenario)).is_err() {
                         return;
                     }
                 }
@@ -254,7 +259,7 @@ pub fn run_all(scenes: Vec<Scene>, threads: usize) -> Result<ExitCode> {
     };
     println!(
         "MISSED model={} scene={} property={}",
-        report.model, report.scene, verdict.name
+        report.model, report.scenario, verdict.name
     );
     Ok(ExitCode::FAILURE)
 }

@@ -15,13 +15,13 @@ use crate::history::History;
 use crate::invariant::{Event, Events, Invariant, Violation};
 use crate::node::{Node, NodeInput};
 use crate::packet::{Network, Packet, PacketBody};
-use crate::scene::Scene;
+use crate::scene::Scenario;
 
-/// The model that the checker explores: a scene and a cache of node steps.
+/// The model that the checker explores: a scenario and a cache of node steps.
 #[derive(Debug)]
 pub struct Cluster {
-    /// The bounds and the prologue of the model.
-    pub scene: Scene,
+    /// The bounds and the setup actions of the model.
+    pub scenario: Scenario,
     cache: Mutex<StepCache>,
     initial_state: State,
 }
@@ -37,7 +37,7 @@ pub struct State {
     pub history: Arc<History>,
     /// The number of actions of each kind that may still happen.
     pub budget: Budget,
-    /// The events that the last action caused. Not compared or hashed.
+    /// The events that the last action caused. This field is ignored when states are compared or hashed.
     events: Events,
     violation: Option<Arc<Violation>>,
 }
@@ -77,22 +77,22 @@ impl State {
 }
 
 impl Cluster {
-    /// Creates the model of `scene` and runs its prologue.
+    /// Creates the model of `scenario` and runs its setup actions.
     ///
     /// # Errors
-    /// The prologue violates an invariant.
-    pub fn new(scene: Scene) -> Result<Self, Violation> {
-        let nodes: Result<Vec<_>, _> = scene.nodes().map(|node| node.map(Arc::new)).collect();
+    /// Fails if the setup actions violate an invariant.
+    pub fn new(scenario: Scenario) -> Result<Self, Violation> {
+        let nodes: Result<Vec<_>, _> = scenario.nodes().map(|node| node.map(Arc::new)).collect();
         let initial_state = State {
             nodes: nodes?,
             network: Network::default(),
-            history: Arc::new(History::new(scene.initial())),
-            budget: scene.budget,
+            history: Arc::new(History::new(scenario.initial())),
+            budget: scenario.budget,
             events: Events::default(),
             violation: None,
         };
         let mut cluster = Self {
-            scene,
+            scenario,
             cache: Mutex::default(),
             initial_state,
         };
@@ -110,15 +110,15 @@ impl Cluster {
         self.cache.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Runs the actions of the prologue in order. After each, all syncs, reads and deliveries complete.
+    /// Runs the setup actions in order. After each action, all pending syncs, reads and deliveries complete.
     fn run_prologue(&mut self) -> Result<(), Violation> {
-        let drop_filter = self.scene.drop_filter;
-        for (action, unheard) in self.scene.prologue.clone() {
-            self.scene.drop_filter = unheard;
+        let drop_filter = self.scenario.drop_filter;
+        for (action, setup_filter) in self.scenario.prologue.clone() {
+            self.scenario.drop_filter = setup_filter;
             self.run_to_completion(Some(action))?;
         }
-        self.scene.drop_filter = drop_filter;
-        self.initial_state.budget = self.scene.budget;
+        self.scenario.drop_filter = drop_filter;
+        self.initial_state.budget = self.scenario.budget;
         self.initial_state.events = Events::default();
         Ok(())
     }
@@ -135,7 +135,7 @@ impl Cluster {
             if let Some(violation) = self.initial_state.violation() {
                 return Err(violation.clone());
             }
-            next = self.scene.next_pending_action(&self.initial_state);
+            next = self.scenario.next_pending_action(&self.initial_state);
         }
         Ok(())
     }
@@ -166,7 +166,7 @@ impl Cluster {
             }
             Action::Change(node, which) => (
                 *node,
-                Input::ChangeMembership(self.scene.changes[*which].clone()),
+                Input::ChangeMembership(self.scenario.changes[*which].clone()),
             ),
             Action::Transfer(node, to) => (*node, Input::TransferLeadership { to: Some(*to) }),
             Action::Read(node) => (*node, Input::ReadIndex(read_id(state))),
@@ -190,10 +190,10 @@ impl Cluster {
                 }
                 true
             }
-            Action::Duplicate(_) => Budget::spend(&mut budget.duplicates),
+            Action::Duplicate(_) => Budget::try_consume(&mut budget.duplicates),
             Action::LoseSnapshot(packet) => {
                 next.network.take(packet);
-                Budget::spend(&mut budget.lost_snapshots)
+                Budget::try_consume(&mut budget.lost_snapshots)
             }
             Action::Crash(node, _) => {
                 let reads = next.history.reads.iter().any(|(_, asked, _)| asked == node);
@@ -202,18 +202,18 @@ impl Cluster {
                         .reads
                         .retain(|(_, asked, _)| asked != node);
                 }
-                Budget::spend(&mut budget.crashes)
+                Budget::try_consume(&mut budget.crashes)
             }
-            Action::Campaign(_) => Budget::spend(&mut budget.campaigns),
-            Action::Tick(_) => Budget::spend(&mut budget.heartbeats),
-            Action::Propose(_) => Budget::spend(&mut budget.proposals),
-            Action::TakeSnapshot(_) => Budget::spend(&mut budget.snapshots),
-            Action::Change(..) => Budget::spend(&mut budget.changes),
-            Action::Transfer(..) => Budget::spend(&mut budget.transfers),
+            Action::Campaign(_) => Budget::try_consume(&mut budget.campaigns),
+            Action::Tick(_) => Budget::try_consume(&mut budget.heartbeats),
+            Action::Propose(_) => Budget::try_consume(&mut budget.proposals),
+            Action::TakeSnapshot(_) => Budget::try_consume(&mut budget.snapshots),
+            Action::Change(..) => Budget::try_consume(&mut budget.changes),
+            Action::Transfer(..) => Budget::try_consume(&mut budget.transfers),
             Action::Read(node) => {
                 let read = (read_id(next), *node, next.history.last());
                 Arc::make_mut(&mut next.history).reads.push(read);
-                Budget::spend(&mut next.budget.reads)
+                Budget::try_consume(&mut next.budget.reads)
             }
             Action::Sync(..) | Action::AnswerRead(_) => true,
         }
@@ -224,7 +224,7 @@ impl Cluster {
         let at = node.0 as usize - 1;
         let outcome = self
             .cache()
-            .step(&state.nodes[at], &node_input, &self.scene.options);
+            .step(&state.nodes[at], &node_input, &self.scenario.options);
         let mut next = state.clone();
         if !self.charge_action(&mut next, action) {
             return None;
@@ -234,7 +234,7 @@ impl Cluster {
         for packet in outcome
             .packets
             .iter()
-            .filter(|packet| !(self.scene.drop_filter)(packet))
+            .filter(|packet| !(self.scenario.drop_filter)(packet))
         {
             news |= next.network.send(packet.clone());
         }
@@ -249,8 +249,12 @@ impl Cluster {
         let result = match &outcome.violation {
             Some(violation) => Err(violation.clone()),
             None => {
-                let (before, lies) = (&state.nodes[at], self.scene.options.skips_durability_check);
-                next.history.record(before, &next.nodes, at, &outcome, lies)
+                let (before, skip_durability_check) = (
+                    &state.nodes[at],
+                    self.scenario.options.skips_durability_check,
+                );
+                next.history
+                    .record(before, &next.nodes, at, &outcome, skip_durability_check)
             }
         };
         match result {
@@ -289,7 +293,7 @@ impl Cluster {
 
     fn drop_stale_packets(&self, next: &mut State) {
         let State { nodes, network, .. } = next;
-        let drop_stale = self.scene.drop_stale;
+        let drop_stale = self.scenario.drop_stale;
         network.remove_if(|packet| {
             let receiver = &nodes[packet.to().0 as usize - 1];
             packet.is_stale(receiver.disk.hard_state.term, drop_stale)
@@ -312,7 +316,7 @@ impl Model for Cluster {
 
     fn actions(&self, state: &State, actions: &mut Vec<Action>) {
         if state.violation.is_none() {
-            self.scene.actions(state, actions);
+            self.scenario.actions(state, actions);
         }
     }
 
@@ -322,7 +326,7 @@ impl Model for Cluster {
 
     fn properties(&self) -> Vec<Property<Self>> {
         let expected = self
-            .scene
+            .scenario
             .expected_events
             .iter()
             .map(|event| event.property());

@@ -54,7 +54,7 @@ pub(crate) fn check_message_is_durable(
                 return Ok(());
             };
             claims(
-                equal_through(&leader.view.log, &disk.log, matched),
+                logs_equal_through(&leader.view.log, &disk.log, matched),
                 "the leader's entries",
             )
         }
@@ -67,12 +67,12 @@ pub(crate) fn majority(voters: &BTreeSet<NodeId>, has: impl Fn(&NodeId) -> bool)
 }
 
 /// Whether both logs reach `index` and are equal up to it, ignoring compacted entries.
-fn equal_through(a: &Log, b: &Log, index: LogIndex) -> bool {
+fn logs_equal_through(a: &Log, b: &Log, index: LogIndex) -> bool {
     let mut entries = a.entries.iter().filter(|entry| entry.id.index <= index);
     a.last().index >= index && b.last().index >= index && entries.all(|entry| b.covers(entry))
 }
 
-/// Checks log matching between the node at `at` and every other node.
+/// Checks the Log Matching property between `nodes[at]` and every other node.
 pub(crate) fn check_log_matching(nodes: &[Arc<Node>], at: usize) -> Result<(), Violation> {
     let own = &nodes[at].view.log;
     for (_, other) in nodes.iter().enumerate().filter(|(i, _)| *i != at) {
@@ -101,7 +101,7 @@ pub(crate) fn check_match_indexes(nodes: &[Arc<Node>]) -> Result<(), Violation> 
                 continue;
             };
             let newer = peer.disk.hard_state.term > leader.view.term;
-            let holds = newer || equal_through(&leader.view.log, &peer.disk.log, *matched);
+            let holds = newer || logs_equal_through(&leader.view.log, &peer.disk.log, *matched);
             ensure(holds, Invariant::AcknowledgedIsDurable, || {
                 let disk = &peer.disk.log;
                 format!(

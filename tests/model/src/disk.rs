@@ -25,7 +25,7 @@ pub struct Disk {
     pub snapshot: Option<SnapshotMeta>,
     /// The durable log entries.
     pub log: Log,
-    /// Writes that are not durable yet, the oldest first.
+    /// The writes that are not durable yet, oldest first.
     pub pending: VecDeque<Persist>,
     /// Injects a bug: messages are sent when a write begins instead of when it is durable. Tests use it to show that
     /// the checker finds the bug.

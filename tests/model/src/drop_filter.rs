@@ -1,4 +1,4 @@
-//! The kinds of messages that a scene always drops.
+//! The kinds of messages that a scenario always drops.
 
 use raft_core::{DurableMessage, Message, NodeId, OpenMessage};
 

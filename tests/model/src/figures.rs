@@ -1,5 +1,5 @@
-//! The figures that decide whether a run passes: `FIGURE model.name value unit floor ok|missed`, on standard output and
-//! in `model.txt` of the folder that `FIGURES_DIR` names.
+//! Reports the measurements that decide whether a run passes, as `FIGURE model.name value unit limit ok|missed`.
+//! The lines go to standard output and to `model.txt` in the folder that `FIGURES_DIR` names.
 
 use std::time::Duration;
 
@@ -9,19 +9,19 @@ use sim::Figures;
 use crate::check::Report;
 use crate::models;
 
-/// The minimum number of states in the largest scene of a full run.
+/// The minimum number of states in the largest scenario of a full run.
 const MIN_STATES: u64 = 1_000_000;
 /// The time limit for a full run.
 const MAX_SECONDS: u64 = 30 * 60;
 /// The limit for the peak memory of a run.
 const MAX_MEMORY_MIB: u64 = 12 << 10;
 
-/// Prints the only figure of a run that found a violation.
+/// Prints the violation count, which is the only measurement reported after a violation.
 pub(crate) fn print_violation() {
     println!("FIGURE model.violations 1 count 0 missed");
 }
 
-/// Prints and writes the figures of a completed run. Returns whether all are within their limits.
+/// Prints and saves the measurements of a completed run. Returns whether all of them are within their limits.
 pub(crate) fn write(reports: &[Report], time: Duration) -> Result<bool> {
     let mut figures = Figures::new("model");
     for model in models::NAMES {
@@ -31,8 +31,8 @@ pub(crate) fn write(reports: &[Report], time: Duration) -> Result<bool> {
             figures.at_least(&format!("{model}_states"), states, "states", 0);
         }
     }
-    // The minimum applies only if all scenes ran with their full bounds.
-    let whole = reports.len() == models::scenes(false).len();
+    // The minimum applies only if all scenarios ran with their full bounds.
+    let whole = reports.len() == models::scenarios(false).len();
     let largest = reports
         .iter()
         .map(|report| report.states)

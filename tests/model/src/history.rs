@@ -37,7 +37,7 @@ pub struct History {
 }
 
 impl Hash for History {
-    /// Omits `initial`, which is the same in all states.
+    /// Hashes every field except `initial`, which is the same in all states.
     fn hash<H: Hasher>(&self, state: &mut H) {
         (
             &self.leaders,
@@ -86,7 +86,7 @@ impl History {
         last.unwrap_or_else(|| Configuration::clone(&self.initial))
     }
 
-    /// Records the last step of the node at `at`, and checks all invariants.
+    /// Records the last step of `nodes[at]`, and checks all invariants.
     pub(crate) fn record(
         self: &mut Arc<Self>,
         before: &Node,

@@ -34,13 +34,13 @@ macro_rules! invariants {
         pub enum Invariant { $($(#[$doc])* $invariant,)* }
 
         impl Invariant {
-            /// Its name in reports.
+            /// Returns the name of the invariant in reports.
             #[must_use]
             pub fn name(self) -> &'static str {
                 match self { $(Self::$invariant => $name,)* }
             }
 
-            /// All laws, for the checker.
+            /// Returns all invariants as properties for the model checker.
             pub(crate) fn properties() -> Vec<Property<Cluster>> {
                 vec![$(Property::always($name, |_: &Cluster, state: &State| {
                     state.violation().is_none_or(|found| found.invariant != Invariant::$invariant)
@@ -140,7 +140,7 @@ impl Events {
 /// Defines the events with their names, and a property of the checker for each.
 macro_rules! events {
     ($($(#[$doc:meta])* $event:ident $name:literal)*) => {
-        /// An event that a scene can require to occur in at least one state.
+        /// An event that a scenario can require to occur in at least one state.
         #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
         #[repr(u8)]
         pub enum Event { $($(#[$doc])* $event,)* }
@@ -195,7 +195,7 @@ events! {
     AppendRefused "a follower refuses entries"
     /// A leader committed an entry of an older term by committing one of its own term.
     OlderTermCommitted "an entry of an older term is committed"
-    /// A durable entry of an older term was on a majority, and was not committed (paper, figure 8).
+    /// An entry of an older term was durable on a majority, but was not committed (Raft paper, figure 8).
     OlderTermUncommitted "an entry of an older term is on a majority, and not committed"
     /// A leader advanced the commit index.
     Committed "an entry is committed"
@@ -233,7 +233,7 @@ events! {
     VoterAdded "a node becomes a voter"
     /// A leader promoted a learner that had caught up.
     LearnerPromoted "a learner is promoted"
-    /// A learner that does not know of its promotion voted.
+    /// A learner voted before it knew that it had been promoted.
     VoteAsLearner "a node votes before it knows that it is a voter"
     /// A leader stepped down because it is no longer a voter.
     LeaderRemoved "a leader removes itself"
@@ -241,7 +241,7 @@ events! {
     ReadByLeader "a read is answered by the leader"
     /// A read was answered by a follower.
     ReadByFollower "a read is answered by a follower"
-    /// A read was answered in a later term than that of the first leader.
+    /// A read was answered in a term after the first leader's term.
     ReadInLaterTerm "a read is answered in a later term"
     /// A read was refused, or failed later.
     ReadFailed "a read fails"

@@ -1,4 +1,4 @@
-//! A model check of the production code of `raft-core`: every order of messages, writes and crashes within bounds.
+//! A model check of the real `raft-core` code. It tries every order of messages, writes and crashes within bounds.
 //! `README.md` says what each model covers and what it leaves out.
 //!
 //! Read the modules in this order: [`disk`] and [`packet`] model lossy disks and a lossy network; [`node`] runs the

@@ -29,10 +29,10 @@ enum Command {
         /// Check only this model
         #[arg(long, value_name = "NAME", value_parser = models::NAMES)]
         only: Option<String>,
-        /// Check only this scene of the model
+        /// Check only this scenario of the model
         #[arg(long, value_name = "NAME")]
         scene: Option<String>,
-        /// The number of scenes to check in parallel
+        /// The number of scenarios to check in parallel
         #[arg(long, value_name = "N", default_value_t = 2)]
         threads: usize,
     },
@@ -41,7 +41,7 @@ enum Command {
         /// The name of the model
         #[arg(value_parser = models::NAMES)]
         name: String,
-        /// The scene to show; by default the first
+        /// The scenario to show; by default the first
         #[arg(long, value_name = "NAME")]
         scene: Option<String>,
         /// The loopback port to listen on
@@ -58,13 +58,13 @@ fn main() -> Result<ExitCode> {
             scene,
             threads,
         } => {
-            let scenes = models::select(quick, only.as_deref(), scene.as_deref());
-            anyhow::ensure!(!scenes.is_empty(), "no model has such a scene");
-            check::run_all(scenes, threads)
+            let scenarios = models::select(quick, only.as_deref(), scene.as_deref());
+            anyhow::ensure!(!scenarios.is_empty(), "no model has such a scene");
+            check::run_all(scenarios, threads)
         }
         Command::Explore { name, scene, port } => {
-            let scenes = models::select(false, Some(&name), scene.as_deref());
-            let scene = scenes
+            let scenarios = models::select(false, Some(&name), scene.as_deref());
+            let scene = scenarios
                 .into_iter()
                 .next()
                 .context("the model has no such scene")?;

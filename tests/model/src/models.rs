@@ -1,4 +1,4 @@
-//! The five models. Each consists of one or more scenes.
+//! The five models. Each consists of one or more scenarios.
 
 use raft_core::NodeId;
 use raft_core::membership::{Change, MemberChange};
@@ -8,12 +8,12 @@ use crate::bounds::Budget;
 use crate::drop_filter::{self, DropFilter};
 use crate::invariant::Event::*;
 use crate::node::NodeOptions;
-use crate::scene::{DropStale, Scene};
+use crate::scene::{DropStale, Scenario};
 
 /// The names of the models.
 pub const NAMES: [&str; 5] = ["election", "replication", "snapshot", "membership", "reads"];
 
-/// Writes are durable at once, and pre-votes are granted.
+/// Options with which writes are durable immediately and every pre-vote is granted.
 const SYNC_IMMEDIATELY: NodeOptions = NodeOptions {
     syncs_immediately: true,
     pre_votes_granted: true,
@@ -21,9 +21,9 @@ const SYNC_IMMEDIATELY: NodeOptions = NodeOptions {
     skips_durability_check: false,
 };
 
-/// All scenes, with small bounds if `quick`.
+/// Returns all scenarios, with small bounds if `quick` is set.
 #[must_use]
-pub fn scenes(quick: bool) -> Vec<Scene> {
+pub fn scenarios(quick: bool) -> Vec<Scenario> {
     let all = [
         election(quick),
         replication(quick),
@@ -31,17 +31,19 @@ pub fn scenes(quick: bool) -> Vec<Scene> {
         membership(quick),
         reads(quick),
     ];
-    let scenes = all.into_iter().flatten();
-    scenes.map(|scene| Scene { quick, ..scene }).collect()
+    let scenarios = all.into_iter().flatten();
+    scenarios
+        .map(|scenario| Scenario { quick, ..scenario })
+        .collect()
 }
 
-/// Returns the scenes that match the given names. `None` matches every name.
+/// Returns the scenarios that match the given names. `None` matches every name.
 #[must_use]
-pub fn select(quick: bool, model: Option<&str>, scene: Option<&str>) -> Vec<Scene> {
-    let mut scenes = scenes(quick);
-    scenes.retain(|s| model.is_none_or(|name| s.model == name));
-    scenes.retain(|s| scene.is_none_or(|name| s.name == name));
-    scenes
+pub fn select(quick: bool, model: Option<&str>, scenario: Option<&str>) -> Vec<Scenario> {
+    let mut scenarios = scenarios(quick);
+    scenarios.retain(|s| model.is_none_or(|name| s.model == name));
+    scenarios.retain(|s| scenario.is_none_or(|name| s.name == name));
+    scenarios
 }
 
 fn campaign(id: u64) -> Action {
@@ -52,15 +54,15 @@ fn propose(id: u64) -> Action {
     Action::Propose(NodeId(id))
 }
 
-/// A prologue in which node 1 is elected and all nodes learn of it.
+/// Returns setup actions that elect node 1 and let all nodes learn that it is the leader.
 fn node_1_leads() -> Vec<(Action, DropFilter)> {
     vec![(campaign(1), drop_filter::nothing)]
 }
 
-/// Scenes for votes and pre-votes, with disks that lose unsynced writes.
-fn election(quick: bool) -> Vec<Scene> {
+/// Scenarios for votes and pre-votes, with disks that lose unsynced writes.
+fn election(quick: bool) -> Vec<Scenario> {
     let pick = |small: u8, large: u8| if quick { small } else { large };
-    let votes = Scene {
+    let votes = Scenario {
         max_term: 3,
         candidates: &[1, 2],
         drop_filter: drop_filter::leaders,
@@ -83,9 +85,9 @@ fn election(quick: bool) -> Vec<Scene> {
             Duplicated,
             Batched,
         ],
-        ..Scene::new("election", "votes and disks")
+        ..Scenario::new("election", "votes and disks")
     };
-    let pre_votes = Scene {
+    let pre_votes = Scenario {
         options: NodeOptions {
             pre_votes_granted: false,
             ..SYNC_IMMEDIATELY
@@ -101,15 +103,15 @@ fn election(quick: bool) -> Vec<Scene> {
             ..Budget::default()
         },
         expected_events: vec![Elected, ElectedAgain, VoteRefused],
-        ..Scene::new("election", "pre-votes")
+        ..Scenario::new("election", "pre-votes")
     };
     vec![votes, pre_votes]
 }
 
-/// Scenes in which logs diverge and converge again.
-fn replication(quick: bool) -> Vec<Scene> {
+/// Scenarios in which logs diverge and converge again.
+fn replication(quick: bool) -> Vec<Scenario> {
     let pick = |small: u8, large: u8| if quick { small } else { large };
-    let disks = Scene {
+    let disks = Scenario {
         prologue: node_1_leads(),
         candidates: if quick { &[2] } else { &[1, 2] },
         budget: Budget {
@@ -128,10 +130,10 @@ fn replication(quick: bool) -> Vec<Scene> {
             Batched,
             Overwritten,
         ],
-        ..Scene::new("replication", "disks")
+        ..Scenario::new("replication", "disks")
     };
     // An entry is truncated and replaced before it is durable.
-    let rewritten = Scene {
+    let rewritten = Scenario {
         prologue: node_1_leads(),
         candidates: &[2],
         drop_filter: drop_filter::commits,
@@ -143,9 +145,9 @@ fn replication(quick: bool) -> Vec<Scene> {
         },
         allows_partial_sync: true,
         expected_events: vec![Elected, Committed, Batched, Overwritten, DurableOverwritten],
-        ..Scene::new("replication", "writes behind each other")
+        ..Scenario::new("replication", "writes behind each other")
     };
-    let suffixes = Scene {
+    let suffixes = Scenario {
         prologue: node_1_leads(),
         options: SYNC_IMMEDIATELY,
         drop_stale: DropStale::Nothing,
@@ -166,7 +168,7 @@ fn replication(quick: bool) -> Vec<Scene> {
             ReadFromDisk,
             OlderTermCommitted,
         ],
-        ..Scene::new("replication", "conflicting suffixes")
+        ..Scenario::new("replication", "conflicting suffixes")
     };
     // Node 1 led term 1 and node 3 led term 2. Neither replicated its first entry.
     let crash = |id| {
@@ -177,7 +179,7 @@ fn replication(quick: bool) -> Vec<Scene> {
     };
     let mut two_led = vec![(campaign(1), drop_filter::leaders as DropFilter), crash(1)];
     two_led.extend([(campaign(3), drop_filter::leaders as DropFilter), crash(3)]);
-    let figure8 = Scene {
+    let figure8 = Scenario {
         prologue: two_led,
         options: SYNC_IMMEDIATELY,
         candidates: &[1, 3],
@@ -200,9 +202,9 @@ fn replication(quick: bool) -> Vec<Scene> {
             OlderTermCommitted,
             OlderTermUncommitted,
         ],
-        ..Scene::new("replication", "figure 8")
+        ..Scenario::new("replication", "figure 8")
     };
-    let in_turn = Scene {
+    let in_turn = Scenario {
         options: SYNC_IMMEDIATELY,
         candidates: &[1, 3],
         append_entries_max: 1,
@@ -220,20 +222,20 @@ fn replication(quick: bool) -> Vec<Scene> {
             OlderTermCommitted,
             OlderTermUncommitted,
         ],
-        ..Scene::new("replication", "leaders in turn")
+        ..Scenario::new("replication", "leaders in turn")
     };
     vec![disks, rewritten, suffixes, figure8, in_turn]
 }
 
-/// Scenes for log compaction and the installation of snapshots.
-fn snapshot(quick: bool) -> Vec<Scene> {
+/// Scenarios for log compaction and the installation of snapshots.
+fn snapshot(quick: bool) -> Vec<Scenario> {
     let pick = |small: u8, large: u8| if quick { small } else { large };
-    // Node 3 lacks what the others have compacted.
+    // Node 3 is missing entries that the other nodes have compacted.
     let mut behind = node_1_leads();
     behind.push((propose(1), drop_filter::node_3));
     behind.push((Action::TakeSnapshot(NodeId(1)), drop_filter::node_3));
     behind.push((propose(1), drop_filter::node_3));
-    let install = Scene {
+    let install = Scenario {
         prologue: behind.clone(),
         candidates: &[2],
         crashing_nodes: if quick { &[3] } else { &[1, 3] },
@@ -256,7 +258,7 @@ fn snapshot(quick: bool) -> Vec<Scene> {
             InstallKept,
             AppendedAfterSnapshot,
         ],
-        ..Scene::new("snapshot", "install on a disk")
+        ..Scenario::new("snapshot", "install on a disk")
     };
     // Node 3 was the first leader, and has entries that it never replicated.
     let mut contradicts = vec![(campaign(3), drop_filter::leaders as DropFilter)];
@@ -264,7 +266,7 @@ fn snapshot(quick: bool) -> Vec<Scene> {
     contradicts.push((propose(3), drop_filter::node_3));
     contradicts.push((campaign(1), drop_filter::node_3));
     contradicts.push((propose(1), drop_filter::node_3));
-    let conflict = Scene {
+    let conflict = Scenario {
         prologue: contradicts,
         options: SYNC_IMMEDIATELY,
         candidates: &[2, 3],
@@ -283,12 +285,12 @@ fn snapshot(quick: bool) -> Vec<Scene> {
             ..Budget::default()
         },
         expected_events: vec![Compacted, SnapshotSent, SnapshotInstalled, SnapshotReplaced],
-        ..Scene::new("snapshot", "against a conflicting log")
+        ..Scenario::new("snapshot", "against a conflicting log")
     };
-    // Node 3 lacks an entry that the leader no longer has in memory, but on its disk.
+    // Node 3 is missing an entry that the leader has on disk but no longer in memory.
     let mut on_disk = node_1_leads();
     on_disk.push((propose(1), drop_filter::node_3));
-    let under_way = Scene {
+    let under_way = Scenario {
         prologue: on_disk,
         snapshot_nodes: if quick { &[1] } else { &[1, 2] },
         options: SYNC_IMMEDIATELY,
@@ -309,16 +311,16 @@ fn snapshot(quick: bool) -> Vec<Scene> {
             SnapshotSent,
             SnapshotInstalled,
         ],
-        ..Scene::new("snapshot", "compaction under a read")
+        ..Scenario::new("snapshot", "compaction under a read")
     };
     vec![install, conflict, under_way]
 }
 
-/// Scenes in which members are added, promoted and removed.
-fn membership(quick: bool) -> Vec<Scene> {
+/// Scenarios in which members are added, promoted and removed.
+fn membership(quick: bool) -> Vec<Scenario> {
     let pick = |small: u8, large: u8| if quick { small } else { large };
     let (add, remove) = (MemberChange::AddVoter, MemberChange::Remove);
-    let simple = Scene {
+    let simple = Scenario {
         nodes: 4,
         prologue: node_1_leads(),
         candidates: &[2],
@@ -337,9 +339,9 @@ fn membership(quick: bool) -> Vec<Scene> {
             Change::Simple(vec![remove(NodeId(1))]),
         ],
         expected_events: vec![VoterAdded, ChangeRolledBack, LeaderRemoved, ElectedAgain],
-        ..Scene::new("membership", "one at a time")
+        ..Scenario::new("membership", "one at a time")
     };
-    let joint = Scene {
+    let joint = Scenario {
         nodes: 4,
         prologue: node_1_leads(),
         candidates: &[2],
@@ -366,9 +368,9 @@ fn membership(quick: bool) -> Vec<Scene> {
             VoterAdded,
             ChangeRolledBack,
         ],
-        ..Scene::new("membership", "joint")
+        ..Scenario::new("membership", "joint")
     };
-    let learner = Scene {
+    let learner = Scenario {
         voters: &[1, 2],
         prologue: node_1_leads(),
         candidates: if quick { &[2] } else { &[2, 3] },
@@ -385,17 +387,17 @@ fn membership(quick: bool) -> Vec<Scene> {
         },
         changes: vec![Change::Simple(vec![MemberChange::Join(NodeId(3))])],
         expected_events: vec![LearnerPromoted, VoteAsLearner, VoterAdded, ElectedAgain],
-        ..Scene::new("membership", "learner")
+        ..Scenario::new("membership", "learner")
     };
     vec![simple, joint, learner]
 }
 
-/// Scenes for linearizable reads and leadership transfers.
-fn reads(quick: bool) -> Vec<Scene> {
+/// Scenarios for linearizable reads and leadership transfers.
+fn reads(quick: bool) -> Vec<Scenario> {
     let pick = |small: u8, large: u8| if quick { small } else { large };
     let mut begun = node_1_leads();
     begun.push((propose(1), drop_filter::nothing));
-    let index = Scene {
+    let index = Scenario {
         prologue: begun.clone(),
         options: SYNC_IMMEDIATELY,
         candidates: &[2],
@@ -414,9 +416,9 @@ fn reads(quick: bool) -> Vec<Scene> {
             ReadInLaterTerm,
             ReadOnDeposedLeader,
         ],
-        ..Scene::new("reads", "read index")
+        ..Scenario::new("reads", "read index")
     };
-    let crash = Scene {
+    let crash = Scenario {
         prologue: begun.clone(),
         options: SYNC_IMMEDIATELY,
         readers: if quick { &[3] } else { &[2, 3] },
@@ -430,9 +432,9 @@ fn reads(quick: bool) -> Vec<Scene> {
         },
         drop_filter: drop_filter::commits,
         expected_events: vec![ReadByFollower],
-        ..Scene::new("reads", "a reader that crashes")
+        ..Scenario::new("reads", "a reader that crashes")
     };
-    let transfer = Scene {
+    let transfer = Scenario {
         prologue: begun,
         options: SYNC_IMMEDIATELY,
         candidates: &[],
@@ -456,7 +458,7 @@ fn reads(quick: bool) -> Vec<Scene> {
             ReadByLeader,
             ReadByFollower,
         ],
-        ..Scene::new("reads", "transfer")
+        ..Scenario::new("reads", "transfer")
     };
     vec![index, crash, transfer]
 }

@@ -1,7 +1,7 @@
 //! One node: the production core, a disk, and the state that the core's caller would keep.
 //!
 //! A step depends only on the node and the input, so it is computed once and shared by all cluster states in which it
-//! occurs (see `cache`). Its [`Outcome`] is its effect on the rest of the cluster.
+//! occurs (see `cache`). An [`Outcome`] describes the effect of a step on the rest of the cluster.
 
 use std::any::Any;
 use std::hash::{Hash, Hasher};
@@ -19,7 +19,7 @@ use crate::invariant::{Events, Invariant, Violation};
 use crate::packet::{Packet, digest};
 use crate::step::StepRunner;
 
-/// Shortcuts and injected bugs that apply to all nodes of a scene.
+/// Shortcuts and injected bugs that apply to all nodes of a scenario.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct NodeOptions {
     /// Writes are durable at the end of the step that began them.
@@ -39,11 +39,11 @@ pub enum NodeInput {
     Receive(Packet),
     /// The core receives an input that is not a message.
     Step(Input),
-    /// This number of the oldest pending writes become durable.
+    /// The given number of pending writes become durable, oldest first.
     Sync(usize),
-    /// The node crashes and restarts. This number of its oldest pending writes survive.
+    /// The node crashes and restarts. The given number of pending writes survive, oldest first.
     Crash(usize),
-    /// The oldest read of the log is answered.
+    /// The oldest pending read of the log completes.
     AnswerRead,
     /// The node takes a snapshot of its applied state, which is durable at once.
     TakeSnapshot,
@@ -75,7 +75,7 @@ pub struct Node {
     pub raft: Raft,
     /// The node's durable state and pending writes.
     pub disk: Disk,
-    /// The last applied index. It stands for the state machine, whose state follows from the committed log.
+    /// The last applied index. It represents the state machine, whose state is determined by the committed log.
     pub applied: LogIndex,
     /// The pending reads of the log: request, first index, last index and byte limit.
     pub reads: Vec<(RequestId, LogIndex, LogIndex, usize)>,
@@ -104,9 +104,9 @@ pub struct Outcome {
     pub node: Arc<Node>,
     /// The packets that the node sent.
     pub packets: Vec<Packet>,
-    /// The entries that it applied, in order.
+    /// The entries that the node applied, in order.
     pub applied: Vec<Entry>,
-    /// The snapshots that it took or was restored from.
+    /// The snapshots that the node took or was restored from.
     pub snapshots: Vec<SnapshotMeta>,
     /// The reads that were answered, with the index that they must wait for.
     pub answered: Vec<(ReadId, LogIndex)>,
@@ -119,10 +119,10 @@ pub struct Outcome {
 }
 
 impl Node {
-    /// A node that starts from `disk`.
+    /// Starts a node from the contents of `disk`.
     ///
     /// # Errors
-    /// The core rejects the configuration or the recovered state.
+    /// Fails if the core rejects the configuration or the recovered state.
     pub fn start(config: Config, disk: Disk) -> Result<Self, Violation> {
         let raft = Raft::new(config.clone(), disk.recover());
         let raft = raft.map_err(|error| Invariant::Invariants.violated(error))?;

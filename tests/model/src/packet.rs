@@ -12,8 +12,8 @@ use raft_core::{DurableMessage, Envelope, InstallSnapshot, Message, NodeId, Open
 
 use crate::scene::DropStale;
 
-/// Returns a 64-bit hash that stands in for a value. A collision is as unlikely as one of the checker's own
-/// fingerprints.
+/// Returns a 64-bit hash that identifies a value. A collision is as unlikely as a collision between the model
+/// checker's own state fingerprints.
 pub(crate) fn digest(value: &impl Hash) -> u64 {
     let mut hasher = DefaultHasher::new();
     value.hash(&mut hasher);

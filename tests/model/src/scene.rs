@@ -1,7 +1,7 @@
-//! A scene: the initial state of a model, the possible actions, and how often each may occur.
+//! A scenario: the initial state of a model, the possible actions, and how often each may occur.
 //!
-//! A model of one part of the protocol has one or more scenes, each searched exhaustively on its own. A scene tries the
-//! relevant actions in every order. Other actions happen either immediately or never.
+//! A model of one part of the protocol has one or more scenarios, and each is searched exhaustively on its own. A
+//! scenario tries the relevant actions in every order. Other actions happen either immediately or never.
 
 use raft_core::membership::{Change, Configuration};
 use raft_core::{Config, NodeId, Role, Term};
@@ -15,25 +15,25 @@ use crate::invariant::{Event, Violation};
 use crate::node::{Node, NodeOptions};
 use crate::packet::PacketBody;
 
-/// Which messages a scene drops from the network once their receiver has durably entered a later term.
+/// Which messages a scenario drops from the network once their receiver has durably entered a later term.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum DropStale {
-    /// None, so the scene also checks that the core ignores stale messages.
+    /// Drops no messages, so the scenario also checks that the core ignores stale messages.
     Nothing,
-    /// Responses, which have an effect only in their own term.
+    /// Drops stale responses, which have an effect only in their own term.
     Responses,
-    /// Requests too. Their senders then do not learn the new term from a rejection.
+    /// Drops stale requests and responses. The sender of a request then does not learn the new term from a rejection.
     All,
 }
 
-/// See the [module](self).
+/// The initial state of a model, the possible actions, and how often each action may occur.
 #[derive(Clone, Debug)]
-pub struct Scene {
-    /// The name of the model that the scene belongs to.
+pub struct Scenario {
+    /// The name of the model that the scenario belongs to.
     pub model: &'static str,
-    /// The name of the scene in reports and for `--scene`.
+    /// The name of the scenario in reports and for `--scene`.
     pub name: &'static str,
-    /// Whether the scene has the small bounds of `--quick`.
+    /// Whether the scenario has the small bounds of `--quick`.
     pub quick: bool,
     /// The number of nodes. Their ids start at 1.
     pub nodes: u64,
@@ -61,20 +61,21 @@ pub struct Scene {
     pub drop_stale: DropStale,
     /// Selects the packets that are always lost.
     pub drop_filter: DropFilter,
-    /// Bytes of entries that a leader keeps in memory for its followers.
+    /// The maximum size in bytes of the entries that a leader keeps in memory for its followers.
     pub tail_bytes_max: usize,
     /// The maximum number of entries in one AppendEntries.
     pub append_entries_max: usize,
     /// The membership changes that a leader may be asked to make.
     pub changes: Vec<Change>,
-    /// The actions that produce the initial state. Each runs to completion, without the packets that its filter drops.
+    /// The setup actions that produce the initial state. Each action runs to completion, and its filter selects the
+    /// packets that are lost meanwhile.
     pub prologue: Vec<(Action, DropFilter)>,
     /// The events that must each occur in at least one state.
     pub expected_events: Vec<Event>,
 }
 
-impl Scene {
-    /// Creates a scene with three voters and an empty budget.
+impl Scenario {
+    /// Creates a scenario with three voters and an empty budget.
     #[must_use]
     pub fn new(model: &'static str, name: &'static str) -> Self {
         Self {
@@ -134,7 +135,7 @@ impl Scene {
         })
     }
 
-    /// Returns the next action that completes a step of the prologue: syncs first, then log reads, then messages.
+    /// Returns the next action needed to complete a setup action: syncs first, then log reads, then messages.
     pub(crate) fn next_pending_action(&self, state: &State) -> Option<Action> {
         let sync = state
             .nodes

@@ -77,9 +77,9 @@ impl StepRunner<'_> {
         }
     }
 
-    /// A follower refuses votes until its leader has been silent for an election timeout. The model has no clock, so
-    /// this lets that time pass before a vote request is delivered. That omits only refusals, which have the same
-    /// effect as lost messages.
+    /// Advances a follower by an election timeout before a vote request is delivered. A follower refuses votes until
+    /// its leader has been silent for that long, and the model has no clock. This shortcut omits only refused votes,
+    /// which have the same effect as lost messages.
     fn expire_leader_contact(&mut self, envelope: &Envelope) -> Result<(), Violation> {
         let asks = match &envelope.message {
             Message::Durable(DurableMessage::RequestVote(m)) => !m.transfer,
@@ -234,7 +234,7 @@ impl StepRunner<'_> {
         self.step_core(Input::Persisted { through })
     }
 
-    /// Grants pre-votes and syncs writes within this step, if the scene does not explore them as separate actions.
+    /// Grants pre-votes and syncs writes within this step, if the scenario does not explore them as separate actions.
     pub(crate) fn finish(&mut self) -> Result<(), Violation> {
         loop {
             if self.node.raft.role() != Role::PreCandidate {

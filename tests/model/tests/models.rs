@@ -4,18 +4,18 @@ use model::check::{Report, run};
 use model::invariant::Event;
 use model::models;
 use model::node::NodeOptions;
-use model::scene::Scene;
+use model::scene::Scenario;
 
-fn scene(model: &str, name: &str) -> Scene {
+fn scenario(model: &str, name: &str) -> Scenario {
     let mut found = models::select(true, Some(model), Some(name));
     assert_eq!(found.len(), 1, "{model}, {name}");
     found.remove(0)
 }
 
-fn election_scene(options: NodeOptions) -> Scene {
-    Scene {
+fn election_scenario(options: NodeOptions) -> Scenario {
+    Scenario {
         options,
-        ..scene("election", "votes and disks")
+        ..scenario("election", "votes and disks")
     }
 }
 
@@ -28,9 +28,9 @@ fn violated_invariant(report: &Report) -> &str {
 
 #[test]
 fn all_models_pass_with_small_bounds() {
-    let mut all = models::scenes(true);
-    for scene in &mut all {
-        let budget = &mut scene.budget;
+    let mut all = models::scenarios(true);
+    for scenario in &mut all {
+        let budget = &mut scenario.budget;
         // These bounds are too small to reach every expected event, so none is required.
         budget.campaigns = budget.campaigns.min(1);
         budget.crashes = budget.crashes.min(1);
@@ -38,11 +38,11 @@ fn all_models_pass_with_small_bounds() {
         budget.proposals = budget.proposals.min(1);
         budget.changes = budget.changes.min(1);
         budget.duplicates = 0;
-        scene.expected_events.clear();
-        scene.drop_stale = model::scene::DropStale::All;
+        scenario.expected_events.clear();
+        scenario.drop_stale = model::scene::DropStale::All;
     }
-    for scene in all {
-        let report = run(scene);
+    for scenario in all {
+        let report = run(scenario);
         assert!(report.has_passed(), "{report:?}");
         assert!(report.states > 10, "{report:?}");
     }
@@ -52,7 +52,7 @@ fn all_models_pass_with_small_bounds() {
 #[test]
 fn state_counts_are_deterministic() {
     let counts = [(); 2].map(|()| {
-        let report = run(scene("reads", "read index"));
+        let report = run(scenario("reads", "read index"));
         (report.states, report.visits, report.depth)
     });
     assert_eq!(counts[0], counts[1]);
@@ -61,14 +61,14 @@ fn state_counts_are_deterministic() {
 /// The injected bug sends a vote before it is durable. A crash then loses the vote, and after the restart the node
 /// votes again in the same term (Raft §5.2).
 #[test]
-fn a_disk_that_answers_before_it_syncs_votes_twice() {
+fn sending_before_the_sync_causes_a_double_vote() {
     let options = NodeOptions {
         disks_send_before_sync: true,
         skips_durability_check: true,
         pre_votes_granted: true,
         ..NodeOptions::default()
     };
-    let report = run(election_scene(options));
+    let report = run(election_scenario(options));
     assert_eq!(violated_invariant(&report), "one-vote", "{report:?}");
     let path = report
         .violation
@@ -90,18 +90,18 @@ fn sending_before_the_sync_violates_durability() {
         ..NodeOptions::default()
     };
     assert_eq!(
-        violated_invariant(&run(election_scene(options))),
+        violated_invariant(&run(election_scenario(options))),
         "durable-before-said"
     );
 }
 
-/// A scene fails if one of its expected events never occurs.
+/// A scenario fails if one of its expected events never occurs.
 #[test]
 fn an_unreached_expected_event_fails_the_check() {
-    let mut scene = scene("replication", "figure 8");
-    scene.budget.campaigns = 1;
-    scene.expected_events = vec![Event::Elected, Event::SnapshotInstalled];
-    let report = run(scene);
+    let mut scenario = scenario("replication", "figure 8");
+    scenario.budget.campaigns = 1;
+    scenario.expected_events = vec![Event::Elected, Event::SnapshotInstalled];
+    let report = run(scenario);
     assert!(
         !report.has_passed() && report.violation.is_none(),
         "{report:?}"

@@ -1,4 +1,4 @@
-//! Programs that propose commands and read the state, and wait for every answer.
+//! Simulated applications that propose commands, read the state, and wait for every answer.
 
 use std::time::Duration;
 
@@ -18,19 +18,19 @@ const ANSWER_GRACE_PERIOD: Duration = Duration::from_millis(500);
 
 /// A request that has no answer yet.
 pub(crate) struct PendingRequest {
-    what: &'static str,
+    description: &'static str,
     deadline: Duration,
-    /// Checks the answer if it has arrived, and returns whether it has.
+    /// Returns whether the answer has arrived, and if so, checks the answer.
     poll: Box<dyn FnMut(&mut World) -> bool>,
 }
 
 impl World {
-    /// Sends a request to a node, which must answer within `timeout`. Returns `false` if the node does not run or is
-    /// paused. `check` receives the answer, and must not call a node.
+    /// Sends a request to a node, which must answer within `timeout`. Returns `false` if the node is down or paused.
+    /// `check` receives the answer, and must not call a node.
     pub(crate) fn send_request<R: 'static>(
         &mut self,
         at: usize,
-        (what, timeout): (&'static str, Duration),
+        (description, timeout): (&'static str, Duration),
         request: impl FnOnce(&mut Node, Duration) -> Receiver<R>,
         check: impl FnOnce(&mut Self, R) + 'static,
     ) -> bool {
@@ -44,7 +44,9 @@ impl World {
         let poll = Box::new(move |world: &mut Self| {
             match answer.try_recv() {
                 Err(TryRecvError::Empty) => return false,
-                Err(TryRecvError::Closed) => world.fail(format!("answered: n{at} dropped {what}")),
+                Err(TryRecvError::Closed) => {
+                    world.fail(format!("answered: n{at} dropped {description}"))
+                }
                 Ok(answer) => {
                     if let Some(check) = check.take() {
                         check(world, answer);
@@ -54,8 +56,8 @@ impl World {
             true
         });
         let deadline = self.queue.now() + timeout;
-        self.hosts[at].waiting.push(PendingRequest {
-            what,
+        self.hosts[at].pending_requests.push(PendingRequest {
+            description,
             deadline,
             poll,
         });
@@ -63,25 +65,28 @@ impl World {
         true
     }
 
-    /// Receives and checks the answers of this node to its callers.
+    /// Collects and checks the answers that the node on host `at` has sent to its callers.
     pub(crate) fn poll_answers(&mut self, at: usize) {
-        let mut waiting = std::mem::take(&mut self.hosts[at].waiting);
-        waiting.retain_mut(|waiting| !(waiting.poll)(self));
-        self.hosts[at].waiting = waiting;
+        let mut pending_requests = std::mem::take(&mut self.hosts[at].pending_requests);
+        pending_requests.retain_mut(|request| !(request.poll)(self));
+        self.hosts[at].pending_requests = pending_requests;
     }
 
     /// Reports a violation if this node should have answered a request by now.
     pub(crate) fn check_answer_deadlines(&mut self, at: usize) {
         let (host, now) = (&self.hosts[at], self.queue.now());
-        let is_late = |waiting: &&PendingRequest| {
-            waiting.deadline.max(host.deadlines_suspended_until) + ANSWER_GRACE_PERIOD < now
+        let is_late = |request: &&PendingRequest| {
+            request.deadline.max(host.deadlines_suspended_until) + ANSWER_GRACE_PERIOD < now
         };
-        if let Some(PendingRequest { what, .. }) = host.waiting.iter().find(is_late) {
-            self.fail(format!("answered: n{at} has not answered {what} in time"));
+        if let Some(PendingRequest { description, .. }) = host.pending_requests.iter().find(is_late)
+        {
+            self.fail(format!(
+                "answered: n{at} has not answered {description} in time"
+            ));
         }
     }
 
-    /// Proposes some commands on a random node, or reads there.
+    /// Picks a random node, and either proposes some commands or performs a read on that node.
     pub(crate) fn propose_or_read(&mut self) {
         let at = self.random_host();
         if self.random.permille(350) {
@@ -108,14 +113,14 @@ impl World {
         }
     }
 
-    /// Creates a command that takes `takes` to apply on every node.
-    pub(crate) fn command(&mut self, takes: Duration) -> (Command, Propose) {
+    /// Creates a command that every node needs `apply_time` to apply.
+    pub(crate) fn command(&mut self, apply_time: Duration) -> (Command, Propose) {
         let command = self.history.get().propose(self.queue.now());
-        let data = [command, takes.as_millis() as u64].map(u64::to_be_bytes);
+        let data = [command, apply_time.as_millis() as u64].map(u64::to_be_bytes);
         (command, Propose::new(Bytes::from(data.concat())))
     }
 
-    /// Proposes a command once, checks its outcome, and passes that to `then`.
+    /// Proposes a command once, checks the outcome, and passes the outcome to `then`.
     pub(crate) fn propose(
         &mut self,
         at: usize,
@@ -132,7 +137,7 @@ impl World {
             move |world, result| {
                 match &result {
                     Ok(committed) => {
-                        world.committed(command, committed);
+                        world.check_committed(command, committed);
                         if leader.is_some_and(|leader| leader != at) {
                             world.counts.add(Event::CommittedByFollower);
                         }
@@ -158,7 +163,7 @@ impl World {
     }
 
     /// Checks the index and response that a caller received for its committed command.
-    pub(crate) fn committed(&mut self, command: Command, committed: &Committed) {
+    pub(crate) fn check_committed(&mut self, command: Command, committed: &Committed) {
         let place = self.history.get().position_of(command);
         let response = committed.response.first_chunk().copied();
         let told = response.map(|bytes| (u64::from_be_bytes(bytes), committed.index.0));

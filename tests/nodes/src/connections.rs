@@ -12,12 +12,12 @@ use crate::world::{SimEvent, World, host_at};
 
 impl World {
     /// Whether a network partition separates the two hosts.
-    pub(crate) fn is_cut(&self, one: usize, other: usize) -> bool {
+    pub(crate) fn is_partitioned(&self, one: usize, other: usize) -> bool {
         self.isolated.is_some_and(|at| at == one || at == other)
     }
 
-    /// The connection in this direction, unless it is broken.
-    fn open(&mut self, link_id: LinkId) -> Option<&mut Connection> {
+    /// Returns the connection of a link, or `None` if there is none or it is broken.
+    fn live_connection(&mut self, link_id: LinkId) -> Option<&mut Connection> {
         let connection = self.links.get_mut(&link_id)?.connection.as_mut();
         connection.filter(|connection| !connection.is_broken)
     }
@@ -67,7 +67,10 @@ impl World {
     }
 
     pub(crate) fn arrive(&mut self, link_id: LinkId, number: u64, frame: Frame) {
-        let Some(connection) = self.open(link_id).filter(|open| open.number == number) else {
+        let Some(connection) = self
+            .live_connection(link_id)
+            .filter(|open| open.number == number)
+        else {
             return;
         };
         let (from, to) = (connection.from, connection.to);
@@ -84,7 +87,7 @@ impl World {
                     frame,
                 },
             );
-        } else if !self.is_cut(link_id.0, to) {
+        } else if !self.is_partitioned(link_id.0, to) {
             self.with_node(to, |node, now| node.receive(now, from, starts, vec![frame]));
         }
     }
@@ -94,26 +97,26 @@ impl World {
         let Some((from, starts)) = host.node.as_ref().map(|node| (node.id(), node.starts())) else {
             return;
         };
-        let (run, to) = (host.run, self.host_of(peer));
+        let (process_id, to) = (host.process_id, self.host_of(peer));
         let throttled = to.map_or(Duration::ZERO, |to| self.hosts[to].throttled_until);
         let due = self.queue.now() + Duration::from_micros(self.random.between(1_000, 200_000));
         self.at(due.max(throttled), move |world| {
             let to = world.host_of(peer);
-            let to = to.filter(|to| !world.is_cut(at, *to) && !world.is_paused(*to));
+            let to = to.filter(|to| !world.is_partitioned(at, *to) && !world.is_paused(*to));
             let receive =
                 |node: &mut Node, now| node.receive_snapshot(now, from, starts, &transfer);
             let used = to.and_then(|to| world.with_node(to, receive)) == Some(true);
             world.counts.add_if(used, Event::SnapshotInstalled);
-            world.call_when_unpaused(at, run, move |node, now| {
+            world.call_when_unpaused(at, process_id, move |node, now| {
                 node.snapshot_sent(now, peer, used)
             });
         });
     }
 
     pub(crate) fn dial(&mut self, link_id: LinkId) {
-        self.numbers += 1;
-        self.links.entry(link_id).or_default().dial_id = self.numbers;
-        self.dial_again(link_id, 200, 5_000);
+        self.last_id += 1;
+        self.links.entry(link_id).or_default().dial_id = self.last_id;
+        self.schedule_redial(link_id, 200, 5_000);
     }
 
     pub(crate) fn disconnect(&mut self, link_id: LinkId, reset: bool) {
@@ -121,17 +124,17 @@ impl World {
         self.break_connection(link_id, reset);
     }
 
-    fn dial_again(&mut self, link_id: LinkId, least: u64, most: u64) {
+    fn schedule_redial(&mut self, link_id: LinkId, min_micros: u64, max_micros: u64) {
         let dial_id = self.links[&link_id].dial_id;
-        let delay = Duration::from_micros(self.random.between(least, most));
+        let delay = Duration::from_micros(self.random.between(min_micros, max_micros));
         self.at(self.queue.now() + delay, move |world| {
             if dial_id != 0 && world.links[&link_id].dial_id == dial_id && !world.connect(link_id) {
-                world.dial_again(link_id, 5_000, 100_000);
+                world.schedule_redial(link_id, 5_000, 100_000);
             }
         });
     }
 
-    /// Tries the next address of the peer. Returns whether there is a connection now.
+    /// Dials the next address of the peer. Returns whether the link is now connected.
     fn connect(&mut self, link_id: LinkId) -> bool {
         let (at, peer) = link_id;
         let link = self.links.entry(link_id).or_default();
@@ -145,7 +148,7 @@ impl World {
         if self.is_paused(at) || to.is_some_and(|to| self.is_paused(to)) {
             return false;
         }
-        let to = to.filter(|to| !self.is_cut(at, *to));
+        let to = to.filter(|to| !self.is_partitioned(at, *to));
         let Some((to, other)) = to.and_then(|to| Some((to, self.hosts[to].node.as_ref()?))) else {
             let event = PeerEvent::Unreachable {
                 peer,
@@ -180,16 +183,16 @@ impl World {
             }
         };
         let hello = dialled.hello.clone();
-        self.numbers += 1;
+        self.last_id += 1;
         self.links.entry(link_id).or_default().connection = Some(Connection {
-            number: self.numbers,
+            number: self.last_id,
             from,
             to,
-            process_numbers: (self.hosts[at].run, self.hosts[to].run),
+            process_ids: (self.hosts[at].process_id, self.hosts[to].process_id),
             dialled,
             accepted,
             is_broken: false,
-            last: [self.queue.now(); 2],
+            last_arrival: [self.queue.now(); 2],
         });
         self.peer_event(to, arrived);
         self.peer_event(at, PeerEvent::Connected { peer, hello });
@@ -200,10 +203,13 @@ impl World {
         self.with_node(at, |node, now| node.peer_event(now, event));
     }
 
-    /// Breaks the connections of this host that one of their nodes has closed.
+    /// Breaks each connection of host `at` that the node at either end has closed.
     pub(crate) fn break_closed(&mut self, at: usize) {
         for link_id in self.links_of(at) {
-            if self.open(link_id).is_some_and(|open| open.is_closed()) {
+            if self
+                .live_connection(link_id)
+                .is_some_and(|open| open.is_closed())
+            {
                 self.break_connection(link_id, true);
             }
         }
@@ -211,7 +217,7 @@ impl World {
 
     /// Breaks a connection. The nodes at both ends notice it after a short delay.
     pub(crate) fn break_connection(&mut self, link_id: LinkId, reset: bool) {
-        let Some(connection) = self.open(link_id) else {
+        let Some(connection) = self.live_connection(link_id) else {
             return;
         };
         connection.is_broken = true;
@@ -228,7 +234,7 @@ impl World {
         let Some(Connection {
             from,
             to,
-            process_numbers,
+            process_ids,
             ..
         }) = link.connection.take()
         else {
@@ -239,19 +245,17 @@ impl World {
             peer: from,
             reason: DisconnectReason::Closed,
         };
-        self.call_when_unpaused(to, process_numbers.1, |node, now| {
-            node.peer_event(now, closed)
-        });
+        self.call_when_unpaused(to, process_ids.1, |node, now| node.peer_event(now, closed));
         if is_wanted {
             let lost = PeerEvent::Lost {
                 peer: link_id.1,
                 reset,
                 reason: DisconnectReason::Reset,
             };
-            self.call_when_unpaused(link_id.0, process_numbers.0, |node, now| {
+            self.call_when_unpaused(link_id.0, process_ids.0, |node, now| {
                 node.peer_event(now, lost)
             });
-            self.dial_again(link_id, 200, 50_000);
+            self.schedule_redial(link_id, 200, 50_000);
         }
     }
 }

@@ -1,5 +1,5 @@
-//! The events that must happen often enough. A simulation without a change of the leader proves nothing about such
-//! changes, so every run counts these events, and `make nodes` fails if one of them was too rare.
+//! The events that must happen often enough. For example, a simulation in which the leader never changes proves nothing
+//! about leader changes. So every run counts these events, and `make nodes` fails if one of them was too rare.
 
 sim::events! {
     Elected = "a leader was elected",

@@ -8,7 +8,7 @@ use crate::events::Event;
 use crate::world::{World, trace};
 
 impl World {
-    /// Chooses a node for a fault: often the leader, otherwise any.
+    /// Chooses the target of a fault: often the leader, otherwise a random node.
     pub(crate) fn pick_fault_target(&mut self) -> usize {
         let any = self.random_host();
         match self.random.permille(500) {
@@ -76,7 +76,7 @@ impl World {
                 }
             }
             10 | 11 => self.shut_down(at),
-            12 | 13 if self.history.get().len() > 0 => self.change_program(at),
+            12 | 13 if self.history.get().len() > 0 => self.change_app_version(at),
             14 => {
                 let stall = Duration::from_millis(self.random.between(100, 1_500));
                 trace!(self, "the subscribers of n{at} stall for {stall:?}");
@@ -100,9 +100,9 @@ impl World {
 
     pub(crate) fn shut_down(&mut self, at: usize) {
         trace!(self, "n{at} is shut down");
-        self.hosts[at].is_ending = true;
-        let run = self.hosts[at].run;
-        self.call_when_unpaused(at, run, |node, now| drop(node.shutdown(now)));
+        self.hosts[at].is_stopping = true;
+        let process_id = self.hosts[at].process_id;
+        self.call_when_unpaused(at, process_id, |node, now| drop(node.shutdown(now)));
     }
 
     pub(crate) fn pause(&mut self, at: usize, ms: u64) {
@@ -112,7 +112,7 @@ impl World {
         let host = &mut self.hosts[at];
         host.paused_until = host.paused_until.max(until);
         host.deadlines_suspended_until = host.deadlines_suspended_until.max(until);
-        // A read can be the first thing that the node handles, before it has noticed how much time has passed.
+        // After the pause, the node may handle a read before it notices how much time has passed.
         let leads = self.leader == Some(at);
         self.at(until, move |world| {
             if leads {
@@ -139,8 +139,8 @@ impl World {
         self.after(delay, |world| world.isolated = None);
     }
 
-    /// Upgrades a node, or all of them, or rolls one back even if the cluster has switched.
-    fn change_program(&mut self, at: usize) {
+    /// Upgrades one node or all nodes, or downgrades one node, even if the cluster already uses the new version.
+    fn change_app_version(&mut self, at: usize) {
         if self.hosts[at].version > self.old_version {
             if self.history.get().version > self.old_version {
                 self.counts.add(Event::RolledBack);
@@ -157,7 +157,7 @@ impl World {
         }
     }
 
-    /// Restarts a node with a program that supports this version of the state machine, if it has another one.
+    /// Restarts a node with support for state machine version `version`, unless that is already its version.
     pub(crate) fn restart_with(&mut self, at: usize, version: u32) {
         if std::mem::replace(&mut self.hosts[at].version, version) != version {
             trace!(self, "n{at} gets a program of version {version}");

@@ -4,9 +4,10 @@
 //! - `one-order`: every node applies the same commands in the same order, with the same indexes, log times and
 //!   versions.
 //! - `applied-once`: no command is applied twice.
-//! - `outcome-true`: a committed command is at the index that its caller has received, with the same response. A
-//!   command is never applied if the error that its caller has received excludes this.
-//! - `read-fresh`: a read sees every command whose outcome was known before it, and all that an earlier read saw.
+//! - `outcome-true`: a committed command has the index and the response that its caller received. A command is never
+//!   applied if its caller received an error that says it was not applied.
+//! - `read-fresh`: a read sees every command whose outcome was known when the read started, and every command that an
+//!   earlier read saw.
 //! - `state-whole`: a snapshot holds the state of the commands that it covers.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -20,7 +21,7 @@ use crate::log_time::LogTime;
 /// The unique number of a command.
 pub(crate) type Command = u64;
 
-/// A command as a state machine has received it.
+/// A command as it was passed to a state machine.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct AppliedCommand {
     pub(crate) command: Command,
@@ -45,7 +46,7 @@ pub(crate) struct History {
     digests: Vec<u64>,
     /// The commands that must not be applied.
     not_applied: BTreeSet<Command>,
-    /// The names of checks whose violations do not count.
+    /// The names of the checks whose violations are ignored.
     pub(crate) skipped: Vec<String>,
     violation: Option<String>,
 }
@@ -110,7 +111,7 @@ impl History {
         Some((place, self.log[place as usize - 1].at.index.0))
     }
 
-    /// Records that a command must not be applied, because the error that its caller has received excludes this.
+    /// Records that a command must never be applied, because its caller received an error that says it was not applied.
     pub(crate) fn record_not_applied(&mut self, command: Command) {
         if let Some((_, index)) = self.position_of(command) {
             self.record_violation(format!(

@@ -1,4 +1,4 @@
-//! The hosts of a run: how their processes start, work and end.
+//! The simulated hosts, and how their node processes start, run and exit.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -24,12 +24,12 @@ pub(crate) struct Host {
     pub(crate) id: Option<NodeId>,
     pub(crate) disk: MemoryDisk,
     /// Identifies the disk. A wiped disk gets a new number.
-    number: u64,
+    disk_id: u64,
     pub(crate) node: Option<Node>,
-    pub(crate) waiting: Vec<PendingRequest>,
+    pub(crate) pending_requests: Vec<PendingRequest>,
     pub(crate) subscribers: [Subscriber; 2],
-    /// The number of processes so far, which identifies the current one.
-    pub(crate) run: u64,
+    /// Identifies the current process. It is incremented whenever the process is replaced.
+    pub(crate) process_id: u64,
     /// For each kind of work, whether it is already in the event queue.
     scheduled: [bool; Work::ALL.len()],
 
@@ -37,7 +37,7 @@ pub(crate) struct Host {
     pub(crate) is_initial_peer: bool,
     pub(crate) is_learner: bool,
     pub(crate) replacing: Option<NodeId>,
-    /// The version of the state machine that its next process supports.
+    /// The state machine version that the next process on this host will support.
     pub(crate) version: u32,
     /// The highest state machine version that any process on this host has supported.
     pub(crate) highest_version: Option<u32>,
@@ -59,20 +59,20 @@ pub(crate) struct Host {
     pub(crate) may_fail: bool,
     pub(crate) has_lost_entries: bool,
     /// The node is shutting down or leaving the cluster.
-    pub(crate) is_ending: bool,
+    pub(crate) is_stopping: bool,
 }
 
 impl Host {
     pub(crate) fn folder(&self) -> Incarnation {
-        Incarnation(self.number.into())
+        Incarnation(self.disk_id.into())
     }
 
-    /// Resets the host, and gives it an empty disk with this number.
-    pub(crate) fn wipe(&mut self, number: u64) {
+    /// Resets the host, and gives it an empty disk identified by `disk_id`.
+    pub(crate) fn wipe(&mut self, disk_id: u64) {
         *self = Self {
-            disk: MemoryDisk::with_incarnation(Incarnation(number.into())),
-            number,
-            run: self.run + 1,
+            disk: MemoryDisk::with_incarnation(Incarnation(disk_id.into())),
+            disk_id,
+            process_id: self.process_id + 1,
             ..Self::default()
         };
     }
@@ -111,9 +111,9 @@ impl World {
     pub(crate) fn start(&mut self, at: usize) {
         let config = self.config(at);
         let host = &mut self.hosts[at];
-        host.run += 1;
+        host.process_id += 1;
         host.scheduled = Default::default();
-        (host.may_fail, host.is_ending) = (false, false);
+        (host.may_fail, host.is_stopping) = (false, false);
         host.highest_version = host.highest_version.max(Some(host.version));
         let machine = Machine::new(
             self.history.clone(),
@@ -133,16 +133,23 @@ impl World {
         if let Some(bug) = self.bug {
             node.break_with(bug);
         }
-        let (run, id) = (host.run, node.id());
+        let (process_id, id) = (host.process_id, node.id());
         host.node = Some(node);
         trace!(self, "n{at} starts as node {id}");
         let count = self.random.below(5);
         let first = Duration::from_micros(self.random.below(10_000));
-        self.queue.after(first, SimEvent::Tick { at, run, count });
+        self.queue.after(
+            first,
+            SimEvent::Tick {
+                at,
+                process_id,
+                count,
+            },
+        );
         self.after_call(at);
     }
 
-    /// Ends a process and breaks its connections. The node is started again later.
+    /// Kills the process on a host and breaks its connections. The node is restarted later.
     pub(crate) fn kill(&mut self, at: usize) {
         let host = &mut self.hosts[at];
         let Some(node) = host.node.take() else {
@@ -166,9 +173,9 @@ impl World {
             self.break_connection(link_id, true);
         }
         let due = self.queue.now() + Duration::from_millis(self.random.between(5, 1_500));
-        let run = self.hosts[at].run;
+        let process_id = self.hosts[at].process_id;
         self.at(due.max(self.hosts[at].down_until), move |world| {
-            if world.hosts[at].run == run {
+            if world.hosts[at].process_id == process_id {
                 world.start(at);
             }
         });
@@ -178,13 +185,13 @@ impl World {
         self.queue.now() < self.hosts[at].paused_until
     }
 
-    /// Whether the node runs, and is not about to end.
+    /// Whether the node is running and is not shutting down or leaving the cluster.
     pub(crate) fn is_up(&self, at: usize) -> bool {
         let host = &self.hosts[at];
-        host.node.is_some() && !host.is_ending
+        host.node.is_some() && !host.is_stopping
     }
 
-    /// Calls a node, if it runs, and carries out what it requests.
+    /// Calls the node on host `at`, if it is running, and then carries out the node's outputs.
     pub(crate) fn with_node<R>(
         &mut self,
         at: usize,
@@ -200,34 +207,49 @@ impl World {
         Some(result)
     }
 
-    /// Calls process number `run` of a host, after any pause. Does nothing if that process has ended.
+    /// Runs `call` on the node of host `at` as soon as the node is not paused. Does nothing if the process identified
+    /// by `process_id` has exited by then.
     pub(crate) fn call_when_unpaused(
         &mut self,
         at: usize,
-        run: u64,
+        process_id: u64,
         call: impl FnOnce(&mut Node, Duration) + 'static,
     ) {
-        if self.hosts[at].run != run {
+        if self.hosts[at].process_id != process_id {
         } else if self.is_paused(at) {
             let due = self.hosts[at].paused_until;
-            self.at(due, move |world| world.call_when_unpaused(at, run, call));
+            self.at(due, move |world| {
+                world.call_when_unpaused(at, process_id, call)
+            });
         } else {
             self.with_node(at, call);
         }
     }
 
-    pub(crate) fn tick(&mut self, at: usize, run: u64, count: u64) {
+    pub(crate) fn tick(&mut self, at: usize, process_id: u64, count: u64) {
         let host = &self.hosts[at];
-        if host.run != run || host.node.is_none() {
+        if host.process_id != process_id || host.node.is_none() {
             return;
         }
         if self.is_paused(at) {
-            return self
-                .queue
-                .at(host.paused_until, SimEvent::Tick { at, run, count });
+            return self.queue.at(
+                host.paused_until,
+                SimEvent::Tick {
+                    at,
+                    process_id,
+                    count,
+                },
+            );
         }
         let count = count + 1;
-        self.queue.after(TICK, SimEvent::Tick { at, run, count });
+        self.queue.after(
+            TICK,
+            SimEvent::Tick {
+                at,
+                process_id,
+                count,
+            },
+        );
         let sweeps = count.is_multiple_of(5);
         self.with_node(at, |node, now| node.tick(now, sweeps));
         if sweeps {
@@ -237,9 +259,9 @@ impl World {
         }
     }
 
-    pub(crate) fn work(&mut self, at: usize, run: u64, work: Work) {
+    pub(crate) fn work(&mut self, at: usize, process_id: u64, work: Work) {
         let host = &mut self.hosts[at];
-        if host.run != run || host.node.is_none() {
+        if host.process_id != process_id || host.node.is_none() {
             return;
         }
         let due = match work {
@@ -247,13 +269,20 @@ impl World {
             _ => host.paused_until,
         };
         if self.queue.now() < due {
-            return self.queue.at(due, SimEvent::Work { at, run, work });
+            return self.queue.at(
+                due,
+                SimEvent::Work {
+                    at,
+                    process_id,
+                    work,
+                },
+            );
         }
         host.scheduled[work as usize] = false;
         self.with_node(at, |node, now| node.run(work, now));
     }
 
-    /// After a call to a node: records its state, carries out its outputs and schedules its work.
+    /// Records a node's state, carries out its outputs and schedules its work. Runs after every call to the node.
     fn after_call(&mut self, at: usize) {
         let (host, now) = (&mut self.hosts[at], self.queue.now());
         let Some(node) = host.node.as_mut() else {
@@ -268,8 +297,8 @@ impl World {
             }
         }
         host.has_formed |= role.is_some();
-        // Nodes do not store what their peers support. So a leader that has restarted since the cluster formed cannot
-        // switch before it has met them again, and does not wait for that. The manual states this exception.
+        // Nodes do not persist which versions their peers support. A leader that has restarted since the cluster formed
+        // cannot switch versions until it reconnects to them, and does not wait for that. The manual documents this.
         if matches!(role, Some((Role::Leader, term)) if term.0 > self.term) && node.starts() > 1 {
             let mut peers = (1..=self.initial_peer_count as u64)
                 .map(NodeId)
@@ -285,10 +314,14 @@ impl World {
             Some((Role::Leader, term)) if term.0 > self.term => {
                 trace!(self, "n{at} leads term {term}");
                 self.counts.add(Event::Elected);
-                if self.hosts.iter().any(|host| !host.waiting.is_empty()) {
+                if self
+                    .hosts
+                    .iter()
+                    .any(|host| !host.pending_requests.is_empty())
+                {
                     self.counts.add(Event::LeaderChanged);
                 }
-                self.history.get().log_time.elected();
+                self.history.get().log_time.record_election();
                 self.past_leaders.push(id);
                 (self.leader, self.term) = (Some(at), term.0);
             }
@@ -300,15 +333,15 @@ impl World {
             self.output(at, output);
         }
         if let Some(failure) = failure {
-            return self.failed(at, &failure);
+            return self.on_node_failed(at, &failure);
         }
         self.schedule_work(at);
         self.poll_answers(at);
     }
 
-    fn failed(&mut self, at: usize, failure: &NodeFailure) {
+    fn on_node_failed(&mut self, at: usize, failure: &NodeFailure) {
         trace!(self, "n{at} has failed: {failure}");
-        self.hosts[at].is_ending = true;
+        self.hosts[at].is_stopping = true;
         self.poll_answers(at);
         let host = &self.hosts[at];
         match failure {
@@ -350,8 +383,15 @@ impl World {
                 Work::Gathered => micros(node.gathers_for()),
             };
             host.scheduled[work as usize] = true;
-            let (delay, run) = (Duration::from_micros(delay), host.run);
-            self.queue.after(delay, SimEvent::Work { at, run, work });
+            let (delay, process_id) = (Duration::from_micros(delay), host.process_id);
+            self.queue.after(
+                delay,
+                SimEvent::Work {
+                    at,
+                    process_id,
+                    work,
+                },
+            );
         }
     }
 
@@ -363,18 +403,18 @@ impl World {
             Output::Snapshot(transfer) => self.send_snapshot(at, transfer),
             Output::Reach(reach) => self.check_reachable(at, reach),
             Output::FindNodes { address, question } => {
-                let run = self.hosts[at].run;
+                let process_id = self.hosts[at].process_id;
                 self.after(1, move |world| {
                     world.inquire(at, host_at(&address), question, move |world, answer| {
                         let answer = answer.unwrap_or_default();
-                        world.call_when_unpaused(at, run, move |node, now| {
+                        world.call_when_unpaused(at, process_id, move |node, now| {
                             node.nodes_found(now, &answer)
                         });
                     });
                 });
             }
             Output::Departs => {
-                self.hosts[at].is_ending = true;
+                self.hosts[at].is_stopping = true;
                 self.check_departure(at);
             }
             Output::Ended => {

@@ -1,7 +1,7 @@
-//! A simulation of whole nodes: all parts of `raft-actor` that make decisions, in virtual time and from one seed.
+//! A simulation of whole nodes. It runs all the decision logic of `raft-actor` in virtual time, driven by one seed.
 //!
-//! `tests/sim` simulates the protocol. Here, the shell around it is tested: how proposals reach the leader and are sent
-//! again, how callers are answered, when reads are confirmed, and how a node starts, fails and ends.
+//! `tests/sim` simulates the protocol. This crate tests the code around the protocol: how proposals reach the leader
+//! and are retried, how callers are answered, when reads are confirmed, and how a node starts, fails and stops.
 //!
 //! Read the modules in this order: `world` and `hosts` (a run and its nodes); `faults`, `members`, `recovery` and
 //! `trials` (what happens); `callers`, `sessions`, `subscribers`, `history` and `log_time` (what is checked);

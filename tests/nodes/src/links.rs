@@ -1,7 +1,7 @@
 //! The connections between the nodes, one for each direction.
 //!
-//! Frames of a lane arrive in order, and urgent ones may overtake the others, as with a real connection. When a
-//! connection breaks, the frames on it are lost.
+//! As on a real connection, frames of the same priority arrive in order, and urgent frames may overtake the others.
+//! When a connection breaks, the frames in flight are lost.
 
 use std::time::Duration;
 
@@ -13,7 +13,7 @@ use sim::Random;
 /// Identifies a link by the host that dials and the peer that it dials.
 pub(crate) type LinkId = (usize, NodeId);
 
-/// The attempts of one process to stay connected to a peer.
+/// The state of one process's connection to a peer, including its attempts to reconnect.
 #[derive(Default)]
 pub(crate) struct Link {
     /// Identifies the current series of dial attempts, or is 0 if the process no longer wants a connection.
@@ -29,17 +29,17 @@ pub(crate) struct Connection {
     pub(crate) from: NodeId,
     /// The host that accepted the connection.
     pub(crate) to: usize,
-    /// The process numbers (`Host::run`) on the dialling and the accepting host.
-    pub(crate) process_numbers: (u64, u64),
+    /// The process ids (`Host::process_id`) on the dialling host and on the accepting host.
+    pub(crate) process_ids: (u64, u64),
     pub(crate) dialled: End,
     pub(crate) accepted: End,
     /// The connection is broken, but the nodes have not noticed yet.
     pub(crate) is_broken: bool,
     /// The arrival time of the last frame that was sent, for ordinary and for urgent frames.
-    pub(crate) last: [Duration; 2],
+    pub(crate) last_arrival: [Duration; 2],
 }
 
-/// Whether the frame may overtake others. That holds for all Raft messages except AppendEntries.
+/// Whether the frame may overtake other frames, which is true of all Raft messages except AppendEntries.
 fn is_urgent(frame: &Frame) -> bool {
     matches!(frame, Frame::Raft(message) if !matches!(message, Message::Open(OpenMessage::AppendEntries(_))))
 }
@@ -56,9 +56,9 @@ impl Connection {
             true => random.between(1_000, 30_000),
             false => random.between(30, 400),
         };
-        let last = &mut self.last[usize::from(is_urgent(frame))];
-        *last = (now + Duration::from_micros(micros)).max(*last);
-        *last
+        let last_arrival = &mut self.last_arrival[usize::from(is_urgent(frame))];
+        *last_arrival = (now + Duration::from_micros(micros)).max(*last_arrival);
+        *last_arrival
     }
 
     /// Whether one of the nodes has closed the connection because it no longer accepts the other.

@@ -1,16 +1,16 @@
 //! Compares the log time of commands with the real time.
 //!
-//! A leader gives a command its time after the command was proposed, and before any node applies it. So each command
-//! limits from both sides how far the log time is ahead of the real time. That difference must never grow
-//! (`time-not-fast`). It must not shrink within a term, and by at most [`MAX_LOSS_PER_ELECTION_MS`] for each change of
-//! leader while only one node has a fault (`time-advances`).
+//! A leader assigns a log time to a command after the command is proposed and before any node applies it. So each
+//! command gives a lower and an upper bound for the offset of the log time from the real time. The offset must never
+//! grow (`time-not-fast`). While only one node has a fault, the offset must not shrink within a term, and may shrink by
+//! at most [`MAX_LOSS_PER_ELECTION_MS`] per leader change (`time-advances`).
 
-/// The log time that a change of leader may lose, in milliseconds: two of the longest election timeouts.
+/// How far the log time may fall behind per leader change, in milliseconds: twice the longest election timeout.
 const MAX_LOSS_PER_ELECTION_MS: i64 = 800;
-/// The error from rounding and from the ticks of the clock, in milliseconds.
+/// The allowance for rounding and clock granularity, in milliseconds.
 const TOLERANCE_MS: i64 = 25;
 
-/// See the [module](self). All times are in milliseconds.
+/// Tracks the offset of the log time from the real time. All times are in milliseconds.
 #[derive(Default)]
 pub(crate) struct LogTime {
     /// The upper and lower bounds for how far the log time is ahead of the real time.
@@ -24,21 +24,21 @@ pub(crate) struct LogTime {
 }
 
 impl LogTime {
-    /// From now on, at most one node has a fault.
+    /// Starts the phase in which at most one node has a fault.
     pub(crate) fn begin_single_fault_phase(&mut self) {
         self.is_single_fault_phase = true;
     }
 
-    /// Allows the log time to fall behind by `ms`, because it need not advance while the leader is paused.
+    /// Allows the log time to fall behind by `ms` milliseconds, because it need not advance while the leader is paused.
     pub(crate) fn leader_paused(&mut self, ms: u64) {
         self.min_offset = self.min_offset.map(|min_offset| min_offset - ms as i64);
     }
 
-    pub(crate) fn elected(&mut self) {
+    pub(crate) fn record_election(&mut self) {
         self.elections = self.elections.map(|count| count + 1);
     }
 
-    /// Checks the next command, which was proposed and applied at these times.
+    /// Checks the log time of the next command against the real times at which it was proposed and applied.
     pub(crate) fn check(
         &mut self,
         (term, log_time): (u64, i64),

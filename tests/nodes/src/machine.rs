@@ -15,27 +15,28 @@ use crate::history::{AppliedCommand, SharedHistory, extend_digest};
 #[derive(Default)]
 pub(crate) struct ApplyDelay {
     per_command_ms: AtomicU64,
-    next: AtomicU64,
+    next_command_ms: AtomicU64,
 }
 
 impl ApplyDelay {
-    /// Makes every command take `ms`.
+    /// Makes every command take `ms` milliseconds to apply.
     pub(crate) fn set_per_command(&self, ms: u64) {
         self.per_command_ms.store(ms, Relaxed);
     }
 
-    /// Makes only the next command block for `ms`.
+    /// Makes only the next command block for `ms` milliseconds.
     pub(crate) fn block_next(&self, ms: u64) {
-        self.next.store(ms, Relaxed);
+        self.next_command_ms.store(ms, Relaxed);
     }
 
-    fn spend(&self, more: u64) {
-        let ms = self.per_command_ms.load(Relaxed) + self.next.swap(0, Relaxed) + more;
+    fn simulate_delay(&self, extra_ms: u64) {
+        let ms =
+            self.per_command_ms.load(Relaxed) + self.next_command_ms.swap(0, Relaxed) + extra_ms;
         spend(Duration::from_millis(ms));
     }
 }
 
-/// See the [module](self).
+/// A state machine that counts the commands and records them in the shared history.
 pub(crate) struct Machine {
     history: SharedHistory,
     apply_delay: Arc<ApplyDelay>,
@@ -67,7 +68,7 @@ impl Machine {
     }
 }
 
-/// Reads the two numbers of a command or a snapshot.
+/// Decodes a command or a snapshot, each of which consists of two numbers.
 pub(crate) fn read_two_numbers(from: &mut dyn Read) -> io::Result<[u64; 2]> {
     let mut bytes = [[0; 8]; 2];
     from.read_exact(bytes.as_flattened_mut())?;
@@ -77,8 +78,8 @@ pub(crate) fn read_two_numbers(from: &mut dyn Read) -> io::Result<[u64; 2]> {
 impl BytesStateMachine for Machine {
     fn apply(&mut self, at: EntryContext, command: &Bytes) -> Result<Bytes, ApplyError> {
         let numbers = read_two_numbers(&mut &command[..]);
-        let [command, takes] = numbers.map_err(|_| ApplyError::unknown_command())?;
-        self.apply_delay.spend(takes);
+        let [command, apply_ms] = numbers.map_err(|_| ApplyError::unknown_command())?;
+        self.apply_delay.simulate_delay(apply_ms);
         let applied = AppliedCommand {
             command,
             at,

@@ -1,4 +1,4 @@
-//! Nodes that join and depart, and the requests of operators.
+//! Simulates nodes that join and leave the cluster, and requests from operators.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -11,11 +11,11 @@ use raft_actor::{ChangeMembership, Configuration, Leave, MembershipChanged, Node
 use crate::events::Event;
 use crate::world::{TIMEOUT, World, host_at, trace};
 
-/// The timeout of requests that cannot set one.
+/// The timeout of requests whose API has no timeout parameter.
 const DEFAULT_TIMEOUT: Duration = Duration::from_secs(10);
 
 impl World {
-    /// Starts a node with an empty disk on a host that has none, if there is such a host.
+    /// Starts a node with an empty disk on an unused host, if there is one.
     pub(crate) fn add_node(&mut self, replacing: Option<NodeId>) {
         if let Some(at) = self.hosts.iter().position(|host| !host.is_used) {
             self.join(at, replacing);
@@ -39,11 +39,12 @@ impl World {
     fn ask_to_join(&mut self, at: usize, to: usize) {
         let request = join_request(&self.config(at), self.hosts[at].folder());
         self.inquire(at, to, request, move |world, answer| {
-            // The answer may be lost, so that the node asks again when it is a member already.
-            let is_lost = world.is_cut(at, to) || !world.is_healed && world.random.permille(100);
+            // The answer may be lost, in which case the node asks again although it is already a member.
+            let is_lost =
+                world.is_partitioned(at, to) || !world.is_healed && world.random.permille(100);
             let answer = answer.filter(|_| !is_lost).unwrap_or_default();
             match join_answered(&world.hosts[at].disk, &answer) {
-                Ok(Admission::Joined(id)) => world.joined(at, id),
+                Ok(Admission::Joined(id)) => world.on_joined(at, id),
                 Ok(Admission::Redirect(to)) => {
                     world.after(5, move |world| world.ask_to_join(at, host_at(&to)));
                 }
@@ -53,7 +54,7 @@ impl World {
         });
     }
 
-    fn joined(&mut self, at: usize, id: NodeId) {
+    fn on_joined(&mut self, at: usize, id: NodeId) {
         trace!(self, "n{at} has joined as node {id}");
         self.counts.add(Event::Joined);
         let folder = self.members.folders().get(&id).copied();
@@ -76,7 +77,7 @@ impl World {
         then: impl FnOnce(&mut Self, Option<Bytes>) + 'static,
     ) {
         let remote = SocketAddr::from(([127, 0, 0, at as u8 + 1], 7001));
-        let is_reached = !self.is_cut(at, to) && !self.is_paused(to);
+        let is_reached = !self.is_partitioned(at, to) && !self.is_paused(to);
         let inquire = |node: &mut Node, now| node.inquire(now, remote, request);
         let mut answer = is_reached.then(|| self.with_node(to, inquire)).flatten();
         let (mut then, until) = (Some(then), self.queue.now() + Duration::from_secs(4));
@@ -99,11 +100,13 @@ impl World {
 
     /// Simulates the leader's check that a joining node is reachable at its address.
     pub(crate) fn check_reachable(&mut self, at: usize, reach: Reach) {
-        let (run, to) = (self.hosts[at].run, host_at(reach.address()));
+        let (process_id, to) = (self.hosts[at].process_id, host_at(reach.address()));
         let delay = self.random.between(1, 50);
         self.after(delay, move |world| {
-            let folder = (!world.is_cut(at, to)).then_some(world.hosts[to].folder());
-            world.call_when_unpaused(at, run, move |node, now| node.reached(now, reach, folder));
+            let folder = (!world.is_partitioned(at, to)).then_some(world.hosts[to].folder());
+            world.call_when_unpaused(at, process_id, move |node, now| {
+                node.reached(now, reach, folder)
+            });
         });
     }
 
@@ -122,11 +125,11 @@ impl World {
     /// Stops the node of a host permanently, and gives the host an empty disk.
     pub(crate) fn wipe(&mut self, at: usize) {
         self.kill(at);
-        self.numbers += 1;
-        self.hosts[at].wipe(self.numbers);
+        self.last_id += 1;
+        self.hosts[at].wipe(self.last_id);
     }
 
-    /// The disk of a member is lost, and a new node replaces it: at the same address, or at another one.
+    /// Destroys a member's disk, and replaces the member with a new node at the same or a different address.
     pub(crate) fn lose_disk(&mut self, at: usize) {
         trace!(self, "n{at} loses its disk");
         self.counts.add(Event::DiskLost);
@@ -149,7 +152,7 @@ impl World {
         self.lost_member.is_none() && has_formed && has_majority && is_member
     }
 
-    /// Sends a random request of an operator to a node.
+    /// Sends a random operator request to a node.
     pub(crate) fn send_operator_request(&mut self, at: usize) {
         let other = self.pick_fault_target();
         let Some(id) = self.hosts[other].id else {

@@ -1,14 +1,14 @@
-//! The planned events, in virtual time. Events that are due at the same time happen in the order in which they were
-//! planned.
+//! The queue of scheduled events, in virtual time. Events that are due at the same time happen in the order in which
+//! they were scheduled.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// See the [module](self).
+/// The current virtual time and the scheduled events.
 pub(crate) struct Queue<T> {
     now: Duration,
     scheduled: BTreeMap<(Duration, u64), T>,
-    number: u64,
+    last_sequence: u64,
 }
 
 impl<T> Queue<T> {
@@ -16,7 +16,7 @@ impl<T> Queue<T> {
         Self {
             now: Duration::ZERO,
             scheduled: BTreeMap::new(),
-            number: 0,
+            last_sequence: 0,
         }
     }
 
@@ -24,20 +24,20 @@ impl<T> Queue<T> {
         self.now
     }
 
-    /// Plans an event at `due`, or at once if that time has passed.
-    pub(crate) fn at(&mut self, due: Duration, what: T) {
-        self.number += 1;
+    /// Schedules an event for time `due`, or for now if that time has passed.
+    pub(crate) fn at(&mut self, due: Duration, event: T) {
+        self.last_sequence += 1;
         self.scheduled
-            .insert((due.max(self.now), self.number), what);
+            .insert((due.max(self.now), self.last_sequence), event);
     }
 
-    pub(crate) fn after(&mut self, delay: Duration, what: T) {
-        self.at(self.now + delay, what);
+    pub(crate) fn after(&mut self, delay: Duration, event: T) {
+        self.at(self.now + delay, event);
     }
 
     pub(crate) fn next(&mut self) -> Option<T> {
-        let ((due, _), what) = self.scheduled.pop_first()?;
+        let ((due, _), event) = self.scheduled.pop_first()?;
         self.now = due;
-        Some(what)
+        Some(event)
     }
 }

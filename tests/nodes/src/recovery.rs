@@ -1,5 +1,5 @@
-//! Heals all faults. Then the cluster must recover: with at least three voters, which all run the newer program, are
-//! ready, have applied everything, and commit a proposal.
+//! Heals all faults and checks that the cluster recovers. A recovered cluster has at least three voters. Each of them
+//! runs the newer application version, is ready, has applied all entries, and can commit a proposal.
 
 use std::time::Duration;
 
@@ -8,9 +8,10 @@ use raft_actor::ChangeMembership;
 use crate::events::Event;
 use crate::world::{TIMEOUT, World, trace};
 
-/// The time that the cluster has to recover.
+/// The time within which the cluster must recover.
 const RECOVERY_TIMEOUT: Duration = Duration::from_secs(20);
-/// After this time, the operator stops a removed node, which cannot learn of its removal if all its peers are gone.
+/// How long the operator waits before stopping a removed node. A node whose peers are all gone cannot learn that it was
+/// removed, so it would not stop by itself.
 const REMOVAL_TIMEOUT: Duration = Duration::from_secs(3);
 
 impl World {
@@ -37,7 +38,8 @@ impl World {
         });
     }
 
-    /// Takes the next step that an operator would take. Returns an error that says why recovery is not complete.
+    /// Takes the next repair step that an operator would take. Until recovery is complete, returns the reason as an
+    /// error.
     fn repair(&mut self, waited: Duration) -> Result<(), String> {
         let new_version = self.old_version + 1;
         for at in self.used_hosts().collect::<Vec<_>>() {
@@ -54,13 +56,13 @@ impl World {
             self.add_node(None);
         }
         let leader = self.leader.ok_or("there is no leader")?;
-        if self.history.get().len() == 0 && self.hosts[leader].waiting.is_empty() {
+        if self.history.get().len() == 0 && self.hosts[leader].pending_requests.is_empty() {
             let (command, message) = self.command(Duration::ZERO);
             self.propose(leader, command, (message, TIMEOUT), |_, _| {});
         }
         if !self.is_upgrade_automatic {
             self.is_upgrade_allowed = true;
-            self.call_when_unpaused(leader, self.hosts[leader].run, |node, now| {
+            self.call_when_unpaused(leader, self.hosts[leader].process_id, |node, now| {
                 node.allow_upgrade(now)
             });
         }
@@ -74,7 +76,7 @@ impl World {
             }
         }
         if change != ChangeMembership::new() {
-            if self.hosts[leader].waiting.is_empty() {
+            if self.hosts[leader].pending_requests.is_empty() {
                 self.change(leader, change, Event::Promoted, |_| true);
             }
             return Err(format!("not all members vote: {}", self.members));
@@ -111,7 +113,9 @@ impl World {
             .any(|one| self.history.get().after(one.through).is_some())
         {
             "has a subscriber that is behind".to_owned()
-        } else if !host.waiting.is_empty() || now < host.paused_until.max(host.stalled_until) {
+        } else if !host.pending_requests.is_empty()
+            || now < host.paused_until.max(host.stalled_until)
+        {
             "has callers that wait".to_owned()
         } else {
             return Ok(());
@@ -129,7 +133,10 @@ impl World {
             if world.counts.of(Event::ReadFailed) > failed {
                 world.fail("recovers: a read has failed".to_owned());
             }
-            world.is_over = world.hosts.iter().all(|host| host.waiting.is_empty());
+            world.is_over = world
+                .hosts
+                .iter()
+                .all(|host| host.pending_requests.is_empty());
             true
         });
     }
@@ -146,7 +153,10 @@ impl World {
             });
         }
         self.every(100, move |world| {
-            let waits = world.hosts.iter().any(|host| !host.waiting.is_empty());
+            let waits = world
+                .hosts
+                .iter()
+                .any(|host| !host.pending_requests.is_empty());
             if !waits {
                 then(world);
             }

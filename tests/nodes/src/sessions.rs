@@ -1,5 +1,5 @@
-//! Clients with a session of their own. Each proposes one command at a time, and asks any node until it knows the
-//! outcome: it proposes the command again, resolves it or cancels it.
+//! Clients that manage their own sessions. Each client proposes one command at a time. Until it knows the outcome, it
+//! asks random nodes to propose the command again, to resolve it or to cancel it.
 
 use std::time::Duration;
 
@@ -10,7 +10,7 @@ use crate::events::Event;
 use crate::history::Command;
 use crate::world::{TIMEOUT, World};
 
-/// How long a session lasts without use.
+/// The idle time after which a session expires.
 const SESSION_TIMEOUT: Duration = Duration::from_millis(1_500);
 
 /// A client's command, which is retried until its outcome is known.
@@ -20,15 +20,15 @@ struct ClientCommand {
     command: Command,
     message: Propose,
     /// A lower bound for the time when the session was last used.
-    used: Duration,
+    last_used_at: Duration,
     is_first_attempt: bool,
 }
 
 impl World {
     /// Opens a session for a client, or stops the client after `callers_stop_at`.
     pub(crate) fn open_session(&mut self) {
-        let (at, used) = (self.random_host(), self.queue.now());
-        if used >= self.callers_stop_at {
+        let (at, last_used_at) = (self.random_host(), self.queue.now());
+        if last_used_at >= self.callers_stop_at {
             self.clients -= 1;
             return;
         }
@@ -37,7 +37,7 @@ impl World {
         let check = move |world: &mut Self, result| match result {
             Ok(session) => {
                 let sequence = 0;
-                world.next_command(ProposalId { session, sequence }, used);
+                world.next_command(ProposalId { session, sequence }, last_used_at);
             }
             Err(_) => world.after(20, Self::open_session),
         };
@@ -46,7 +46,7 @@ impl World {
         }
     }
 
-    fn next_command(&mut self, mut id: ProposalId, used: Duration) {
+    fn next_command(&mut self, mut id: ProposalId, last_used_at: Duration) {
         let pause = match self.random.permille(20) {
             true => self.random.between(1_000, 2_500),
             false => self.random.between(1, 100),
@@ -65,7 +65,7 @@ impl World {
                 id,
                 command,
                 message,
-                used,
+                last_used_at,
                 is_first_attempt: true,
             });
         });
@@ -85,16 +85,16 @@ impl World {
                 let request = |node: &mut Node, now| node.propose(now, message);
                 let check = move |world: &mut Self, result| match result {
                     Ok(committed) => {
-                        world.committed(command, &committed);
+                        world.check_committed(command, &committed);
                         world.counts.add_if(was_applied, Event::CommandRepeated);
-                        let used = if attempt.is_first_attempt {
+                        let last_used_at = if attempt.is_first_attempt {
                             now
                         } else {
-                            attempt.used
+                            attempt.last_used_at
                         };
-                        world.next_command(id, used);
+                        world.next_command(id, last_used_at);
                     }
-                    Err(error) => world.attempt_failed(attempt, &error),
+                    Err(error) => world.on_attempt_failed(attempt, &error),
                 };
                 self.send_request(at, ("a proposal with an id", TIMEOUT), request, check)
             }
@@ -103,15 +103,15 @@ impl World {
                 let check = move |world: &mut Self, result| {
                     match result {
                     Ok(Some(committed)) => {
-                        world.committed(command, &committed);
+                        world.check_committed(command, &committed);
                         world.counts.add(Event::Resolved);
-                        world.next_command(id, attempt.used);
+                        world.next_command(id, attempt.last_used_at);
                     }
                     Ok(None) if was_applied => world.fail(format!(
                         "outcome-true: command {command} is applied, but n{at} resolved it as not applied"
                     )),
-                    Ok(None) => world.attempt_again(attempt),
-                    Err(error) => world.attempt_failed(attempt, &error),
+                    Ok(None) => world.retry_command(attempt),
+                    Err(error) => world.on_attempt_failed(attempt, &error),
                 }
                 };
                 self.send_request(at, ("a request to resolve", TIMEOUT), request, check)
@@ -120,31 +120,31 @@ impl World {
                 let request = |node: &mut Node, now| node.cancel(now, Cancel(id));
                 let check = move |world: &mut Self, result| match result {
                     Ok(Cancellation::Applied(committed)) => {
-                        world.committed(command, &committed);
-                        world.next_command(id, attempt.used);
+                        world.check_committed(command, &committed);
+                        world.next_command(id, attempt.last_used_at);
                     }
                     Ok(Cancellation::Cancelled) => {
-                        world.attempt_failed(attempt, &ProposeError::Cancelled);
+                        world.on_attempt_failed(attempt, &ProposeError::Cancelled);
                     }
-                    Err(error) => world.attempt_failed(attempt, &error),
+                    Err(error) => world.on_attempt_failed(attempt, &error),
                 };
                 self.send_request(at, ("a request to cancel", TIMEOUT), request, check)
             }
         };
         if !asked {
-            self.attempt_again(again);
+            self.retry_command(again);
         }
     }
 
-    fn attempt_failed(&mut self, attempt: ClientCommand, error: &ProposeError) {
+    fn on_attempt_failed(&mut self, attempt: ClientCommand, error: &ProposeError) {
         match error {
             ProposeError::Cancelled => {
                 self.history.get().record_not_applied(attempt.command);
                 self.counts.add(Event::Cancelled);
-                self.next_command(attempt.id, attempt.used);
+                self.next_command(attempt.id, attempt.last_used_at);
             }
             ProposeError::SessionExpired(session) => {
-                let unused = self.queue.now() - attempt.used;
+                let unused = self.queue.now() - attempt.last_used_at;
                 if unused + Duration::from_millis(5) < SESSION_TIMEOUT {
                     self.fail(format!(
                         "session-lasts: {session} has expired after {unused:?}"
@@ -158,11 +158,11 @@ impl World {
                 self.fail(format!("outcome-true: command {command}: {error}"));
             }
             // Other errors say nothing about earlier attempts.
-            _ => self.attempt_again(attempt),
+            _ => self.retry_command(attempt),
         }
     }
 
-    fn attempt_again(&mut self, mut attempt: ClientCommand) {
+    fn retry_command(&mut self, mut attempt: ClientCommand) {
         attempt.is_first_attempt = false;
         attempt.message = attempt.message.timeout(TIMEOUT);
         let pause = self.random.between(1, 30);

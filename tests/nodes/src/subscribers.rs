@@ -11,8 +11,8 @@ use crate::history::History;
 use crate::machine::read_two_numbers;
 use crate::world::World;
 
-/// A subscriber that is behind and receives nothing for this long subscribes again, because the timers with which a
-/// subscription waits for a snapshot do not fire here.
+/// A lagging subscriber resubscribes if it receives nothing for this long. A subscription uses timers to wait for a
+/// snapshot, and those timers never fire in the simulation.
 const RESUBSCRIBE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// A subscriber on one host. It keeps its position when the node restarts.
@@ -59,7 +59,7 @@ impl Subscriber {
 }
 
 impl World {
-    /// Lets the subscribers of a node continue, and checks what they receive.
+    /// Polls the subscribers of a node, and checks what they receive.
     pub(crate) fn deliver(&mut self, at: usize) {
         let (host, now) = (&mut self.hosts[at], self.queue.now());
         let Some(node) = host

@@ -1,4 +1,4 @@
-//! Tests that the simulation finds bugs that are added to the nodes, and that the same seed repeats the same run.
+//! Tests that the simulation detects bugs injected into the nodes, and that a seed always produces the same run.
 
 use super::{Bug, Options, run};
 
@@ -14,33 +14,33 @@ fn assert_finds(bug: Bug, invariant: &str) {
 }
 
 #[test]
-fn an_answer_that_is_lost_when_the_leader_changes_is_found() {
+fn detects_an_answer_lost_in_a_leader_change() {
     assert_finds(Bug::LostAnswer, "answered:");
 }
 
 #[test]
-fn a_proposal_that_is_sent_twice_is_found() {
+fn detects_a_duplicated_proposal() {
     assert_finds(Bug::SentTwice, "applied-once:");
 }
 
 #[test]
-fn a_read_that_is_answered_too_early_is_found() {
+fn detects_a_read_answered_too_early() {
     assert_finds(Bug::EarlyRead, "read-fresh:");
 }
 
 #[test]
-fn a_read_that_is_answered_after_its_lease_is_found() {
+fn detects_a_read_answered_after_lease_expiry() {
     assert_finds(Bug::LateRead, "read-fresh:");
 }
 
-/// In this run, the leader of an idle cluster restarts before its followers have noticed its end.
+/// With this seed, the leader of an idle cluster restarts before its followers notice that it was down.
 #[test]
 fn a_restarted_leader_does_not_set_the_log_time_back() {
     assert_eq!(run(156, &Options::default()).violation, None);
 }
 
 #[test]
-fn the_same_seed_is_the_same_run() {
+fn the_same_seed_produces_the_same_run() {
     for seed in 0..5 {
         let [one, other] = [seed; 2].map(|seed| run(seed, &Options::default()));
         assert_eq!(

@@ -1,11 +1,12 @@
-//! The second part of a run: one node of a healthy cluster has a lasting fault, which must not stop the others.
+//! The second part of a run, called a trial. One node of a healthy cluster has a persistent fault, and the other nodes
+//! must keep working.
 //!
 //! - `progress`: every proposal on another node succeeds within [`PROPOSAL_TIMEOUT`].
-//! - `not-ready`, `not-healthy`, `not-elected`: a node that has not applied what was committed [`MAX_APPLY_LAG`] ago
-//!   does not call itself ready, the leader does not call it healthy, and it is not elected.
+//! - `not-ready`, `not-healthy`, `not-elected`: a node that has not applied the entries committed [`MAX_APPLY_LAG`] ago
+//!   does not report itself as ready, is not reported as healthy by the leader, and is not elected.
 //! - `stable`: a command that is slow on all nodes causes no election, and a node that is paused repeatedly does not
 //!   take the leadership back every time.
-//! - `loss-noticed`: a node whose disk has lost entries that it had acknowledged ends.
+//! - `loss-noticed`: a node stops if its disk has lost entries that the node had acknowledged.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -17,7 +18,7 @@ use crate::world::{World, trace};
 
 /// The time within which a proposal must succeed.
 const PROPOSAL_TIMEOUT: Duration = Duration::from_secs(5);
-/// The lag after which a node must count as stale: the library's limit plus the time to notice it.
+/// The apply lag after which a node must be considered stale: the library's limit plus the time to detect the lag.
 const MAX_APPLY_LAG: Duration = Duration::from_secs(3);
 /// How long the fault lasts, in milliseconds.
 const TRIAL_DURATION_MS: u64 = 8_000;
@@ -76,7 +77,7 @@ impl World {
         self.heal(Self::finish);
     }
 
-    /// Gives the node with the fault a chance to lead. It still votes, so the others keep their majority.
+    /// Gives the faulty node a chance to become leader. That node still votes, so the cluster keeps its quorum.
     fn change_leader(&mut self, faulty: usize, id: NodeId, how: u64) {
         match (self.leader.filter(|leader| *leader != faulty), how) {
             // A node that waits for a snapshot acknowledges nothing.
@@ -109,7 +110,7 @@ impl World {
         });
     }
 
-    /// Checks until `until` that the faulty node is not ready, healthy or elected while it is stale.
+    /// Keeps checking, up to time `until`, that the faulty node is not ready, healthy or elected while it is stale.
     fn watch_faulty_node(&mut self, faulty: usize, id: NodeId, until: Duration) {
         let (mut commits, mut term) = (VecDeque::new(), self.term);
         let mut was_stale = false;
@@ -149,7 +150,7 @@ impl World {
         });
     }
 
-    /// The node is offline until the log is compacted, and then waits for a throttled snapshot.
+    /// Keeps the faulty node offline until the log is compacted, and then makes it wait for a throttled snapshot.
     fn force_throttled_snapshot(&mut self, faulty: usize) {
         let now = self.queue.now();
         self.hosts[faulty].throttled_until = now + Duration::from_millis(TRIAL_DURATION_MS);
@@ -162,14 +163,15 @@ impl World {
     fn keep_proposing(&mut self, ms: u64, faulty: usize, until: Duration) {
         self.every(ms, move |world| {
             let at = world.random_host();
-            if at != faulty && world.hosts[at].waiting.len() < 8 {
+            if at != faulty && world.hosts[at].pending_requests.len() < 8 {
                 world.propose_expecting_success(at, world.queue.now() + PROPOSAL_TIMEOUT);
             }
             world.queue.now() < until
         });
     }
 
-    /// The node has a priority, and is paused for 2 s of every 5 s. Returns how long that lasts.
+    /// Gives the faulty node an election priority, and pauses it for 2 s out of every 5 s. Returns the duration of the
+    /// trial in milliseconds.
     fn pause_repeatedly(&mut self, faulty: usize, id: NodeId) -> u64 {
         const ROUNDS: u64 = 4;
         let change = ChangeMembership::new().priority(id, 5);
@@ -182,10 +184,10 @@ impl World {
         self.after(1_500, move |world| {
             let before = world.past_leaders.len();
             world.after(ROUNDS * 5_000 - 100, move |world| {
-                let elected = world.past_leaders[before..]
+                let record_election = world.past_leaders[before..]
                     .iter()
                     .filter(|led| **led == id);
-                let count = elected.count();
+                let count = record_election.count();
                 if count > 1 {
                     world.fail(format!(
                         "stable: n{faulty} was elected {count} times between {ROUNDS} pauses"
@@ -196,7 +198,7 @@ impl World {
         1_500 + ROUNDS * 5_000
     }
 
-    /// A follower restarts without the last entry that it has acknowledged.
+    /// Restarts a follower without the last entry that it has acknowledged.
     fn lose_entries(&mut self, faulty: usize) {
         let status = self.hosts[faulty].node.as_ref().map(|node| node.status());
         let Some(status) = status.filter(|status| status.snapshot < status.durable) else {
@@ -215,19 +217,19 @@ impl World {
         });
     }
 
-    /// One command takes long on every node, while others wait behind it.
+    /// Proposes a command that is slow to apply on every node, and more commands that queue up behind it.
     fn slow_command(&mut self, at: usize) {
-        let (term, takes) = (self.term, self.random.between(2_500, 6_000));
-        let timeout = Duration::from_millis(takes) + PROPOSAL_TIMEOUT;
-        let (command, message) = self.command(Duration::from_millis(takes));
+        let (term, apply_ms) = (self.term, self.random.between(2_500, 6_000));
+        let timeout = Duration::from_millis(apply_ms) + PROPOSAL_TIMEOUT;
+        let (command, message) = self.command(Duration::from_millis(apply_ms));
         self.propose(at, command, (message.timeout(timeout), timeout), |_, _| {});
-        for delay in [0, 1, 1_000, takes - 100] {
+        for delay in [0, 1, 1_000, apply_ms - 100] {
             self.after(delay, move |world| {
                 let at = world.random_host();
                 world.propose_expecting_success(at, world.queue.now() + timeout);
             });
         }
-        self.after(takes + 1_500, move |world| {
+        self.after(apply_ms + 1_500, move |world| {
             if world.term != term {
                 world.fail(
                     "stable: a command that is slow on all nodes caused an election".to_owned(),
@@ -237,8 +239,8 @@ impl World {
         });
     }
 
-    /// Nothing is written for a while, in which a node may restart. Then the leader ends, and the next command shows
-    /// how much log time was lost.
+    /// Leaves the cluster idle for a while, during which a node may restart. Then stops the leader, so that the next
+    /// command shows how far the log time has fallen behind.
     fn idle_cluster_trial(&mut self, at: usize) {
         self.propose_expecting_success(at, self.queue.now() + PROPOSAL_TIMEOUT);
         if self.random.permille(500) {

@@ -1,7 +1,7 @@
 //! One run of the simulation: a cluster of whole nodes, and the events that happen to it.
 //!
-//! The nodes form a cluster, and there are random faults until [`FAULT_PHASE_MS`]. Then all faults are healed, and the
-//! cluster must recover. A trial follows, in which one node has a lasting fault, and at the end the cluster must
+//! The nodes form a cluster, and random faults are injected until [`FAULT_PHASE_MS`]. Then all faults are healed, and
+//! the cluster must recover. Next, one node gets a persistent fault (see `trials`), and at the end the cluster must
 //! recover again.
 
 use std::collections::BTreeMap;
@@ -31,7 +31,7 @@ pub struct Options {
     pub bug: Option<Bug>,
     /// Whether to print what happens.
     pub trace: bool,
-    /// The names of checks whose violations do not count.
+    /// The names of the checks whose violations are ignored.
     pub skip: Vec<String>,
 }
 
@@ -48,16 +48,16 @@ pub struct Outcome {
     pub steps: u64,
 }
 
-/// A planned event. An event for a process has no effect after that process has ended.
+/// A scheduled event. An event addressed to a process has no effect after that process has exited.
 pub(crate) enum SimEvent {
     Tick {
         at: usize,
-        run: u64,
+        process_id: u64,
         count: u64,
     },
     Work {
         at: usize,
-        run: u64,
+        process_id: u64,
         work: Work,
     },
     Deliver {
@@ -68,7 +68,7 @@ pub(crate) enum SimEvent {
     Other(Box<dyn FnOnce(&mut World)>),
 }
 
-/// See the [module](self).
+/// The complete state of one simulation run.
 pub(crate) struct World {
     pub(crate) random: Random,
     pub(crate) base: Instant,
@@ -77,16 +77,17 @@ pub(crate) struct World {
     pub(crate) links: BTreeMap<LinkId, Link>,
     /// The host that is cut off from all others.
     pub(crate) isolated: Option<usize>,
-    /// The last number that was assigned to a connection, a series of dial attempts or a disk.
-    pub(crate) numbers: u64,
+    /// The last id that was assigned to a connection, a series of dial attempts or a disk.
+    pub(crate) last_id: u64,
 
     // Parameters drawn from the seed.
-    /// The number of nodes in the list of peers, or 0 if one node has created the cluster.
+    /// The number of nodes in the initial peer list, or 0 if a single node created the cluster.
     pub(crate) initial_peer_count: usize,
     pub(crate) has_leases: bool,
-    /// Whether members are demoted and removed. Otherwise, a disk may be lost.
+    /// Selects how this run loses members. If `true`, operators demote and remove voters. If `false`, a member may lose
+    /// its disk instead. A run never does both, because that could destroy the quorum.
     pub(crate) removes_voters: bool,
-    /// The version of the state machine in the older program. The newer one supports the next.
+    /// The state machine version that the application supports before the upgrade. The upgrade adds 1 to it.
     pub(crate) old_version: u32,
     pub(crate) is_upgrade_automatic: bool,
     pub(crate) bug: Option<Bug>,
@@ -95,7 +96,7 @@ pub(crate) struct World {
     // The observed state of the cluster.
     pub(crate) history: SharedHistory,
     pub(crate) leader: Option<usize>,
-    /// The highest term that had a leader, and the leaders so far.
+    /// The highest term that has had a leader.
     pub(crate) term: u64,
     pub(crate) past_leaders: Vec<NodeId>,
     /// The highest commit index of any node. `members` is the configuration at that index.
@@ -130,7 +131,7 @@ pub(crate) struct World {
 /// If no Tokio runtime can be created.
 #[must_use]
 pub fn run(seed: u64, options: &Options) -> Outcome {
-    // The real actors create timers, which need a runtime. It never runs, so they never fire.
+    // The real actors create timers, which need a runtime. The runtime is never driven, so the timers never fire.
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_time()
         .build();
@@ -191,7 +192,7 @@ impl World {
             hosts: (0..HOST_COUNT).map(|_| Host::default()).collect(),
             links: BTreeMap::new(),
             isolated: None,
-            numbers: seed << 20,
+            last_id: seed << 20,
             bug,
             trace,
             history: SharedHistory::default(),
@@ -267,31 +268,39 @@ impl World {
                 return trace!(self, "=== the run ends");
             }
             match happening {
-                SimEvent::Tick { at, run, count } => self.tick(at, run, count),
-                SimEvent::Work { at, run, work } => self.work(at, run, work),
+                SimEvent::Tick {
+                    at,
+                    process_id,
+                    count,
+                } => self.tick(at, process_id, count),
+                SimEvent::Work {
+                    at,
+                    process_id,
+                    work,
+                } => self.work(at, process_id, work),
                 SimEvent::Deliver {
                     link_id,
                     number,
                     frame,
                 } => self.arrive(link_id, number, frame),
-                SimEvent::Other(happen) => happen(self),
+                SimEvent::Other(action) => action(self),
             }
         }
     }
 
-    pub(crate) fn at(&mut self, due: Duration, happen: impl FnOnce(&mut Self) + 'static) {
-        self.queue.at(due, SimEvent::Other(Box::new(happen)));
+    pub(crate) fn at(&mut self, due: Duration, action: impl FnOnce(&mut Self) + 'static) {
+        self.queue.at(due, SimEvent::Other(Box::new(action)));
     }
 
-    pub(crate) fn after(&mut self, ms: u64, happen: impl FnOnce(&mut Self) + 'static) {
-        self.at(self.queue.now() + Duration::from_millis(ms), happen);
+    pub(crate) fn after(&mut self, ms: u64, action: impl FnOnce(&mut Self) + 'static) {
+        self.at(self.queue.now() + Duration::from_millis(ms), action);
     }
 
-    /// Calls `happen` every `ms` milliseconds until it returns `false`.
-    pub(crate) fn every(&mut self, ms: u64, mut happen: impl FnMut(&mut Self) -> bool + 'static) {
+    /// Calls `action` every `ms` milliseconds until it returns `false`.
+    pub(crate) fn every(&mut self, ms: u64, mut action: impl FnMut(&mut Self) -> bool + 'static) {
         self.after(ms, move |world| {
-            if happen(world) {
-                world.every(ms, happen);
+            if action(world) {
+                world.every(ms, action);
             }
         });
     }

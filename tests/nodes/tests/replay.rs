@@ -1,4 +1,4 @@
-//! Replays the recording of a real node on a simulated one, which must send the same frames.
+//! Replays a recording of a real node on a simulated node, and checks that both send the same frames.
 #![allow(clippy::unwrap_used)]
 
 use std::io::{self, Read, Write};
@@ -45,7 +45,8 @@ fn config(id: NodeId) -> Config {
         .election_timeout(Duration::from_millis(200), Duration::from_millis(400))
 }
 
-/// The leader changes while commands are proposed on the recorded node, which has both roles in most runs.
+/// Changes the leader while the recorded node receives proposals, so that in most runs the node is both leader and
+/// follower at some point.
 #[actix::test]
 async fn a_replay_sends_the_same_frames() {
     Tape::record(RECORDED);

@@ -1,4 +1,4 @@
-//! Runs many seeds on several threads, reports progress, and resumes an interrupted campaign.
+//! Runs a range of seeds on several threads, reports progress, and can resume after an interruption.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File, OpenOptions};
@@ -14,19 +14,19 @@ use crate::events::{Counts, Event};
 use crate::run::{Outcome, run};
 use crate::violation::Violation;
 
-/// The number of seeds in one chunk. Each finished chunk is one line of the state file.
-const SEEDS_PER_CHUNK: u64 = 25;
+/// The number of consecutive seeds that a thread runs as one batch. Each finished batch is one line of the state file.
+const SEEDS_PER_BATCH: u64 = 25;
 
 /// A range of seeds to run, with the options for running them.
 #[derive(Clone, Debug)]
-pub struct Campaign {
+pub struct SeedRunner {
     /// The first seed.
     pub from: u64,
     /// The number of seeds.
     pub seeds: u64,
     /// The number of worker threads.
     pub threads: usize,
-    /// The folder that records finished chunks, so that an interrupted campaign can resume.
+    /// The folder in which finished batches of seeds are recorded, so that a later process can resume.
     pub state: Option<PathBuf>,
     /// Whether to stop at the first violation.
     pub stop_at_first: bool,
@@ -36,10 +36,10 @@ pub struct Campaign {
     pub progress: bool,
 }
 
-/// The results of a campaign, or of one chunk of it.
+/// The results for a range of seeds, or for one batch of those seeds.
 #[derive(Clone, Debug, Default)]
 pub struct Report {
-    /// The number of seeds that were run, including those before a resumption.
+    /// The number of seeds that were run, including those that an earlier, interrupted process finished.
     pub seeds: u64,
     /// The total number of steps of those seeds.
     pub steps: u64,
@@ -47,7 +47,7 @@ pub struct Report {
     pub min_steps: u64,
     /// The number of steps since this process started.
     pub steps_since_start: u64,
-    /// The time that this process spent on the campaign, in seconds.
+    /// The time that this process spent running seeds, in seconds.
     pub seconds: f64,
     /// How often each event happened, summed over all seeds.
     pub counts: Counts,
@@ -55,11 +55,11 @@ pub struct Report {
     pub violations: BTreeMap<u64, Violation>,
 }
 
-impl Campaign {
+impl SeedRunner {
     /// Runs all seeds that the state file does not list as finished.
     ///
     /// # Errors
-    /// The state file cannot be read or written, or was written with a different table of events.
+    /// Fails if the state file cannot be read or written, or was written with a different table of events.
     pub fn run(&self) -> Result<Report> {
         let begun = Instant::now();
         let mut report = Report {
@@ -68,7 +68,7 @@ impl Campaign {
         };
         let (mut file, done) = self.open_state(&mut report)?;
         let end = self.from + self.seeds;
-        let starts = (self.from..end).step_by(SEEDS_PER_CHUNK as usize);
+        let starts = (self.from..end).step_by(SEEDS_PER_BATCH as usize);
         let starts: Vec<u64> = starts.filter(|start| !done.contains(start)).collect();
         let (next, stop) = (AtomicU64::new(0), AtomicBool::new(false));
         let (gathered, failure) = (Mutex::new((&mut report, &mut file)), Mutex::new(None));
@@ -80,14 +80,14 @@ impl Campaign {
                         let Some(start) = starts.get(at).copied() else {
                             break;
                         };
-                        let Some(chunk) =
-                            self.run_chunk(start, end.min(start + SEEDS_PER_CHUNK), &stop)
+                        let Some(batch) =
+                            self.run_seed_batch(start, end.min(start + SEEDS_PER_BATCH), &stop)
                         else {
                             break;
                         };
                         if let Ok(mut gathered) = gathered.lock()
                             && let Err(error) =
-                                self.record_chunk(&mut gathered, start, chunk, begun)
+                                self.record_batch(&mut gathered, start, batch, begun)
                             && let Ok(mut failure) = failure.lock()
                         {
                             *failure = Some(error);
@@ -104,9 +104,9 @@ impl Campaign {
         }
     }
 
-    /// Runs the seeds `start..end`. Returns `None` if another thread stopped the campaign first.
-    fn run_chunk(&self, start: u64, end: u64, stop: &AtomicBool) -> Option<Report> {
-        let mut chunk = Report {
+    /// Runs the seeds `start..end`. Returns `None` if another thread sets `stop` before they are finished.
+    fn run_seed_batch(&self, start: u64, end: u64, stop: &AtomicBool) -> Option<Report> {
+        let mut batch = Report {
             min_steps: u64::MAX,
             ..Report::default()
         };
@@ -115,13 +115,13 @@ impl Campaign {
                 return None;
             }
             let outcome = self.run_seed(seed);
-            chunk.seeds += 1;
-            chunk.steps += outcome.steps;
-            chunk.counts.merge(&outcome.counts);
+            batch.seeds += 1;
+            batch.steps += outcome.steps;
+            batch.counts.merge(&outcome.counts);
             match outcome.violation {
-                None => chunk.min_steps = chunk.min_steps.min(outcome.steps),
+                None => batch.min_steps = batch.min_steps.min(outcome.steps),
                 Some(violation) => {
-                    chunk.violations.insert(seed, violation);
+                    batch.violations.insert(seed, violation);
                     if self.stop_at_first {
                         stop.store(true, Ordering::Relaxed);
                         break;
@@ -129,7 +129,7 @@ impl Campaign {
                 }
             }
         }
-        Some(chunk)
+        Some(batch)
     }
 
     fn run_seed(&self, seed: u64) -> Outcome {
@@ -146,21 +146,21 @@ impl Campaign {
         outcome
     }
 
-    fn record_chunk(
+    fn record_batch(
         &self,
         (report, file): &mut (&mut Report, &mut Option<File>),
         start: u64,
-        chunk: Report,
+        batch: Report,
         begun: Instant,
     ) -> Result<()> {
         if let Some(file) = file
-            && chunk.violations.is_empty()
+            && batch.violations.is_empty()
         {
-            writeln!(file, "{}", format_chunk(start, &chunk)).context("cannot write the state")?;
+            writeln!(file, "{}", format_batch(start, &batch)).context("cannot write the state")?;
         }
-        report.steps_since_start += chunk.steps;
+        report.steps_since_start += batch.steps;
         let seconds = begun.elapsed().as_secs_f64();
-        report.merge(chunk);
+        report.merge(batch);
         if self.progress {
             eprintln!(
                 "{} of {} seeds, {} violations, {:.0} steps per second",
@@ -182,14 +182,14 @@ impl Campaign {
             .with_context(|| format!("cannot create {}", folder.display()))?;
         let path = folder.join(format!("seeds-{}-{}.txt", self.from, self.seeds));
         for text in read_lines(&path)? {
-            let Some((start, chunk)) = parse_chunk(&text) else {
+            let Some((start, batch)) = parse_batch(&text) else {
                 bail!(
                     "{}: this line is from a different simulation: {text}",
                     path.display()
                 );
             };
             if done.insert(start) {
-                report.merge(chunk);
+                report.merge(batch);
             }
         }
         let file = OpenOptions::new().create(true).append(true).open(&path);
@@ -199,12 +199,12 @@ impl Campaign {
 }
 
 impl Report {
-    fn merge(&mut self, chunk: Self) {
-        self.seeds += chunk.seeds;
-        self.steps += chunk.steps;
-        self.min_steps = self.min_steps.min(chunk.min_steps);
-        self.counts.merge(&chunk.counts);
-        self.violations.extend(chunk.violations);
+    fn merge(&mut self, batch: Self) {
+        self.seeds += batch.seeds;
+        self.steps += batch.steps;
+        self.min_steps = self.min_steps.min(batch.min_steps);
+        self.counts.merge(&batch.counts);
+        self.violations.extend(batch.violations);
     }
 
     /// Returns the throughput of all threads together.
@@ -227,10 +227,10 @@ fn read_lines(path: &Path) -> Result<Vec<String>> {
     }
 }
 
-/// Formats a chunk for the state file: version, first seed, seeds, total steps, fewest steps and event counts.
-fn format_chunk(start: u64, chunk: &Report) -> String {
-    let counts = chunk.counts.0.map(|count| count.to_string());
-    let (seeds, steps, least) = (chunk.seeds, chunk.steps, chunk.min_steps);
+/// Formats a batch for the state file: version, first seed, seed count, total steps, fewest steps and event counts.
+fn format_batch(start: u64, batch: &Report) -> String {
+    let counts = batch.counts.0.map(|count| count.to_string());
+    let (seeds, steps, least) = (batch.seeds, batch.steps, batch.min_steps);
     format!(
         "{} {start} {seeds} {steps} {least} {}",
         event_table_hash(),
@@ -238,7 +238,7 @@ fn format_chunk(start: u64, chunk: &Report) -> String {
     )
 }
 
-fn parse_chunk(text: &str) -> Option<(u64, Report)> {
+fn parse_batch(text: &str) -> Option<(u64, Report)> {
     let (head, rest) = text.split_once(' ')?;
     if head != event_table_hash() {
         return None;
@@ -246,14 +246,14 @@ fn parse_chunk(text: &str) -> Option<(u64, Report)> {
     let numbers: Result<Vec<u64>, _> = rest.split(' ').map(str::parse).collect();
     let mut numbers = numbers.ok()?;
     let counts = Counts(numbers.split_off(4).try_into().ok()?);
-    let chunk = Report {
+    let batch = Report {
         seeds: numbers[1],
         steps: numbers[2],
         min_steps: numbers[3],
         counts,
         ..Report::default()
     };
-    Some((numbers[0], chunk))
+    Some((numbers[0], batch))
 }
 
 /// Returns a hash of the table of events, so that a state file with other events is rejected.
@@ -270,15 +270,15 @@ mod tests {
 
     #[test]
     fn a_state_file_line_round_trips() {
-        let mut chunk = Report {
+        let mut batch = Report {
             seeds: 25,
             steps: 7,
             ..Report::default()
         };
-        chunk.counts.add(Event::VoteSplit);
-        let (start, read) = parse_chunk(&format_chunk(50, &chunk)).unwrap();
+        batch.counts.add(Event::VoteSplit);
+        let (start, read) = parse_batch(&format_batch(50, &batch)).unwrap();
         assert_eq!((start, read.seeds, read.steps), (50, 25, 7));
-        assert_eq!(read.counts, chunk.counts);
-        assert!(parse_chunk("00000000 1 2 3 4").is_none());
+        assert_eq!(read.counts, batch.counts);
+        assert!(parse_batch("00000000 1 2 3 4").is_none());
     }
 }

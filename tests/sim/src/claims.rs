@@ -26,7 +26,8 @@ pub(crate) fn check_release(
     );
     let vote = match message {
         DurableMessage::RequestVote(request) => {
-            // The entry need not be the last one, because more may have been written since the request was created.
+            // The entry need not be the last one, because more entries may have been written since the request was
+            // created.
             ensure!(
                 disk.holds(request.last),
                 "claimed-before-durable",

@@ -82,7 +82,7 @@ impl World {
     }
 
     fn start_operation(&mut self, c: usize) {
-        let reads = self.random.permille(self.params.reads);
+        let reads = self.random.permille(self.params.read_permille);
         let (key, delta) = (
             self.random.below(KEY_COUNT as u64),
             self.random.between(1, 9),
@@ -144,7 +144,7 @@ impl World {
         if client.attempt != attempt {
             return Ok(());
         }
-        let Some(run) = &mut self.nodes[n].run else {
+        let Some(process) = &mut self.nodes[n].process else {
             return Ok(());
         };
         match client.operation {
@@ -156,14 +156,14 @@ impl World {
                 self.step(n, Input::Propose(commands), context)
             }
             Some(Operation::Read) => {
-                run.next_read += 1;
-                let read = ReadId(run.next_read);
-                run.reads.push(PendingRead {
+                process.next_read += 1;
+                let read = ReadId(process.next_read);
+                process.reads.push(PendingRead {
                     read,
                     client: c,
                     attempt,
                     min_index: self.history.highest_observed,
-                    start_tick: run.ticks,
+                    start_tick: process.ticks,
                 });
                 self.step_without_context(n, Input::ReadIndex(read))
             }
@@ -201,8 +201,8 @@ impl World {
         let Origin::Write { client, attempt } = info.context else {
             return;
         };
-        let run = self.nodes[n].run.as_mut().unwrap();
-        run.proposals.push(PendingWrite {
+        let process = self.nodes[n].process.as_mut().unwrap();
+        process.proposals.push(PendingWrite {
             client,
             attempt,
             index,
@@ -217,12 +217,12 @@ impl World {
         entry: &Entry,
         response: Option<Response>,
     ) -> Check {
-        let run = self.nodes[n].run.as_mut().unwrap();
-        if run.proposals.is_empty() {
+        let process = self.nodes[n].process.as_mut().unwrap();
+        if process.proposals.is_empty() {
             return Ok(());
         }
         let index = entry.id.index;
-        let due = run
+        let due = process
             .proposals
             .extract_if(.., |proposal| proposal.index == index);
         for proposal in due.collect::<Vec<_>>() {
@@ -292,9 +292,13 @@ impl World {
     }
 
     fn take_pending_read(&mut self, n: usize, read: ReadId) -> Result<PendingRead, Violation> {
-        let (id, run) = (self.nodes[n].id, self.nodes[n].run.as_mut().unwrap());
-        match run.reads.iter().position(|reading| reading.read == read) {
-            Some(at) => Ok(run.reads.swap_remove(at)),
+        let (id, process) = (self.nodes[n].id, self.nodes[n].process.as_mut().unwrap());
+        match process
+            .reads
+            .iter()
+            .position(|reading| reading.read == read)
+        {
+            Some(at) => Ok(process.reads.swap_remove(at)),
             None => fail!(
                 "read-named-twice",
                 "node {id} answers read {read}, which is not pending"
@@ -302,12 +306,12 @@ impl World {
         }
     }
 
-    pub(crate) fn reads_ready(&mut self, n: usize, ready: &ReadReady, on_leader: bool) -> Check {
+    pub(crate) fn on_reads_ready(&mut self, n: usize, ready: &ReadReady, on_leader: bool) -> Check {
         for read in &ready.reads {
             let reading = self.take_pending_read(n, *read)?;
             let (index, lease_until) = (ready.index, ready.lease_until_ticks);
-            let run = self.nodes[n].run.as_mut().unwrap();
-            run.ready.push(ReadyRead {
+            let process = self.nodes[n].process.as_mut().unwrap();
+            process.ready.push(ReadyRead {
                 reading,
                 index,
                 lease_until,
@@ -318,7 +322,12 @@ impl World {
         Ok(())
     }
 
-    pub(crate) fn reads_failed(&mut self, n: usize, reads: &[ReadId], reason: Rejection) -> Check {
+    pub(crate) fn on_reads_failed(
+        &mut self,
+        n: usize,
+        reads: &[ReadId],
+        reason: Rejection,
+    ) -> Check {
         for read in reads {
             let reading = self.take_pending_read(n, *read)?;
             match reason {
@@ -334,8 +343,8 @@ impl World {
     /// Answers a read from the current state, unless its lease has expired on the node's clock.
     pub(crate) fn answer_read(&mut self, n: usize, ready: ReadyRead) -> Check {
         let node = &self.nodes[n];
-        let (clock, run) = (node.clock(self.now), node.run.as_ref().unwrap());
-        let (id, applied, reading) = (node.id, run.machine.applied, ready.reading);
+        let (clock, process) = (node.clock(self.now), node.process.as_ref().unwrap());
+        let (id, applied, reading) = (node.id, process.machine.applied, ready.reading);
         if ready.lease_until.is_some_and(|until| clock >= until) {
             self.count(Event::LeaseExpired);
             self.retry_soon(reading.client, reading.attempt, None);

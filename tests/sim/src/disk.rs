@@ -3,7 +3,7 @@
 //!
 //! Invariants:
 //! - Writes become durable first in, first out.
-//! - The log has no gap after its start; term and vote never go back.
+//! - The log has no gap after its start, and the term and vote never revert to earlier values.
 //! - The result of a sync matches the durable state at that time.
 
 use std::collections::VecDeque;
@@ -51,10 +51,11 @@ impl Disk {
         let Some(through) = batch.last().map(|persist| persist.write) else {
             return Ok(None);
         };
-        let waiting = |batch: &[Persist]| batch.iter().map(|p| p.then.peek().len()).sum::<usize>();
-        let before = waiting(&batch);
+        let message_count =
+            |batch: &[Persist]| batch.iter().map(|p| p.then.peek().len()).sum::<usize>();
+        let before = message_count(&batch);
         drop_outdated_messages(&mut batch);
-        let dropped = before - waiting(&batch);
+        let dropped = before - message_count(&batch);
         for persist in &batch {
             self.apply(persist)?;
         }
@@ -97,7 +98,8 @@ impl Disk {
         self.log.id_at(index).map(|id| id.term)
     }
 
-    /// Whether the entry is durable here. A compacted index counts too, because snapshots are checked separately.
+    /// Whether the entry is durable on this disk. Also `true` for a compacted index, as snapshots are checked
+    /// separately.
     pub(crate) fn holds(&self, id: LogId) -> bool {
         id.index < self.log.start.index || self.term_at(id.index) == Some(id.term)
     }

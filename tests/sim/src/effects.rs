@@ -22,8 +22,8 @@ impl World {
             Effect::Commit(commit) => self.deliver_committed(n, info.before.handed_out, &commit)?,
             Effect::Restore(meta) => {
                 self.count(Event::SnapshotInstalled);
-                let run = self.nodes[n].run.as_mut().unwrap();
-                run.work.push_back(ApplyTask::Restore(meta));
+                let process = self.nodes[n].process.as_mut().unwrap();
+                process.work.push_back(ApplyTask::Restore(meta));
                 self.schedule_apply(n);
             }
             Effect::Read {
@@ -32,10 +32,13 @@ impl World {
                 through,
                 bytes_max,
             } => {
-                let at = self.now + self.random.between(self.params.read.0, self.params.read.1);
+                let at = self.now
+                    + self
+                        .random
+                        .between(self.params.read_duration.0, self.params.read_duration.1);
                 self.schedule(at, n, move |world| {
                     let result = world.nodes[n].disk.log.read(from, through, bytes_max);
-                    world.entries_read(n, request, result)
+                    world.on_entries_read(n, request, result)
                 });
             }
             Effect::Appended { first, term, .. } => {
@@ -45,19 +48,20 @@ impl World {
             Effect::Rejected(rejection) => self.rejected(n, info, rejection),
             Effect::ReadReady(ready) => {
                 let on_leader = self.nodes[n].is_leader();
-                self.reads_ready(n, &ready, on_leader)?;
+                self.on_reads_ready(n, &ready, on_leader)?;
             }
-            Effect::ReadFailed { reads, reason } => self.reads_failed(n, &reads, reason)?,
+            Effect::ReadFailed { reads, reason } => self.on_reads_failed(n, &reads, reason)?,
             Effect::TransferEnded { to } => {
-                let run = self.nodes[n].run.as_mut().unwrap();
-                let ended = run.transfer.take();
-                let leads = run.raft.role() == Role::Leader;
+                let process = self.nodes[n].process.as_mut().unwrap();
+                let ended = process.transfer.take();
+                let leads = process.raft.role() == Role::Leader;
                 match (leads, ended) {
                     (true, _) => self.count(Event::TransferTimedOut),
                     (false, Some((wanted, _, requested))) if wanted == to => {
-                        let target = self.nodes[to.0 as usize - 1].run.as_ref();
-                        let took = target.is_some_and(|run| {
-                            run.raft.role() == Role::Leader || run.raft.role() == Role::Candidate
+                        let target = self.nodes[to.0 as usize - 1].process.as_ref();
+                        let took = target.is_some_and(|process| {
+                            process.raft.role() == Role::Leader
+                                || process.raft.role() == Role::Candidate
                         });
                         self.count_if(took, Event::TransferCompleted);
                         self.count_if(took && !requested, Event::PriorityTakeover);
@@ -66,7 +70,7 @@ impl World {
                 }
             }
             Effect::SteppedDown(why) => {
-                self.nodes[n].run.as_mut().unwrap().transfer = None;
+                self.nodes[n].process.as_mut().unwrap().transfer = None;
                 self.count(match why {
                     StepDownReason::HigherTerm => Event::HigherTermStepDown,
                     StepDownReason::NoQuorum => Event::CheckQuorumStepDown,
@@ -83,27 +87,27 @@ impl World {
         Ok(())
     }
 
-    /// Records the start and end of a leadership transfer, whether an operator or a priority caused it.
+    /// Records the start and end of a leadership transfer, whether an operator or an election priority caused it.
     fn track_transfer(&mut self, n: usize, info: &StepInfo) {
-        let Some(run) = &mut self.nodes[n].run else {
+        let Some(process) = &mut self.nodes[n].process else {
             return;
         };
-        if run.raft.role() != Role::Leader {
+        if process.raft.role() != Role::Leader {
             return;
         }
         let requested = info.context == Origin::Transfer;
-        match run.raft.status().transfer {
-            Some(to) if run.transfer.is_none() => {
-                run.transfer = Some((to, run.ticks, requested));
+        match process.raft.status().transfer {
+            Some(to) if process.transfer.is_none() => {
+                process.transfer = Some((to, process.ticks, requested));
             }
-            None => run.transfer = None,
+            None => process.transfer = None,
             Some(_) => {}
         }
     }
 
     /// Queues a write on the disk. If the disk is full, the node crashes instead.
     fn write(&mut self, n: usize, persist: Persist) -> Check {
-        if self.nodes[n].is_full {
+        if self.nodes[n].is_disk_full {
             self.count(Event::DiskFull);
             return self.crash(n);
         }
@@ -112,16 +116,16 @@ impl World {
         Ok(())
     }
 
-    /// Queues committed entries for the state machine. Those that `commit` does not contain are read from the disk.
+    /// Queues committed entries for the state machine. Entries that `commit` does not contain are read from the disk.
     fn deliver_committed(&mut self, n: usize, before: LogIndex, commit: &Commit) -> Check {
         let node = &mut self.nodes[n];
-        let run = node.run.as_mut().unwrap();
-        let mut queued = run.work.iter().rev().map(|work| match work {
+        let process = node.process.as_mut().unwrap();
+        let mut queued = process.work.iter().rev().map(|work| match work {
             ApplyTask::Apply(entry) => entry.id.index,
             ApplyTask::Restore(meta) => meta.last.index,
         });
         let queued = queued.next();
-        let after = queued.unwrap_or(run.machine.applied).max(before);
+        let after = queued.unwrap_or(process.machine.applied).max(before);
         let in_memory = commit.through.0 - commit.entries.len() as u64;
         for index in (after.0 + 1..=in_memory).map(LogIndex) {
             let Some(entry) = node.disk.log.get(index) else {
@@ -131,26 +135,26 @@ impl World {
                     "node {id} cannot read {index}, which it delivers"
                 );
             };
-            run.work.push_back(ApplyTask::Apply(entry.clone()));
+            process.work.push_back(ApplyTask::Apply(entry.clone()));
         }
         for entry in commit.entries.iter().filter(|entry| entry.id.index > after) {
-            run.work.push_back(ApplyTask::Apply(entry.clone()));
+            process.work.push_back(ApplyTask::Apply(entry.clone()));
         }
         self.count_if(in_memory > after.0, Event::AppliedFromDisk);
         self.schedule_apply(n);
         Ok(())
     }
 
-    /// Checks that a leader accepts no proposal while its uncommitted bytes are at the limit. Entries from before its
-    /// election are not counted, because the core counts only those in memory, which is not visible here.
+    /// Checks that a leader accepts no proposal while its uncommitted bytes are at the limit. Entries from before the
+    /// election are not counted: the core counts them only if they are in memory, which the simulation cannot see.
     fn check_uncommitted(&self, n: usize, info: &StepInfo, first: LogIndex) -> Check {
         if !matches!(info.context, Origin::Bulk | Origin::Write { .. }) {
             return Ok(());
         }
-        let (id, run) = (self.nodes[n].id, self.nodes[n].run.as_ref().unwrap());
-        let before = run
+        let (id, process) = (self.nodes[n].id, self.nodes[n].process.as_ref().unwrap());
+        let before = process
             .shadow
-            .bytes_in_term(run.raft.term(), info.before.commit, first);
+            .bytes_in_term(process.raft.term(), info.before.commit, first);
         let most = self.params.limits.uncommitted_bytes;
         ensure!(
             before < most,
@@ -182,12 +186,14 @@ impl World {
     /// Schedules the answers to reads whose index has been applied. The delay gives a lease the chance to expire.
     pub(crate) fn answer_ready_reads(&mut self, n: usize) {
         let node = &mut self.nodes[n];
-        let Some(run) = &mut node.run else { return };
-        let applied = run.machine.applied;
-        let (due, later): (Vec<ReadyRead>, Vec<ReadyRead>) = std::mem::take(&mut run.ready)
+        let Some(process) = &mut node.process else {
+            return;
+        };
+        let applied = process.machine.applied;
+        let (due, later): (Vec<ReadyRead>, Vec<ReadyRead>) = std::mem::take(&mut process.ready)
             .into_iter()
             .partition(|ready| ready.index <= applied);
-        run.ready = later;
+        process.ready = later;
         for ready in due {
             let at = self.now + self.random.pick(&[10, 500, 3_000]);
             self.schedule(at, n, move |world| world.answer_read(n, ready));

@@ -1,11 +1,11 @@
 //! The events that must occur. A simulation that never tears a record or splits a vote proves nothing about those
-//! cases. So each run counts events, and a campaign fails and names the event if one was too rare.
+//! cases. So each run counts events, and the simulation fails if an event was too rare across all seeds.
 
 /// Defines the enum `Event` from rows of `Name = "description",`, and `Counts`, which counts those events.
 #[macro_export]
 macro_rules! events {
     ($($name:ident = $words:literal,)*) => {
-        /// An event that a campaign must produce often enough.
+        /// An event that must occur often enough across all seeds.
         #[derive(Clone, Copy, Debug, PartialEq, Eq)]
         pub enum Event {
             $(#[doc = $words] $name,)*

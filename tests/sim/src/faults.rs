@@ -29,21 +29,21 @@ impl World {
     }
 
     fn inject_node_faults(&mut self, n: usize) -> Check {
-        let timeout = u64::from(self.params.timeout.0) * TICK;
-        let run = self.nodes[n].run.as_ref().unwrap();
+        let timeout = u64::from(self.params.election_ticks.0) * TICK;
+        let process = self.nodes[n].process.as_ref().unwrap();
         // Faults are more likely where they do most harm: during snapshot installs and joint configurations, and on
         // leaders.
-        let joint = run.raft.configuration().is_joint();
-        let weight = match run.raft.role() {
-            _ if run.install_write.is_some() => 50,
+        let joint = process.raft.configuration().is_joint();
+        let weight = match process.raft.role() {
+            _ if process.install_write.is_some() => 50,
             _ if joint => 6,
             Role::Leader => 3,
             _ => 1,
         };
-        if self.random.per_100k(self.params.crash * weight) {
+        if self.random.per_100k(self.params.crash_rate * weight) {
             return self.crash(n);
         }
-        if self.random.per_100k(self.params.pause * weight) {
+        if self.random.per_100k(self.params.pause_rate * weight) {
             let until = self.now
                 + self
                     .random
@@ -55,15 +55,15 @@ impl World {
             self.count(Event::DiskStalled);
             self.nodes[n].stalled_until = self.now + self.random.between(timeout, 10 * timeout);
         }
-        self.nodes[n].fsync_fails |= self.random.per_100k(self.params.fsync_failure);
-        self.nodes[n].is_full |= self.random.per_100k(self.params.disk_full_rate);
-        if self.random.per_100k(self.params.wipe) {
+        self.nodes[n].fsync_fails |= self.random.per_100k(self.params.fsync_failure_rate);
+        self.nodes[n].is_disk_full |= self.random.per_100k(self.params.disk_full_rate);
+        if self.random.per_100k(self.params.wipe_rate) {
             return self.wipe(n);
         }
-        if self.random.per_100k(self.params.reset) {
+        if self.random.per_100k(self.params.link_reset_rate) {
             self.reset_link(n);
         }
-        if self.random.per_100k(self.params.snapshot) {
+        if self.random.per_100k(self.params.snapshot_rate) {
             self.take_snapshot(n)?;
         }
         if self.random.per_100k(self.params.bulk_proposal_rate) {
@@ -72,7 +72,7 @@ impl World {
         Ok(())
     }
 
-    /// Whether the node may crash between two effects. In the final phase it may not.
+    /// Whether the node may crash between two effects. Always `false` in the final phase.
     pub(crate) fn may_crash(&self, n: usize) -> bool {
         self.in_fault_phase && self.nodes[n].is_up()
     }
@@ -80,7 +80,7 @@ impl World {
     /// Crashes a node and schedules its restart. Its memory and some of its pending writes are lost.
     pub(crate) fn crash(&mut self, n: usize) -> Check {
         self.end_process(n)?;
-        let timeout = u64::from(self.params.timeout.0) * TICK;
+        let timeout = u64::from(self.params.election_ticks.0) * TICK;
         let longest = self.random.pick(&[TICK, timeout, 5 * timeout]);
         let at = self.now + self.random.between(TICK / 10, longest);
         self.queue.at(at, SimEvent::Start { node: n });
@@ -89,21 +89,24 @@ impl World {
 
     fn end_process(&mut self, n: usize) -> Check {
         let node = &self.nodes[n];
-        let (id, run) = (node.id, node.run.as_ref().unwrap());
+        let (id, process) = (node.id, node.process.as_ref().unwrap());
         self.trace_line(format_args!("n{id} CRASHES"));
-        let joint = run.raft.configuration().is_joint();
-        let (leads, installs) = (run.raft.role() == Role::Leader, run.install_write.is_some());
+        let joint = process.raft.configuration().is_joint();
+        let (leads, installs) = (
+            process.raft.role() == Role::Leader,
+            process.install_write.is_some(),
+        );
         let pending = node.disk.pending().len();
         let keep = self.random.below(pending as u64 + 1) as usize;
         let tear = keep < pending && self.random.permille(400);
         let loses = self.random.permille(self.params.machine_loss_permille);
         let node = &mut self.nodes[n];
-        node.run = None;
+        node.process = None;
         node.paused_until = None;
-        let waiting = std::mem::take(&mut node.waiting);
+        let deferred_events = std::mem::take(&mut node.deferred_events);
         node.stalled_until = self.now;
         // Assume that an operator repairs the disk before the restart.
-        (node.fsync_fails, node.is_full) = (false, false);
+        (node.fsync_fails, node.is_disk_full) = (false, false);
         node.disk.crash(keep, tear)?;
         let files = node.files.len();
         node.files.retain(|file| file.durable);
@@ -116,7 +119,7 @@ impl World {
             node.machine_disk = Some(Machine::default());
         }
         // Snapshot transfers to this node fail, and their senders are notified.
-        for what in waiting {
+        for what in deferred_events {
             if let SimEvent::SnapshotArrives(transfer) | SimEvent::SnapshotStored(transfer) = &what
             {
                 self.count(Event::SnapshotFailed);
@@ -195,17 +198,17 @@ impl World {
         if ids.len() < 2 {
             return Ok(());
         }
-        if self.random.per_100k(self.params.cut) {
+        if self.random.per_100k(self.params.link_cut_rate) {
             let (one, two) = (self.random.pick(&ids), self.random.pick(&ids));
             if one != two {
                 self.count(Event::OneWayCut);
                 self.network.cut(one, two);
             }
         }
-        if self.random.per_100k(self.params.partition) {
+        if self.random.per_100k(self.params.partition_rate) {
             self.partition(&ids)?;
         }
-        if self.random.per_100k(self.params.heal) {
+        if self.random.per_100k(self.params.heal_rate) {
             self.network.heal();
         }
         Ok(())
@@ -265,7 +268,7 @@ impl World {
         }
         let n = leader.0 as usize - 1;
         self.propose_bulk(n)?;
-        if self.random.per_100k(self.params.change * 20) {
+        if self.random.per_100k(self.params.member_change_rate * 20) {
             self.change_members(n)?;
         }
         Ok(())

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 
 use anyhow::{Context as _, Result};
 
-/// The figures of one program. Each is printed when it is added.
+/// The measurements of one test program. Each measurement is printed when it is added.
 #[derive(Debug)]
 pub struct Figures {
     area: &'static str,
@@ -24,12 +24,12 @@ impl Figures {
         }
     }
 
-    /// Adds a figure that must be at least `min`.
+    /// Adds a measurement that must be at least `min`.
     pub fn at_least(&mut self, name: &str, value: u64, unit: &str, min: u64) {
         self.add(name, value, unit, min, value >= min);
     }
 
-    /// Adds a figure that must be at most `max`.
+    /// Adds a measurement that must be at most `max`.
     pub fn at_most(&mut self, name: &str, value: u64, unit: &str, max: u64) {
         self.add(name, value, unit, max, value <= max);
     }
@@ -42,10 +42,11 @@ impl Figures {
         self.all_ok &= ok;
     }
 
-    /// Writes the file `name` in the folder `FIGURES_DIR`, if that is set. Returns whether all figures are ok.
+    /// Writes the file `name` in the folder `FIGURES_DIR`, if that variable is set. Returns whether all measurements
+    /// are within their limits.
     ///
     /// # Errors
-    /// The file cannot be written.
+    /// Fails if the file cannot be written.
     pub fn write(&self, name: &str) -> Result<bool> {
         if let Some(folder) = std::env::var_os("FIGURES_DIR").map(PathBuf::from) {
             let file = folder.join(name);

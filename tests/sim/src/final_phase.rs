@@ -4,8 +4,8 @@
 //! - `convergence`: within 20 election timeouts of the slowest clock, plus the time needed to catch up, all running
 //!   members follow one leader and have delivered a new entry.
 //! - `no-idle-election`: leadership then stays unchanged for 100 election timeouts.
-//! - `progress`: with the links of a minority cut permanently, each direction independently, an entry is committed
-//!   every 20 election timeouts.
+//! - `progress`: an entry is committed at least every 20 election timeouts, even if links from or to a minority of the
+//!   nodes stay disconnected.
 //! - `clients-are-answered`: no client is still waiting at the end.
 
 use raft_core::membership::{Change, MemberChange};
@@ -109,7 +109,7 @@ impl World {
             return Ok(());
         }
         for n in self.leaders() {
-            let raft = &self.nodes[n].run.as_ref().unwrap().raft;
+            let raft = &self.nodes[n].process.as_ref().unwrap().raft;
             let configuration = raft.configuration();
             let wiped = |id: &NodeId| self.nodes[id.0 as usize - 1].lifecycle == Lifecycle::Wiped;
             let lost = configuration.members().into_iter().find(wiped);
@@ -136,18 +136,18 @@ impl World {
             .map(|node| node.rate)
             .min()
             .unwrap_or(1_000);
-        count * u64::from(self.params.timeout.0) * TICK * 1_000 / slowest
+        count * u64::from(self.params.election_ticks.0) * TICK * 1_000 / slowest
     }
 
     /// Returns the time allowed for convergence: 20 election timeouts of the slowest clock, plus the time for the
-    /// slowest follower to catch up. An AppendEntries round trip takes two ticks including syncs, and a snapshot up to
-    /// 50. An interrupted snapshot must be sent again.
+    /// slowest follower to catch up. An AppendEntries round trip takes two ticks including syncs, and a snapshot takes
+    /// up to 50 ticks. An interrupted snapshot must be sent again.
     fn convergence_timeout(&self) -> u64 {
         let last = |node: &crate::node::Node| {
             let own = node
-                .run
+                .process
                 .as_ref()
-                .map_or(LogIndex::ZERO, |run| run.shadow.last().index);
+                .map_or(LogIndex::ZERO, |process| process.shadow.last().index);
             own.max(node.disk.last().index)
         };
         let most = self.nodes.iter().map(last).max().unwrap_or_default();
@@ -179,7 +179,7 @@ impl World {
         }
         self.wants_proposals = false;
         // Let pending membership changes and leadership transfers finish.
-        let leader_since = self.now + 30 * u64::from(self.params.timeout.0) * TICK;
+        let leader_since = self.now + 30 * u64::from(self.params.election_ticks.0) * TICK;
         self.run_until(leader_since)
     }
 
@@ -199,7 +199,7 @@ impl World {
 
     fn has_converged(&self, goal: LogIndex) -> bool {
         let members = self.members();
-        let raft = |n: &usize| &self.nodes[*n].run.as_ref().unwrap().raft;
+        let raft = |n: &usize| &self.nodes[*n].process.as_ref().unwrap().raft;
         let leader = members.iter().find(|n| raft(n).role() == Role::Leader);
         let Some(leader) = leader.map(|n| self.nodes[*n].id) else {
             return false;
@@ -211,38 +211,38 @@ impl World {
 
     fn check_idle_cluster(&mut self) -> Check {
         let terms = |world: &Self| {
-            let raft = |n: &usize| &world.nodes[*n].run.as_ref().unwrap().raft;
+            let raft = |n: &usize| &world.nodes[*n].process.as_ref().unwrap().raft;
             let of = |n: &usize| (raft(n).id(), raft(n).term(), raft(n).leader());
             world.members().iter().map(of).collect::<Vec<_>>()
         };
         let before = terms(self);
         self.trace_line(format_args!("=== RESTS: {before:?}"));
-        self.run_until(self.now + 100 * u64::from(self.params.timeout.0) * TICK)?;
+        self.run_until(self.now + 100 * u64::from(self.params.election_ticks.0) * TICK)?;
         let after = terms(self);
         ensure!(
             before == after,
             "no-idle-election",
             "terms and leaders changed from {before:?} to {after:?}"
         );
-        let waiting: Vec<_> = self
+        let busy_clients: Vec<_> = self
             .clients
             .iter()
             .filter(|client| !client.is_idle())
             .collect();
         ensure!(
-            waiting.is_empty(),
+            busy_clients.is_empty(),
             "clients-are-answered",
-            "{waiting:?} in {}",
+            "{busy_clients:?} in {}",
             self.format_cluster()
         );
         for n in self.members() {
-            let run = self.nodes[n].run.as_ref().unwrap();
+            let process = self.nodes[n].process.as_ref().unwrap();
             ensure!(
-                run.machine.applied == self.history.committed(),
+                process.machine.applied == self.history.committed(),
                 "convergence",
                 "node {} is stuck at {} of {}: {}",
                 self.nodes[n].id,
-                run.machine.applied,
+                process.machine.applied,
                 self.history.committed(),
                 self.format_cluster()
             );
@@ -271,8 +271,8 @@ impl World {
 
     /// Formats the status of all nodes for a violation report.
     fn format_cluster(&self) -> String {
-        let words = |node: &crate::node::Node| match &node.run {
-            Some(run) => crate::text::status(&run.raft.status()),
+        let words = |node: &crate::node::Node| match &node.process {
+            Some(process) => crate::text::status(&process.raft.status()),
             None => format!("n{}: {:?} and down", node.id, node.lifecycle),
         };
         let nodes: Vec<String> = self.nodes.iter().map(words).collect();

@@ -1,4 +1,4 @@
-//! A map with numeric keys. Its order is unspecified, so it is never iterated.
+//! A hash map with numeric keys. Its iteration order is unspecified, so the simulation never iterates over it.
 
 use std::collections::HashMap;
 use std::hash::{BuildHasherDefault, Hasher};

@@ -1,7 +1,7 @@
 //! The whole history of a run, and the invariants that must hold across it (Raft paper, figure 3).
 //!
 //! Invariants, by name:
-//! - `log-matching`: an entry is preceded by the same entry on every node, and so by the same log.
+//! - `log-matching`: a given entry has the same predecessor on every node, and therefore the same log prefix.
 //! - `election-safety`: a term has one leader. `election-quorum`: a quorum voted for that leader.
 //! - `leader-completeness`: a leader has all entries that earlier leaders committed.
 //! - `leader-append-only`: a leader only appends to its log.
@@ -31,7 +31,7 @@ pub(crate) struct CommittedEntry {
     pub(crate) digest: u64,
     /// A hash of the state machine after this entry.
     pub(crate) fingerprint: u64,
-    /// The term whose leader committed it.
+    /// The term of the leader that committed this entry.
     committed_in: Term,
 }
 
@@ -69,7 +69,7 @@ pub(crate) struct History {
     chain: Vec<CommittedEntry>,
     machine: Machine,
     answers: FastMap<(u8, u32), u64>,
-    /// The committed configurations with their positions, the initial one first.
+    /// The committed configurations with their log indexes, starting with the initial configuration.
     configurations: Vec<(LogIndex, Configuration)>,
     /// The configurations that some node has appended and that may still be committed.
     open_configurations: Vec<(LogId, Configuration)>,
@@ -125,13 +125,13 @@ impl History {
             .is_some_and(|leader_log| leader_log.node == node)
     }
 
-    /// The configuration that was in effect at a committed position.
+    /// Returns the configuration that was in effect at a committed index.
     pub(crate) fn configuration_at(&self, index: LogIndex) -> &Configuration {
         let behind = self.configurations.partition_point(|(at, _)| *at <= index);
         &self.configurations[behind - 1].1
     }
 
-    /// The last committed configuration, and all that may still follow it.
+    /// Returns the last committed configuration, and every configuration that may still be committed after it.
     pub(crate) fn relevant_configurations(&self) -> impl Iterator<Item = &Configuration> {
         let last = &self.configurations[self.configurations.len() - 1];
         let open = self.open_configurations.iter();
@@ -184,7 +184,8 @@ impl History {
         Ok(())
     }
 
-    /// Records that `node` is a candidate in `term`. Returns `true`, once, if the previous term had a split vote.
+    /// Records that `node` is a candidate in `term`. Returns `true` if the previous term had a split vote, but only
+    /// once for each such term.
     pub(crate) fn record_candidate(&mut self, node: NodeId, term: Term) -> bool {
         self.elections
             .entry(term)
@@ -292,7 +293,7 @@ impl History {
     /// Records and checks that the leader of `term` commits up to `through` with a quorum of one of `configurations`.
     /// `holders` returns the nodes on which an entry is durable. Returns whether an entry of an earlier term was
     /// committed.
-    pub(crate) fn leader_committed(
+    pub(crate) fn record_leader_commit(
         &mut self,
         term: Term,
         through: LogIndex,

@@ -75,7 +75,7 @@ impl Fixture {
         violated_invariant(self.history.record_election(NodeId(node), Term(term), log))
     }
 
-    /// The leader of `term` appends to its own log.
+    /// Appends `entry` to the log of the leader of `term`.
     fn append_as_leader(&mut self, node: u64, term: u64, entry: &Entry) -> &'static str {
         match self.append(node, entry) {
             "nothing" => violated_invariant(self.history.record_leader_append(Term(term), entry)),
@@ -86,7 +86,7 @@ impl Fixture {
     fn commit(&mut self, term: u64, index: u64, durable_on: &[u64]) -> &'static str {
         let quorums = [Quorums::of(&voters(&[1, 2, 3]))];
         let holders = |_| set(durable_on);
-        violated_invariant(self.history.leader_committed(
+        violated_invariant(self.history.record_leader_commit(
             Term(term),
             LogIndex(index),
             &quorums,
@@ -95,7 +95,7 @@ impl Fixture {
     }
 }
 
-/// Node 1 leads term 1 and has committed its first entry, which node 2 has as well.
+/// Returns a fixture in which node 1 leads term 1 and has committed its first entry, which node 2 also has.
 fn with_first_commit() -> Fixture {
     let mut fixture = Fixture::new();
     assert_eq!(fixture.elect(1, 1, &[1, 2]), "nothing");
@@ -120,7 +120,7 @@ fn two_leaders_of_a_term_are_detected() {
 }
 
 #[test]
-fn a_leader_by_too_few_votes_is_detected() {
+fn a_leader_elected_without_a_quorum_is_detected() {
     assert_eq!(Fixture::new().elect(1, 1, &[1]), "election-quorum");
 }
 
@@ -136,7 +136,7 @@ fn a_leader_without_a_committed_entry_is_detected() {
 }
 
 #[test]
-fn a_late_leader_of_an_older_term_need_not_have_what_a_newer_one_committed() {
+fn a_stale_leader_may_lack_entries_committed_in_later_terms() {
     let mut fixture = Fixture::new();
     assert_eq!(fixture.elect(1, 2, &[1, 2]), "nothing");
     fixture.append_as_leader(1, 2, &noop(2, 1));
@@ -164,14 +164,14 @@ fn an_entry_with_two_different_predecessors_is_detected() {
 }
 
 #[test]
-fn a_commit_without_a_quorum_of_disks_is_detected() {
+fn a_commit_without_a_durable_quorum_is_detected() {
     let mut fixture = with_first_commit();
     fixture.append_as_leader(1, 1, &noop(1, 2));
     assert_eq!(fixture.commit(1, 2, &[1]), "commit-quorum");
 }
 
 #[test]
-fn a_commit_of_an_old_term_by_counting_is_detected() {
+fn committing_an_old_term_by_counting_replicas_is_detected() {
     let mut fixture = with_first_commit();
     fixture.append(1, &noop(1, 2));
     assert_eq!(fixture.elect(1, 3, &[1, 3]), "nothing");
@@ -227,7 +227,7 @@ fn a_decreasing_highest_node_id_is_detected() {
 }
 
 #[test]
-fn a_snapshot_of_what_is_not_committed_is_detected() {
+fn a_snapshot_of_uncommitted_entries_is_detected() {
     let fixture = with_first_commit();
     let snapshot = |id, ids| SnapshotMeta {
         last: id,

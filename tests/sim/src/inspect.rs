@@ -6,7 +6,7 @@
 //! - `order`: start of the log ≤ snapshot ≤ delivered ≤ commit ≤ last.
 //! - `log-as-written`: the node's log and configuration match what it wrote.
 //! - `durable-is-durable`: entries that the node considers durable are on its disk.
-//! - `disk-is-awaited`: a confirmation from the disk has effects only if the node reported that it was waiting for one.
+//! - `disk-is-awaited`: a write confirmation has effects only if the node reported that it was waiting for the disk.
 //! - `match-is-durable`: entries that a leader considers matched are on the peer's disk, if both are in the same term.
 //! - `limits`: in-flight and uncommitted data stay within their limits.
 //! - `pre-vote-leaves-no-mark`: a pre-vote changes no term and writes nothing.
@@ -28,8 +28,8 @@ use crate::world::World;
 impl World {
     pub(crate) fn check_node(&mut self, n: usize, info: &StepInfo, effects: &[Effect]) -> Check {
         let node = &self.nodes[n];
-        let (id, run) = (node.id, node.run.as_ref().unwrap());
-        if let Err(violation) = run.raft.invariants() {
+        let (id, process) = (node.id, node.process.as_ref().unwrap());
+        if let Err(violation) = process.raft.invariants() {
             fail!("core-invariants", "node {id}: {violation}");
         }
         self.check_order(n, info)?;
@@ -57,8 +57,8 @@ impl World {
     }
 
     fn check_order(&self, n: usize, info: &StepInfo) -> Check {
-        let (id, run) = (self.nodes[n].id, self.nodes[n].run.as_ref().unwrap());
-        let (old, new) = (info.before, CoreState::of(&run.raft));
+        let (id, process) = (self.nodes[n].id, self.nodes[n].process.as_ref().unwrap());
+        let (old, new) = (info.before, CoreState::of(&process.raft));
         ensure!(
             new.term >= old.term
                 && new.commit >= old.commit
@@ -68,25 +68,25 @@ impl World {
             "never-back",
             "node {id} goes from {old:?} to {new:?}"
         );
-        let last = run.raft.last().index;
+        let last = process.raft.last().index;
         ensure!(
             new.log_start <= new.snapshot
                 && (new.snapshot <= new.handed_out
-                    || run.install_write.is_some()
+                    || process.install_write.is_some()
                     || info.kind == InputKind::Persisted)
                 && new.handed_out <= new.commit
                 && new.commit <= last
-                && run.machine.applied <= new.handed_out,
+                && process.machine.applied <= new.handed_out,
             "order",
             "node {id}: {new:?}, applied {}, last {last}",
-            run.machine.applied
+            process.machine.applied
         );
         Ok(())
     }
 
     fn check_log(&self, n: usize) -> Check {
-        let (id, run) = (self.nodes[n].id, self.nodes[n].run.as_ref().unwrap());
-        let (raft, shadow) = (&run.raft, &run.shadow);
+        let (id, process) = (self.nodes[n].id, self.nodes[n].process.as_ref().unwrap());
+        let (raft, shadow) = (&process.raft, &process.shadow);
         ensure!(
             raft.last() == shadow.last() && raft.log_start() == shadow.start(),
             "log-as-written",
@@ -108,12 +108,13 @@ impl World {
 
     fn check_durable(&self, n: usize) -> Check {
         let node = &self.nodes[n];
-        let run = node.run.as_ref().unwrap();
-        let durable = run.raft.durable();
-        let entry = run.shadow.id(durable);
+        let process = node.process.as_ref().unwrap();
+        let durable = process.raft.durable();
+        let entry = process.shadow.id(durable);
         ensure!(
-            durable <= node.disk.last().index.max(run.shadow.start().index)
-                && entry.is_none_or(|entry| node.disk.holds(entry) || entry == run.shadow.start()),
+            durable <= node.disk.last().index.max(process.shadow.start().index)
+                && entry
+                    .is_none_or(|entry| node.disk.holds(entry) || entry == process.shadow.start()),
             "durable-is-durable",
             "node {} considers {durable} ({entry:?}) durable, but its disk ends at {}",
             node.id,
@@ -123,8 +124,8 @@ impl World {
     }
 
     fn check_pre_vote(&self, n: usize, info: &StepInfo, wrote: bool) -> Check {
-        let (id, run) = (self.nodes[n].id, self.nodes[n].run.as_ref().unwrap());
-        let same = run.raft.term() == info.before.term && !wrote;
+        let (id, process) = (self.nodes[n].id, self.nodes[n].process.as_ref().unwrap());
+        let same = process.raft.term() == info.before.term && !wrote;
         let requested = matches!(info.kind, InputKind::PreVote { .. })
             || info.kind == InputKind::PreVoteGranted && info.before.role != Role::PreCandidate;
         ensure!(
@@ -132,7 +133,8 @@ impl World {
             "pre-vote-leaves-no-mark",
             "node {id} writes or changes its term when it answers a pre-vote"
         );
-        let asks = run.raft.role() == Role::PreCandidate && info.before.role != Role::PreCandidate;
+        let asks =
+            process.raft.role() == Role::PreCandidate && info.before.role != Role::PreCandidate;
         let alone = matches!(
             info.kind,
             InputKind::Tick | InputKind::Campaign | InputKind::Gone
@@ -147,22 +149,26 @@ impl World {
 
     fn check_leader_kept(&mut self, n: usize, info: &StepInfo, effects: &[Effect]) -> Check {
         let node = &mut self.nodes[n];
-        let (id, run) = (node.id, node.run.as_mut().unwrap());
-        let (before, leader) = (info.before, run.raft.leader());
-        let same_term = run.raft.term() == before.term;
-        if info.is_from_leader() && leader.is_some() && info.message_term == Some(run.raft.term()) {
-            run.leader_contact = run.ticks;
+        let (id, process) = (node.id, node.process.as_mut().unwrap());
+        let (before, leader) = (info.before, process.raft.leader());
+        let same_term = process.raft.term() == before.term;
+        if info.is_from_leader()
+            && leader.is_some()
+            && info.message_term == Some(process.raft.term())
+        {
+            process.leader_contact = process.ticks;
         }
         let Some(leader_contact) = info.leader.filter(|leader| same_term && *leader != id) else {
             return Ok(());
         };
-        let silent = run.ticks - run.leader_contact;
-        let waits = silent < u64::from(self.params.timeout.0);
+        let silent = process.ticks - process.leader_contact;
+        let waits = silent < u64::from(self.params.election_ticks.0);
         let forgets = leader.is_none();
         // A follower that was told to campaign is a pre-candidate while it still knows its leader.
-        let stands = before.role == Role::PreCandidate;
-        let told =
-            stands || info.kind == InputKind::Campaign || info.gone_peer == Some(leader_contact);
+        let is_pre_candidate = before.role == Role::PreCandidate;
+        let told = is_pre_candidate
+            || info.kind == InputKind::Campaign
+            || info.gone_peer == Some(leader_contact);
         ensure!(
             !(forgets && waits && !told),
             "leader-kept",
@@ -189,10 +195,10 @@ impl World {
     }
 
     fn check_leader(&mut self, n: usize, info: &StepInfo) -> Check {
-        let (id, run) = (self.nodes[n].id, self.nodes[n].run.as_ref().unwrap());
-        let (term, commit) = (run.raft.term(), run.raft.commit());
+        let (id, process) = (self.nodes[n].id, self.nodes[n].process.as_ref().unwrap());
+        let (term, commit) = (process.raft.term(), process.raft.commit());
         self.history.check_changes(term, commit)?;
-        for peer in &run.raft.status().peers {
+        for peer in &process.raft.status().peers {
             let most = match peer.state {
                 PeerState::Probe => 1,
                 PeerState::Replicate | PeerState::Snapshot => self.params.limits.inflight,
@@ -217,8 +223,8 @@ impl World {
     }
 
     fn check_match(&self, n: usize, peer: raft_core::NodeId, matched: LogIndex) -> Check {
-        let (id, run) = (self.nodes[n].id, self.nodes[n].run.as_ref().unwrap());
-        let (term, disk) = (run.raft.term(), &self.nodes[peer.0 as usize - 1].disk);
+        let (id, process) = (self.nodes[n].id, self.nodes[n].process.as_ref().unwrap());
+        let (term, disk) = (process.raft.term(), &self.nodes[peer.0 as usize - 1].disk);
         let peer_term = disk.hard_state.term;
         ensure!(
             peer_term >= term,
@@ -226,7 +232,7 @@ impl World {
             "leader {id} of term {term} considers {matched} matched on {peer}, whose disk has term {peer_term}"
         );
         if peer_term == term {
-            let entry = run.shadow.id(matched);
+            let entry = process.shadow.id(matched);
             ensure!(
                 entry.is_none_or(|entry| disk.holds(entry)) && disk.last().index >= matched,
                 "match-is-durable",
@@ -238,15 +244,15 @@ impl World {
     }
 
     fn check_isolation(&self, n: usize) -> Check {
-        let (id, run) = (self.nodes[n].id, self.nodes[n].run.as_ref().unwrap());
-        let patience = 2 * u64::from(self.params.timeout.0) + 1;
-        if run.ticks < run.leader_since + patience {
+        let (id, process) = (self.nodes[n].id, self.nodes[n].process.as_ref().unwrap());
+        let max_ticks = 2 * u64::from(self.params.election_ticks.0) + 1;
+        if process.ticks < process.leader_since + max_ticks {
             return Ok(());
         }
-        let quorums = Quorums::of(run.raft.configuration());
+        let quorums = Quorums::of(process.raft.configuration());
         let mut response_ticks = NodeSet::default();
-        for (other, at) in self.nodes.iter().zip(&run.response_ticks) {
-            if *at > 0 && at + patience > run.ticks {
+        for (other, at) in self.nodes.iter().zip(&process.response_ticks) {
+            if *at > 0 && at + max_ticks > process.ticks {
                 response_ticks.insert(other.id);
             }
         }
@@ -254,49 +260,48 @@ impl World {
         ensure!(
             quorums.is_quorum(response_ticks),
             "isolated-leader",
-            "node {id} still leads, but has heard only from {:?} in {patience} ticks",
+            "node {id} still leads, but has heard only from {:?} in {max_ticks} ticks",
             response_ticks.ids().collect::<Vec<_>>()
         );
         Ok(())
     }
 
     fn check_disk(&self, n: usize) -> Check {
-        let (id, run) = (self.nodes[n].id, self.nodes[n].run.as_ref().unwrap());
-        let patience = u64::from(self.params.timeout.0) + 1;
-        let oldest = run
-            .unconfirmed_writes
-            .front()
-            .filter(|(_, since)| run.last_confirmed_tick.max(*since) + patience < run.ticks);
+        let (id, process) = (self.nodes[n].id, self.nodes[n].process.as_ref().unwrap());
+        let max_ticks = u64::from(self.params.election_ticks.0) + 1;
+        let oldest = process.unconfirmed_writes.front().filter(|(_, since)| {
+            process.last_confirmed_tick.max(*since) + max_ticks < process.ticks
+        });
         ensure!(
             oldest.is_none(),
             "stuck-disk",
             "node {id} still leads at tick {}, but its write {oldest:?} is not done",
-            run.ticks
+            process.ticks
         );
         Ok(())
     }
 
     fn check_request_timeouts(&self, n: usize) -> Check {
-        let (id, run) = (self.nodes[n].id, self.nodes[n].run.as_ref().unwrap());
-        let longest = u64::from(self.params.timeout.1);
+        let (id, process) = (self.nodes[n].id, self.nodes[n].process.as_ref().unwrap());
+        let longest = u64::from(self.params.election_ticks.1);
         let late = |requested: &&crate::node::PendingRead| {
-            requested.start_tick + 2 * longest + 2 < run.ticks
+            requested.start_tick + 2 * longest + 2 < process.ticks
         };
-        let late = run.reads.iter().find(late);
+        let late = process.reads.iter().find(late);
         ensure!(
             late.is_none(),
             "read-is-answered",
             "node {id} never answers {late:?}, at tick {}",
-            run.ticks
+            process.ticks
         );
-        let late = run
+        let late = process
             .transfer
-            .filter(|(_, since, _)| since + longest + 1 < run.ticks);
+            .filter(|(_, since, _)| since + longest + 1 < process.ticks);
         ensure!(
             late.is_none(),
             "transfer-ends",
             "node {id} is still transferring leadership: {late:?}, at tick {}",
-            run.ticks
+            process.ticks
         );
         Ok(())
     }

@@ -9,8 +9,8 @@
 //! Read the modules in this order: `params` (the parameters of a seed), `time` (the schedule), `world` (the main loop),
 //! `node`, `disk`, `network`, `machine` (the simulated components), `process`, `faults`, `operator`, `client`,
 //! `snapshots` (their behaviour), `step`, `effects` (one step of a core), `shadow`, `observe`, `inspect`, `claims`,
-//! `history` (the checks), `final_phase` (the final checks), `campaign` (many seeds). `byzantine` is separate: it tests
-//! one node against arbitrary messages from a fuzzer.
+//! `history` (the checks), `final_phase` (the final checks), `campaign` (running a range of seeds). `byzantine` is
+//! separate: it tests one node against arbitrary messages from a fuzzer.
 #![allow(clippy::unwrap_used)]
 
 mod byzantine;
@@ -47,7 +47,7 @@ mod violation;
 mod world;
 
 pub use byzantine::run_fuzz_input;
-pub use campaign::{Campaign, Report};
+pub use campaign::{Report, SeedRunner};
 pub use events::{Counts, Event};
 pub use figures::Figures;
 pub use log::{Log, drop_outdated_messages};

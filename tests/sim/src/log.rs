@@ -1,4 +1,4 @@
-//! The log of a simulated disk. The simulation, the fuzz target `step` and the model check share it.
+//! The log of a simulated disk, shared by the simulation, the fuzz target `step` and the model check.
 
 use std::collections::VecDeque;
 
@@ -48,7 +48,7 @@ impl Log {
     /// Answers an [`Effect::Read`](raft_core::Effect::Read).
     ///
     /// # Errors
-    /// The entry at `from` is compacted or does not exist.
+    /// Fails if the entry at `from` is compacted or does not exist.
     pub fn read(
         &self,
         from: LogIndex,
@@ -86,7 +86,10 @@ impl Log {
         let mut terms: Vec<LogId> = Vec::new();
         let mut configurations = Vec::new();
         for entry in &self.entries {
-            if terms.last().is_none_or(|run| run.term < entry.id.term) {
+            if terms
+                .last()
+                .is_none_or(|process| process.term < entry.id.term)
+            {
                 terms.push(entry.id);
             }
             if entry.kind == EntryKind::Configuration {
@@ -108,7 +111,7 @@ impl Log {
     }
 }
 
-/// Drops the messages that report entries which a later write of the same batch removes, as the real storage does.
+/// Drops each message that reports entries removed by a later write of the same batch, as the real storage does.
 pub fn drop_outdated_messages(batch: &mut [Persist]) {
     for i in 0..batch.len() {
         if let Some(cut) = batch[i].removes_log_from() {

@@ -1,8 +1,8 @@
-//! The state machine that is replicated: a few counters, and a table of sessions so that a command which is sent again
-//! runs once (thesis §6.3).
+//! The replicated state machine: a few counters, and a session table that ensures a retried command runs only once
+//! (thesis §6.3).
 //!
 //! Invariants:
-//! - `digest` is the chain over every entry applied since the first one, whatever its kind.
+//! - `digest` is a chained hash of all applied entries, of any kind.
 //! - The session table is part of the state: a snapshot without it would let a retry run twice.
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
@@ -11,7 +11,7 @@ use raft_core::{Entry, EntryKind, LogIndex};
 pub(crate) const KEY_COUNT: usize = 4;
 pub(crate) const SESSION_COUNT: usize = 6;
 
-/// Adds `delta` to `key`, once for each (session, sequence).
+/// A command that adds `delta` to the counter `key`. It runs once for each pair of session and sequence number.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Command {
     /// The client's session. A value of `SESSION_COUNT` or more means no session, and so no deduplication.
@@ -58,7 +58,7 @@ struct Session {
     value: u64,
 }
 
-/// The state as of `applied`.
+/// The state of the state machine after applying the entries up to `applied`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Machine {
     pub(crate) applied: LogIndex,
@@ -68,7 +68,7 @@ pub(crate) struct Machine {
 }
 
 impl Machine {
-    /// Applies the next entry. Returns a response if it is a command.
+    /// Applies the next entry. Returns a response if the entry is a command.
     pub(crate) fn apply(&mut self, entry: &Entry, hash: u64) -> Option<Response> {
         self.applied = entry.id.index;
         self.digest = chain(self.digest, hash);

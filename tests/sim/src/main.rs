@@ -6,7 +6,7 @@ use std::process::ExitCode;
 
 use anyhow::Result;
 use clap::Parser;
-use sim::{Campaign, Event, Figures, Report};
+use sim::{Event, Figures, Report, SeedRunner};
 
 /// Simulates whole clusters of raft-core in virtual time, each from one seed.
 #[derive(Debug, Parser)]
@@ -48,7 +48,7 @@ fn main() -> Result<ExitCode> {
     if let Some(seed) = arguments.seed {
         return Ok(run_one(seed));
     }
-    let campaign = Campaign {
+    let runner = SeedRunner {
         from: arguments.from,
         seeds: match (arguments.quick, arguments.twice) {
             (_, Some(seeds)) => seeds,
@@ -61,18 +61,18 @@ fn main() -> Result<ExitCode> {
         twice: arguments.twice.is_some(),
         progress: !arguments.silent,
     };
-    let report = campaign.run()?;
+    let report = runner.run()?;
     let stopped = arguments.stop_at_first && !report.violations.is_empty();
-    if campaign.twice && !stopped {
+    if runner.twice && !stopped {
         report_determinism(&report)?;
     }
     let least = match arguments.quick {
         true => 1,
-        false => campaign.seeds * 100 / 2_000,
+        false => runner.seeds * 100 / 2_000,
     };
-    let well = match stopped || campaign.twice {
+    let well = match stopped || runner.twice {
         true => report.violations.is_empty(),
-        false => print_report(&campaign, &report, least)?,
+        false => print_report(&runner, &report, least)?,
     };
     for (seed, violation) in &report.violations {
         println!("VIOLATION seed={seed} {violation}");
@@ -104,12 +104,12 @@ fn report_determinism(report: &Report) -> Result<bool> {
     figures.write("sim-twice.txt")
 }
 
-/// Prints the event counts and the figures. Returns whether all figures are within their limits.
-fn print_report(campaign: &Campaign, report: &Report, least: u64) -> Result<bool> {
+/// Prints the event counts and the measurements. Returns whether all measurements are within their limits.
+fn print_report(runner: &SeedRunner, report: &Report, least: u64) -> Result<bool> {
     let (rare, all) = (report.counts.print(least), Event::ALL.len() as u64);
     let mut figures = Figures::new("sim");
     figures.at_most("violations", report.violations.len() as u64, "count", 0);
-    figures.at_least("seeds", report.seeds, "count", campaign.seeds);
+    figures.at_least("seeds", report.seeds, "count", runner.seeds);
     figures.at_least("steps_per_seed_min", report.min_steps, "count", 20_000);
     figures.at_least("steps", report.steps, "count", 0);
     figures.at_least("steps_per_second", report.steps_per_second(), "1/s", 0);

@@ -15,7 +15,7 @@ use crate::time::SimEvent;
 pub(crate) enum Lifecycle {
     /// The node is running, or will be restarted.
     Alive,
-    /// It was removed, and an operator has shut it down; its disk is kept.
+    /// The node was removed from the cluster, and an operator has shut it down. Its disk is kept.
     Retired,
     /// The node has lost its disk and never returns. The old contents are kept only for the checks.
     Wiped,
@@ -30,26 +30,26 @@ pub(crate) struct SnapshotFile {
     pub(crate) durable: bool,
 }
 
-/// A simulated node. Everything except `run` survives a crash.
+/// A simulated node. Everything except `process` survives a crash.
 pub(crate) struct Node {
     pub(crate) id: NodeId,
     pub(crate) config: Config,
     pub(crate) lifecycle: Lifecycle,
     pub(crate) disk: Disk,
     pub(crate) files: Vec<SnapshotFile>,
-    /// What the state machine's own disk holds, if it has one.
+    /// The state that the state machine has saved to its own disk, if it has such a disk.
     pub(crate) machine_disk: Option<Machine>,
-    pub(crate) run: Option<Process>,
+    pub(crate) process: Option<Process>,
     /// The clock's rate, in ticks per 1,000 ticks of an accurate clock.
     pub(crate) rate: u64,
     /// The disk completes no sync until this time.
     pub(crate) stalled_until: u64,
-    /// The next sync fails, which crashes the node. `is_full` does the same for the next write.
+    /// Whether the next sync fails, which crashes the node. `is_disk_full` makes the next write fail in the same way.
     pub(crate) fsync_fails: bool,
-    pub(crate) is_full: bool,
-    /// The process is paused until this time. Its events queue up in `waiting`.
+    pub(crate) is_disk_full: bool,
+    /// The process is paused until this time. Meanwhile, its events are queued in `deferred_events`.
     pub(crate) paused_until: Option<u64>,
-    pub(crate) waiting: VecDeque<SimEvent>,
+    pub(crate) deferred_events: VecDeque<SimEvent>,
     /// The highest term in any message that the node has sent after a sync.
     pub(crate) highest_sent_term: Term,
     /// Whether the node was a member and has been removed.
@@ -92,18 +92,18 @@ pub(crate) struct ReadyRead {
     pub(crate) on_leader: bool,
 }
 
-/// The volatile state of a node, from a start until the next crash.
+/// The volatile state of a node, which lasts until the next crash.
 pub(crate) struct Process {
     pub(crate) raft: Raft,
-    /// The virtual time of its start, from which its clock counts.
+    /// The virtual time at which the process started. The node's clock counts from this time.
     pub(crate) started_at: u64,
     /// The ticks that have been reported to the core, including those during pauses.
     pub(crate) clock: u64,
-    /// The number of `Input::Tick`s, which excludes pauses.
+    /// The number of `Input::Tick`s that the core has received. No ticks are delivered during a pause.
     pub(crate) ticks: u64,
     pub(crate) shadow: ShadowLog,
     pub(crate) last_write: WriteId,
-    /// The writes that the core does not know to be durable, each with the value of `ticks` when it began.
+    /// The writes not yet confirmed to the core as durable, each with the value of `ticks` when the write began.
     pub(crate) unconfirmed_writes: VecDeque<(WriteId, u64)>,
     /// The value of `ticks` when the core was last notified of a durable write.
     pub(crate) last_confirmed_tick: u64,
@@ -121,15 +121,15 @@ pub(crate) struct Process {
     pub(crate) ready: Vec<ReadyRead>,
     pub(crate) next_read: u64,
 
-    /// When each peer last responded, in `ticks`. Used to check that an isolated leader steps down.
+    /// For each peer, the value of `ticks` at its last response. Used to check that an isolated leader steps down.
     pub(crate) response_ticks: Vec<u64>,
-    /// When this node began to lead, or its configuration changed, in `ticks`.
+    /// The value of `ticks` when this node became leader or its configuration last changed.
     pub(crate) leader_since: u64,
     /// The leadership transfer in progress: its target, its start in `ticks`, and whether an operator requested it.
     pub(crate) transfer: Option<(NodeId, u64, bool)>,
-    /// When the node was notified that its leader's process is gone, in `ticks`.
+    /// The value of `ticks` when the node was notified that its leader's process is gone.
     pub(crate) leader_gone_tick: Option<u64>,
-    /// When the node last received a message from its leader, in `ticks`.
+    /// The value of `ticks` when the node last received a message from its leader.
     pub(crate) leader_contact: u64,
     pub(crate) last_state: CoreState,
 }
@@ -190,26 +190,32 @@ impl Process {
 }
 
 impl Node {
-    /// Returns the ticks on the node's clock at `now`. They include pauses, as leases require.
+    /// Returns the node's clock at time `now`, in ticks. The clock keeps running during pauses, as leases require.
     pub(crate) fn clock(&self, now: u64) -> u64 {
-        let started_at = self.run.as_ref().map_or(now, |run| run.started_at);
+        let started_at = self
+            .process
+            .as_ref()
+            .map_or(now, |process| process.started_at);
         (now - started_at) * self.rate / 1_000 / crate::params::TICK
     }
 
     /// Returns the virtual time at which the node's clock reaches `ticks`.
     pub(crate) fn time_of_tick(&self, ticks: u64) -> u64 {
-        let started_at = self.run.as_ref().map_or(0, |run| run.started_at);
+        let started_at = self
+            .process
+            .as_ref()
+            .map_or(0, |process| process.started_at);
         started_at + (ticks * 1_000 * crate::params::TICK).div_ceil(self.rate)
     }
 
     pub(crate) fn is_up(&self) -> bool {
-        self.run.is_some()
+        self.process.is_some()
     }
 
     /// Whether the node runs and considers itself the leader.
     pub(crate) fn is_leader(&self) -> bool {
-        let run = self.run.as_ref();
-        run.is_some_and(|run| run.raft.role() == Role::Leader)
+        let process = self.process.as_ref();
+        process.is_some_and(|process| process.raft.role() == Role::Leader)
     }
 
     pub(crate) fn file(&self, meta: &SnapshotMeta) -> Option<&SnapshotFile> {
@@ -219,7 +225,7 @@ impl Node {
     /// Removes snapshot files that are older than the durable snapshot, unless a pending restore needs them.
     pub(crate) fn remove_old_snapshots(&mut self) {
         let pointer = self.disk.snapshot_index();
-        let work = self.run.as_ref().map(|run| &run.work);
+        let work = self.process.as_ref().map(|process| &process.work);
         let wanted = |meta: &SnapshotMeta| {
             let restores = |work: &ApplyTask| matches!(work, ApplyTask::Restore(m) if m == meta);
             meta.last.index >= pointer || work.is_some_and(|work| work.iter().any(restores))

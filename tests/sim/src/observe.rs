@@ -84,22 +84,22 @@ impl World {
 
     fn observe_election(&mut self, n: usize, info: &StepInfo) -> Check {
         let node = &self.nodes[n];
-        let (id, run) = (node.id, node.run.as_ref().unwrap());
-        let (role, term) = (run.raft.role(), run.raft.term());
+        let (id, process) = (node.id, node.process.as_ref().unwrap());
+        let (role, term) = (process.raft.role(), process.raft.term());
         let before = info.before;
         if role == before.role && term == before.term {
             return Ok(());
         }
         match role {
             Role::Leader => {
-                self.history.record_election(id, term, &run.shadow)?;
-                let alone = run.shadow.configuration().members().len() == 1;
+                self.history.record_election(id, term, &process.shadow)?;
+                let alone = process.shadow.configuration().members().len() == 1;
                 let rivals = self.leaders().len() > 1;
                 self.count(Event::Elected);
                 self.count_if(alone, Event::SingleVoterElected);
                 self.count_if(rivals, Event::TwoLeaders);
-                let run = self.nodes[n].run.as_mut().unwrap();
-                run.leader_since = run.ticks;
+                let process = self.nodes[n].process.as_mut().unwrap();
+                process.leader_since = process.ticks;
             }
             Role::Candidate if self.history.record_candidate(id, term) => {
                 self.count(Event::VoteSplit)
@@ -111,20 +111,22 @@ impl World {
 
     fn observe_write(&mut self, n: usize, info: &StepInfo, persist: &Persist) -> Check {
         let node = &mut self.nodes[n];
-        let (id, run) = (node.id, node.run.as_mut().unwrap());
-        let in_order = persist.write.0 == run.last_write.0 + 1;
+        let (id, process) = (node.id, node.process.as_mut().unwrap());
+        let in_order = persist.write.0 == process.last_write.0 + 1;
         ensure!(
             in_order,
             "writes-in-order",
             "node {id} writes #{} after #{}",
             persist.write,
-            run.last_write
+            process.last_write
         );
-        run.last_write = persist.write;
-        run.unconfirmed_writes.push_back((persist.write, run.ticks));
-        let (term, commit) = (run.raft.term(), run.raft.commit());
+        process.last_write = persist.write;
+        process
+            .unconfirmed_writes
+            .push_back((persist.write, process.ticks));
+        let (term, commit) = (process.raft.term(), process.raft.commit());
         let leads = self.history.is_leader_of(id, term)
-            && (run.raft.role() == Role::Leader || info.before.role == Role::Leader);
+            && (process.raft.role() == Role::Leader || info.before.role == Role::Leader);
         if let Some(write) = &persist.snapshot {
             ensure!(
                 !(leads && write.replaces_log),
@@ -132,12 +134,12 @@ impl World {
                 "leader {id} replaces its log"
             );
             self.history.check_snapshot(id, &write.snapshot)?;
-            if write.log_start.index > run.shadow.start().index && !write.replaces_log {
+            if write.log_start.index > process.shadow.start().index && !write.replaces_log {
                 self.counts.add(Event::LogCompacted);
             }
-            run.shadow.install(write);
+            process.shadow.install(write);
             if write.replaces_log {
-                run.install_write = Some(persist.write);
+                process.install_write = Some(persist.write);
             }
         }
         if let Some(from) = persist.truncate_from {
@@ -148,7 +150,7 @@ impl World {
             );
             // A node whose term is older than the term that committed an entry may still truncate that entry, if its
             // copy did not count towards the quorum.
-            let lost = run
+            let lost = process
                 .shadow
                 .id(from)
                 .filter(|id| self.history.is_committed_by(*id, term));
@@ -158,13 +160,13 @@ impl World {
                 "node {id} truncates its log from {from}, where {lost:?} is committed"
             );
             self.counts.add(Event::SuffixTruncated);
-            if run.shadow.truncate(from) {
+            if process.shadow.truncate(from) {
                 self.count(Event::ConfigurationRolledBack);
             }
         }
-        let run = self.nodes[n].run.as_mut().unwrap();
+        let process = self.nodes[n].process.as_mut().unwrap();
         for entry in persist.append.iter() {
-            let before = run.shadow.last();
+            let before = process.shadow.last();
             let gap = before.index.next() != entry.id.index;
             ensure!(
                 !gap,
@@ -173,11 +175,11 @@ impl World {
                 entry.id
             );
             self.history.appended(id, before, entry)?;
-            run.shadow.push(entry);
+            process.shadow.push(entry);
             if leads {
                 self.history.record_leader_append(term, entry)?;
                 if entry.kind == EntryKind::Configuration {
-                    run.leader_since = run.ticks;
+                    process.leader_since = process.ticks;
                 }
             }
         }
@@ -193,8 +195,8 @@ impl World {
             if entry.kind != EntryKind::Configuration {
                 continue;
             }
-            let run = self.nodes[n].run.as_ref().unwrap();
-            let joint = run.raft.configuration().is_joint();
+            let process = self.nodes[n].process.as_ref().unwrap();
+            let joint = process.raft.configuration().is_joint();
             match (joint, info.kind) {
                 (true, InputKind::Change) => self.count(Event::JointEntered),
                 (true, _) => {
@@ -217,27 +219,27 @@ impl World {
     /// Checks an increased commit index: a leader needs a quorum, and other nodes must not be ahead of the history.
     fn observe_commit(&mut self, n: usize, info: &StepInfo) -> Check {
         let node = &self.nodes[n];
-        let (id, run) = (node.id, node.run.as_ref().unwrap());
-        let (term, commit) = (run.raft.term(), run.raft.commit());
+        let (id, process) = (node.id, node.process.as_ref().unwrap());
+        let (term, commit) = (process.raft.term(), process.raft.commit());
         if commit <= info.before.commit {
             return Ok(());
         }
         if self.history.is_leader_of(id, term) {
-            let now = Quorums::of(run.raft.configuration());
+            let now = Quorums::of(process.raft.configuration());
             let configurations = [info.quorums.unwrap_or(now), now];
             let disks = &self.nodes;
             let holders = |entry| {
                 let has = disks.iter().filter(|node| node.disk.holds(entry));
                 NodeSet::of(has.map(|node| &node.id))
             };
-            let earlier = self
-                .history
-                .leader_committed(term, commit, &configurations, holders)?;
+            let earlier =
+                self.history
+                    .record_leader_commit(term, commit, &configurations, holders)?;
             self.counts.add_if(earlier, Event::OldTermCommitted);
             return Ok(());
         }
         let committed = self.history.at(commit).map(|committed| committed.id);
-        let own = run.shadow.id(commit);
+        let own = process.shadow.id(commit);
         ensure!(
             committed.is_some() && (own.is_none() || own == committed),
             "committed-never-changes",

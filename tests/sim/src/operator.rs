@@ -21,16 +21,16 @@ impl World {
             true => anybody,
             false => self.random.pick(&leaders),
         };
-        if self.random.per_100k(self.params.change) {
+        if self.random.per_100k(self.params.member_change_rate) {
             self.change_members(n)?;
         }
-        if self.random.per_100k(self.params.transfer) {
+        if self.random.per_100k(self.params.leader_transfer_rate) {
             self.request_transfer(n)?;
         }
-        if self.random.per_100k(self.params.campaign) {
+        if self.random.per_100k(self.params.forced_election_rate) {
             self.step_without_context(anybody, Input::Campaign)?;
         }
-        if self.params.change > 0 && self.random.permille(20) {
+        if self.params.member_change_rate > 0 && self.random.permille(20) {
             self.retire_removed()?;
         }
         Ok(())
@@ -53,11 +53,11 @@ impl World {
 
     /// Requests a random membership change on a node.
     pub(crate) fn change_members(&mut self, n: usize) -> Check {
-        let Some(run) = &self.nodes[n].run else {
+        let Some(process) = &self.nodes[n].process else {
             return Ok(());
         };
-        let configuration = run.raft.configuration().clone();
-        let change = self.draw_change(n, &configuration);
+        let configuration = process.raft.configuration().clone();
+        let change = self.random_change(n, &configuration);
         // Invalid changes are sent too, but not those that would lose the quorum permanently.
         if let Ok(next) = apply(&configuration, &change)
             && !self.is_safe_configuration(&next)
@@ -76,9 +76,9 @@ impl World {
         let leaves = change == Change::LeaveJoint;
         self.step(n, Input::ChangeMembership(change), Origin::Change)?;
         let left = self.nodes[n]
-            .run
+            .process
             .as_ref()
-            .is_some_and(|run| !run.raft.configuration().is_joint());
+            .is_some_and(|process| !process.raft.configuration().is_joint());
         self.count_if(joint && leaves && left, Event::JointLeftByOperator);
         Ok(())
     }
@@ -92,13 +92,13 @@ impl World {
             .all(|quorums| quorums.is_quorum(present))
     }
 
-    fn draw_change(&mut self, n: usize, configuration: &Configuration) -> Change {
+    fn random_change(&mut self, n: usize, configuration: &Configuration) -> Change {
         if configuration.is_joint() && self.random.permille(800) {
             return Change::LeaveJoint;
         }
         let count = self.random.pick(&[1, 1, 1, 2, 3]);
         let steps: Vec<MemberChange> = (0..count)
-            .map(|_| self.draw_step(n, configuration))
+            .map(|_| self.random_member_change(n, configuration))
             .collect();
         match self.random.below(10) {
             0 => Change::Simple(steps),
@@ -114,7 +114,7 @@ impl World {
         }
     }
 
-    fn draw_step(&mut self, n: usize, configuration: &Configuration) -> MemberChange {
+    fn random_member_change(&mut self, n: usize, configuration: &Configuration) -> MemberChange {
         let members: Vec<NodeId> = configuration.members().into_iter().collect();
         let wiped = |id: &NodeId| self.nodes[id.0 as usize - 1].lifecycle == Lifecycle::Wiped;
         if let Some(gone) = members.iter().copied().find(wiped)
@@ -134,12 +134,12 @@ impl World {
             5..8 => MemberChange::Join(member),
             8 => MemberChange::SetPriority(member, self.random.below(3) as u32),
             9 => MemberChange::AddVoter(member),
-            _ => self.draw_new_member(configuration),
+            _ => self.random_new_member(configuration),
         }
     }
 
     /// Returns a step that adds a non-member: a removed node, or a new one with an empty disk.
-    fn draw_new_member(&mut self, configuration: &Configuration) -> MemberChange {
+    fn random_new_member(&mut self, configuration: &Configuration) -> MemberChange {
         let outside = |node: &&crate::node::Node| {
             node.lifecycle != Lifecycle::Wiped && !configuration.contains(node.id)
         };

@@ -1,4 +1,4 @@
-//! Processes and disks: how a node starts, ticks, is paused, writes, applies, and ends.
+//! Simulates a node's process: starting, ticking, pausing, writing to disk and applying entries.
 
 use raft_core::{
     DurableMessage, Entry, Envelope, Input, Message, NodeId, OpenMessage, Raft, ReadFailure,
@@ -16,7 +16,7 @@ use crate::violation::{Check, Violation, ensure, fail};
 use crate::world::World;
 
 impl World {
-    /// Starts a node from what its disks hold.
+    /// Starts a node from the contents of its disks.
     pub(crate) fn start(&mut self, n: usize) -> Check {
         let held_down = self.permanently_down.contains(self.nodes[n].id);
         if self.nodes[n].is_up() || self.nodes[n].lifecycle != Lifecycle::Alive || held_down {
@@ -44,7 +44,7 @@ impl World {
             node.highest_sent_term,
             raft.term()
         );
-        node.run = Some(Process::new(raft, self.now, shadow, machine));
+        node.process = Some(Process::new(raft, self.now, shadow, machine));
         let (id, start) = (node.id, node.config.start);
         self.schedule_tick(n);
         self.trace_line(format_args!("n{id} STARTS, run {start}"));
@@ -90,7 +90,7 @@ impl World {
     /// Schedules the next tick of a node's clock.
     fn schedule_tick(&mut self, n: usize) {
         let node = &self.nodes[n];
-        let clock = node.run.as_ref().map_or(0, |run| run.clock) + 1;
+        let clock = node.process.as_ref().map_or(0, |process| process.clock) + 1;
         let (start, at) = (node.config.start, node.time_of_tick(clock));
         let node = n;
         self.queue.at(at, SimEvent::Tick { node, start, clock });
@@ -98,12 +98,12 @@ impl World {
 
     /// Passes a tick to the core, unless it was already reported as part of a pause.
     pub(crate) fn tick(&mut self, n: usize, clock: u64) -> Check {
-        let run = self.nodes[n].run.as_mut().unwrap();
-        if clock != run.clock + 1 {
+        let process = self.nodes[n].process.as_mut().unwrap();
+        if clock != process.clock + 1 {
             return Ok(());
         }
-        run.clock = clock;
-        run.ticks += 1;
+        process.clock = clock;
+        process.ticks += 1;
         self.schedule_tick(n);
         self.step_without_context(n, Input::Tick)
     }
@@ -132,17 +132,17 @@ impl World {
         } else {
             Event::FollowerPaused
         });
-        let waiting = std::mem::take(&mut self.nodes[n].waiting);
-        for what in waiting {
+        let deferred_events = std::mem::take(&mut self.nodes[n].deferred_events);
+        for what in deferred_events {
             self.handle_event(what)?;
         }
         if !self.is_same_process(n, start) {
             return Ok(());
         }
         let clock = self.nodes[n].clock(self.now);
-        let run = self.nodes[n].run.as_mut().unwrap();
-        let ticks = clock - run.clock;
-        run.clock = clock;
+        let process = self.nodes[n].process.as_mut().unwrap();
+        let ticks = clock - process.clock;
+        process.clock = clock;
         self.schedule_tick(n);
         match ticks {
             0 => Ok(()),
@@ -151,10 +151,10 @@ impl World {
     }
 
     pub(crate) fn receive(&mut self, n: usize, envelope: Envelope) -> Check {
-        let run = self.nodes[n].run.as_mut().unwrap();
+        let process = self.nodes[n].process.as_mut().unwrap();
         let from = envelope.from.0 as usize - 1;
-        if run.response_ticks.len() <= from {
-            run.response_ticks.resize(from + 1, 0);
+        if process.response_ticks.len() <= from {
+            process.response_ticks.resize(from + 1, 0);
         }
         // Only a response in the leader's own term shows that a peer still follows it.
         let answers = matches!(
@@ -162,20 +162,20 @@ impl World {
             Message::Open(OpenMessage::HeartbeatResponse(_))
                 | Message::Durable(DurableMessage::AppendResponse(_))
         );
-        if answers && envelope.message.term() == run.raft.term() {
-            run.response_ticks[from] = run.ticks + 1;
+        if answers && envelope.message.term() == process.raft.term() {
+            process.response_ticks[from] = process.ticks + 1;
         }
         self.step_without_context(n, Input::Received(envelope))
     }
 
-    /// Notifies a node of a broken connection. The peer counts as gone if the redial is refused, either because its
-    /// process is down or by a firewall (`refused`).
+    /// Notifies a node of a broken connection. The peer is reported as gone if reconnecting is refused, either because
+    /// the peer's process is down or because a firewall rejects the connection (`refused`).
     pub(crate) fn disconnected(&mut self, n: usize, peer: NodeId, refused: bool) -> Check {
         let (id, other) = (self.nodes[n].id, peer.0 as usize - 1);
         let reachable = !self.network.is_cut(id, peer) && !self.network.is_cut(peer, id);
         let is_up = self.nodes[other].is_up();
-        let leads = |run: &Process| run.raft.leader() == Some(peer);
-        if is_up && refused && self.nodes[n].run.as_ref().is_some_and(leads) {
+        let leads = |process: &Process| process.raft.leader() == Some(peer);
+        if is_up && refused && self.nodes[n].process.as_ref().is_some_and(leads) {
             self.count(Event::FalsePeerGone);
         }
         let input = match refused || reachable && !is_up {
@@ -187,14 +187,16 @@ impl World {
 
     /// Schedules the next sync, if writes are pending.
     pub(crate) fn schedule_sync(&mut self, n: usize) {
-        let (least, most) = self.params.sync;
+        let (least, most) = self.params.sync_duration;
         let delay = self.random.between(least, most);
         let node = &mut self.nodes[n];
-        let Some(run) = &mut node.run else { return };
-        if run.is_sync_scheduled || node.disk.pending().is_empty() {
+        let Some(process) = &mut node.process else {
+            return;
+        };
+        if process.is_sync_scheduled || node.disk.pending().is_empty() {
             return;
         }
-        run.is_sync_scheduled = true;
+        process.is_sync_scheduled = true;
         let at = self.now.max(node.stalled_until) + delay;
         self.schedule(at, n, move |world| world.sync(n));
     }
@@ -202,7 +204,7 @@ impl World {
     /// Makes some pending writes durable and sends the messages that waited for them, unless the disk fails.
     pub(crate) fn sync(&mut self, n: usize) -> Check {
         let node = &mut self.nodes[n];
-        node.run.as_mut().unwrap().is_sync_scheduled = false;
+        node.process.as_mut().unwrap().is_sync_scheduled = false;
         if node.stalled_until > self.now {
             self.schedule_sync(n);
             return Ok(());
@@ -222,7 +224,13 @@ impl World {
             check_release(&mut self.history, node.id, &node.disk, to, &message)?;
             node.highest_sent_term = node.highest_sent_term.max(message.term());
             let from = node.id;
-            let votes = node.run.as_ref().unwrap().raft.configuration().votes(from);
+            let votes = node
+                .process
+                .as_ref()
+                .unwrap()
+                .raft
+                .configuration()
+                .votes(from);
             if !votes && matches!(&message, DurableMessage::VoteResponse(m) if m.granted) {
                 self.count(Event::VoteByUnawareLearner);
             }
@@ -233,7 +241,7 @@ impl World {
             self.transmit(from, to, message.into());
         }
         self.nodes[n].remove_old_snapshots();
-        let at = self.now + self.random.below(self.params.sync.0 + 1);
+        let at = self.now + self.random.below(self.params.sync_duration.0 + 1);
         self.schedule(at, n, move |world| world.persisted(n, synced.through));
         self.schedule_sync(n);
         Ok(())
@@ -249,22 +257,22 @@ impl World {
     }
 
     pub(crate) fn persisted(&mut self, n: usize, through: WriteId) -> Check {
-        let run = self.nodes[n].run.as_mut().unwrap();
-        while run
+        let process = self.nodes[n].process.as_mut().unwrap();
+        while process
             .unconfirmed_writes
             .front()
             .is_some_and(|(write, _)| *write <= through)
         {
-            run.unconfirmed_writes.pop_front();
-            run.last_confirmed_tick = run.ticks;
+            process.unconfirmed_writes.pop_front();
+            process.last_confirmed_tick = process.ticks;
         }
-        if run.install_write.is_some_and(|write| write <= through) {
-            run.install_write = None;
+        if process.install_write.is_some_and(|write| write <= through) {
+            process.install_write = None;
         }
         self.step_without_context(n, Input::Persisted { through })
     }
 
-    pub(crate) fn entries_read(
+    pub(crate) fn on_entries_read(
         &mut self,
         n: usize,
         request: RequestId,
@@ -281,21 +289,23 @@ impl World {
     pub(crate) fn schedule_apply(&mut self, n: usize) {
         let delay = self.random.below(TICK);
         let node = &mut self.nodes[n];
-        let Some(run) = &mut node.run else { return };
-        if run.is_apply_scheduled || run.work.is_empty() {
+        let Some(process) = &mut node.process else {
+            return;
+        };
+        if process.is_apply_scheduled || process.work.is_empty() {
             return;
         }
-        run.is_apply_scheduled = true;
+        process.is_apply_scheduled = true;
         self.schedule(self.now + delay, n, move |world| world.apply(n));
     }
 
-    /// Applies a random part of the state machine's queue, and answers the clients that waited for it.
+    /// Applies a random number of queued tasks to the state machine, and answers the clients that waited for them.
     pub(crate) fn apply(&mut self, n: usize) -> Check {
-        let waiting = self.nodes[n].run.as_ref().unwrap().work.len();
-        let count = 1 + self.random.below(waiting as u64);
+        let task_count = self.nodes[n].process.as_ref().unwrap().work.len();
+        let count = 1 + self.random.below(task_count as u64);
         for _ in 0..count {
-            let run = self.nodes[n].run.as_mut().unwrap();
-            match run.work.pop_front() {
+            let process = self.nodes[n].process.as_mut().unwrap();
+            match process.work.pop_front() {
                 None => break,
                 Some(ApplyTask::Apply(entry)) => self.apply_entry(n, &entry)?,
                 Some(ApplyTask::Restore(meta)) => self.restore(n, &meta)?,
@@ -303,11 +313,11 @@ impl World {
         }
         let flushed = self.random.permille(200);
         let node = &mut self.nodes[n];
-        let run = node.run.as_mut().unwrap();
-        run.is_apply_scheduled = false;
-        self.history.check_machine(node.id, &run.machine)?;
+        let process = node.process.as_mut().unwrap();
+        process.is_apply_scheduled = false;
+        self.history.check_machine(node.id, &process.machine)?;
         if flushed && let Some(own) = &mut node.machine_disk {
-            *own = run.machine;
+            *own = process.machine;
         }
         node.remove_old_snapshots();
         self.schedule_apply(n);
@@ -317,9 +327,9 @@ impl World {
 
     fn apply_entry(&mut self, n: usize, entry: &Entry) -> Check {
         let node = &mut self.nodes[n];
-        let run = node.run.as_mut().unwrap();
-        let fits = run.machine.applied.next() == entry.id.index;
-        let (id, applied) = (node.id, run.machine.applied);
+        let process = node.process.as_mut().unwrap();
+        let fits = process.machine.applied.next() == entry.id.index;
+        let (id, applied) = (node.id, process.machine.applied);
         ensure!(
             fits,
             "applied-in-order",
@@ -333,7 +343,7 @@ impl World {
             entry.id,
             node.disk.last()
         );
-        let response = run.machine.apply(entry, entry_hash(entry));
+        let response = process.machine.apply(entry, entry_hash(entry));
         if response.is_some_and(|response| response.is_duplicate) {
             self.counts.add(Event::DuplicateSuppressed);
         }
@@ -349,8 +359,8 @@ impl World {
                 "node {id} has no file of {last} to restore"
             );
         };
-        let run = node.run.as_mut().unwrap();
-        let applied = run.machine.applied;
+        let process = node.process.as_mut().unwrap();
+        let applied = process.machine.applied;
         ensure!(
             meta.last.index > applied,
             "applied-never-back",
@@ -358,9 +368,10 @@ impl World {
             node.id,
             meta.last
         );
-        run.machine = file.machine;
+        process.machine = file.machine;
         // The outcome of proposals that the snapshot covers is unknown, so their clients time out and retry.
-        run.proposals
+        process
+            .proposals
             .retain(|proposal| proposal.index > meta.last.index);
         Ok(())
     }

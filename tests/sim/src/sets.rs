@@ -1,5 +1,5 @@
-//! Node sets as bit masks, and quorum calculations. These are independent of the core's, so that each implementation
-//! exposes mistakes in the other.
+//! Node sets as bit masks, and quorum calculations. This code is independent of the core's quorum code, so that each
+//! implementation exposes mistakes in the other.
 
 use std::collections::BTreeSet;
 
@@ -94,8 +94,8 @@ impl Quorums {
     }
 }
 
-/// Returns the quorums that may follow `configuration` without an operator request: unchanged, after leaving the joint
-/// configuration, with joining learners promoted, or with one of them replacing a voter.
+/// Returns the quorums that may follow `configuration` without an operator request. The configuration may stay
+/// unchanged or leave the joint state, and joining learners may be promoted or replace a voter.
 pub(crate) fn possible_quorums(configuration: &Configuration) -> Vec<Quorums> {
     let now = Quorums::of(configuration);
     let with = |joining: &BTreeSet<NodeId>| Quorums {

@@ -87,7 +87,7 @@ impl ShadowLog {
         }
     }
 
-    /// Removes the entries from `from` on. Returns whether that removed a configuration.
+    /// Removes the entries at index `from` and above. Returns whether a configuration entry was among them.
     pub(crate) fn truncate(&mut self, from: LogIndex) -> bool {
         let kept = from.0.saturating_sub(self.start.index.0 + 1) as usize;
         self.terms.truncate(kept);

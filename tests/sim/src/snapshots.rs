@@ -17,9 +17,11 @@ impl World {
     /// Starts writing a snapshot of a node's applied state.
     pub(crate) fn take_snapshot(&mut self, n: usize) -> Check {
         let node = &mut self.nodes[n];
-        let Some(run) = &node.run else { return Ok(()) };
-        let machine = run.machine;
-        let Some(meta) = run.raft.snapshot_at(machine.applied) else {
+        let Some(process) = &node.process else {
+            return Ok(());
+        };
+        let machine = process.machine;
+        let Some(meta) = process.raft.snapshot_at(machine.applied) else {
             return Ok(());
         };
         self.history.check_snapshot(node.id, &meta)?;
@@ -33,11 +35,11 @@ impl World {
             durable,
         });
         let at = self.now + self.random.between(100, 4 * TICK);
-        self.schedule(at, n, move |world| world.snapshot_written(n, meta));
+        self.schedule(at, n, move |world| world.on_snapshot_written(n, meta));
         Ok(())
     }
 
-    pub(crate) fn snapshot_written(&mut self, n: usize, meta: SnapshotMeta) -> Check {
+    pub(crate) fn on_snapshot_written(&mut self, n: usize, meta: SnapshotMeta) -> Check {
         let node = &mut self.nodes[n];
         let Some(file) = node.files.iter_mut().find(|file| file.meta == meta) else {
             return Ok(());
@@ -51,9 +53,9 @@ impl World {
     /// Deletes a snapshot file if the core has declined the snapshot.
     fn remove_declined_snapshot(&mut self, n: usize, meta: &SnapshotMeta) {
         let node = &mut self.nodes[n];
-        let Some(run) = &node.run else { return };
+        let Some(process) = &node.process else { return };
         let current =
-            run.raft.snapshot() == Some(meta) || node.disk.snapshot.as_ref() == Some(meta);
+            process.raft.snapshot() == Some(meta) || node.disk.snapshot.as_ref() == Some(meta);
         let pending = node.disk.pending().iter();
         let named = pending
             .filter_map(|p| p.snapshot.as_ref())
@@ -70,15 +72,15 @@ impl World {
         message: InstallSnapshot,
     ) -> Check {
         let node = &mut self.nodes[n];
-        let run = node.run.as_mut().unwrap();
+        let process = node.process.as_mut().unwrap();
         let id = node.id;
-        let idle = !run.snapshot_receivers.contains(to);
+        let idle = !process.snapshot_receivers.contains(to);
         ensure!(
             idle,
             "one-transfer-at-a-time",
             "node {id} sends two snapshots to {to}"
         );
-        run.snapshot_receivers.insert(to);
+        process.snapshot_receivers.insert(to);
         let start = node.config.start;
         let file = node.file(&message.snapshot).filter(|file| file.durable);
         let Some(machine) = file.map(|file| file.machine) else {
@@ -98,15 +100,15 @@ impl World {
             machine,
         });
         let longest = self.random.pick(&[2, 10, 40]) * TICK;
-        let at = self.now + self.random.between(self.params.delay.0, longest);
+        let at = self.now + self.random.between(self.params.message_delay.0, longest);
         self.queue.at(at, SimEvent::SnapshotArrives(transfer));
         Ok(())
     }
 
-    pub(crate) fn snapshot_arrives(&mut self, transfer: Box<Transfer>) -> Check {
+    pub(crate) fn on_snapshot_arrived(&mut self, transfer: Box<Transfer>) -> Check {
         let (from, to) = (self.nodes[transfer.from].id, self.nodes[transfer.to].id);
         let violation = self.network.is_cut(from, to)
-            || self.in_fault_phase && self.random.permille(self.params.transfer_failure)
+            || self.in_fault_phase && self.random.permille(self.params.snapshot_loss_permille)
             || !self.is_same_process(transfer.to, transfer.to_start)
             || !self.is_same_process(transfer.from, transfer.from_start);
         if violation {
@@ -127,7 +129,7 @@ impl World {
         Ok(())
     }
 
-    pub(crate) fn snapshot_stored(&mut self, transfer: Transfer) -> Check {
+    pub(crate) fn on_snapshot_stored(&mut self, transfer: Transfer) -> Check {
         if !self.is_same_process(transfer.to, transfer.to_start) {
             self.count(Event::SnapshotFailed);
             self.report_snapshot_result(&transfer, false);
@@ -158,14 +160,14 @@ impl World {
         let at = self.now
             + self
                 .random
-                .between(self.params.delay.0, self.params.delay.1);
-        let call = Box::new(move |world: &mut Self| world.snapshot_sent(node, to, arrived));
+                .between(self.params.message_delay.0, self.params.message_delay.1);
+        let call = Box::new(move |world: &mut Self| world.on_snapshot_sent(node, to, arrived));
         self.queue.at(at, SimEvent::Call { node, start, call });
     }
 
-    pub(crate) fn snapshot_sent(&mut self, n: usize, to: NodeId, arrived: bool) -> Check {
-        let run = self.nodes[n].run.as_mut().unwrap();
-        run.snapshot_receivers.remove(to);
+    pub(crate) fn on_snapshot_sent(&mut self, n: usize, to: NodeId, arrived: bool) -> Check {
+        let process = self.nodes[n].process.as_mut().unwrap();
+        process.snapshot_receivers.remove(to);
         self.step_without_context(n, Input::SnapshotSent { to, arrived })
     }
 }

@@ -40,7 +40,7 @@ pub(crate) enum InputKind {
     },
     PreVoteGranted,
     PreVoteRefused,
-    /// AppendEntries, a heartbeat or a commit index of this term.
+    /// An AppendEntries, heartbeat or commit index message with the given term.
     FromLeader(Term),
     AppendRefused,
     TimeoutNow,
@@ -118,15 +118,15 @@ impl World {
     /// Passes `input` to a running node's core, checks the invariants and carries out the effects.
     pub(crate) fn step(&mut self, n: usize, input: Input, context: Origin) -> Check {
         let node = &mut self.nodes[n];
-        let (id, Some(run)) = (node.id, node.run.as_mut()) else {
+        let (id, Some(process)) = (node.id, node.process.as_mut()) else {
             return Ok(());
         };
         self.steps += 1;
-        let leads = run.last_state.role == Role::Leader;
+        let leads = process.last_state.role == Role::Leader;
         let info = StepInfo {
             kind: kind(&input),
-            before: run.last_state,
-            leader: run.raft.leader(),
+            before: process.last_state,
+            leader: process.raft.leader(),
             gone_peer: match &input {
                 Input::PeerGone(peer) => Some(*peer),
                 _ => None,
@@ -136,8 +136,8 @@ impl World {
                 Input::SnapshotReceived { message, .. } => Some(message.term),
                 _ => None,
             },
-            awaits_disk: run.raft.awaits_disk(),
-            quorums: leads.then(|| Quorums::of(run.raft.configuration())),
+            awaits_disk: process.raft.awaits_disk(),
+            quorums: leads.then(|| Quorums::of(process.raft.configuration())),
             context,
         };
         self.digest = crate::digest::input(self.digest, self.now, n, &input);
@@ -148,7 +148,7 @@ impl World {
                 crate::text::input(&input)
             );
         }
-        let effects = run.raft.step(input);
+        let effects = process.raft.step(input);
         self.digest = crate::digest::effects(self.digest, &effects);
         if self.trace {
             for line in effects.iter().flat_map(crate::text::effect) {
@@ -158,8 +158,8 @@ impl World {
         self.record_step(n, &info, &effects)?;
         self.check_node(n, &info, &effects)?;
         self.count_events(n, &info, &effects);
-        let run = self.nodes[n].run.as_mut().unwrap();
-        run.last_state = CoreState::of(&run.raft);
+        let process = self.nodes[n].process.as_mut().unwrap();
+        process.last_state = CoreState::of(&process.raft);
         self.carry_out_all(n, &info, effects)
     }
 
@@ -187,9 +187,10 @@ impl World {
 
     /// Counts the events that this step caused.
     fn count_events(&mut self, n: usize, info: &StepInfo, effects: &[Effect]) {
-        let run = self.nodes[n].run.as_ref().unwrap();
-        let (role, ticks, leader_gone_tick) = (run.raft.role(), run.ticks, run.leader_gone_tick);
-        let (term, leader) = (run.raft.term(), run.raft.leader());
+        let process = self.nodes[n].process.as_ref().unwrap();
+        let (role, ticks, leader_gone_tick) =
+            (process.raft.role(), process.ticks, process.leader_gone_tick);
+        let (term, leader) = (process.raft.term(), process.raft.leader());
         let CoreState {
             role: old_role,
             term: old_term,
@@ -206,7 +207,7 @@ impl World {
                 self.count(Event::CandidateSawLeader);
             }
             InputKind::Gone if info.leader.is_some() && leader.is_none() => {
-                self.nodes[n].run.as_mut().unwrap().leader_gone_tick = Some(ticks);
+                self.nodes[n].process.as_mut().unwrap().leader_gone_tick = Some(ticks);
             }
             InputKind::Campaign if role != old_role || term != old_term => {
                 self.count(Event::OperatorCampaign);
@@ -217,7 +218,7 @@ impl World {
         let stood = matches!(old_role, Role::PreCandidate | Role::Candidate);
         let soon = leader_gone_tick.is_some_and(|at| ticks <= at + 4);
         if stands && !stood && (soon || info.kind == InputKind::Gone) {
-            self.nodes[n].run.as_mut().unwrap().leader_gone_tick = None;
+            self.nodes[n].process.as_mut().unwrap().leader_gone_tick = None;
             self.count(Event::EarlyCampaign);
         }
         let taken = |effect: &Effect| matches!(effect, Effect::Persist(p) if p.snapshot.is_some());

@@ -12,16 +12,17 @@ use crate::world::World;
 #[derive(Clone, Debug)]
 pub(crate) struct Frame {
     pub(crate) envelope: Envelope,
-    /// The start counts of sender and receiver when the message was sent, to detect restarts in between.
+    /// How often the sender had started when the message was sent. Like `receiver_start`, it detects a restart while
+    /// the message is in flight.
     pub(crate) sender_start: u64,
     pub(crate) receiver_start: u64,
-    /// How often the link was reset before it was sent.
+    /// How often the link had been reset when the message was sent.
     pub(crate) connection: u32,
     /// The sequence number of the message on its link.
     pub(crate) number: u64,
 }
 
-/// A scheduled event. One with a `start` count is dropped if the node has crashed since it was scheduled.
+/// A scheduled event. A `start` field identifies the node's process, and the event is dropped if that process crashes.
 pub(crate) enum SimEvent {
     /// A node's clock reaches tick number `clock`.
     Tick { node: usize, start: u64, clock: u64 },
@@ -65,7 +66,7 @@ pub(crate) struct Transfer {
 }
 
 impl SimEvent {
-    /// Returns the node and start count, if a crash of that node cancels the event.
+    /// Returns the node and the process (by its start count) whose crash cancels this event, if there is one.
     pub(crate) fn owning_process(&self) -> Option<(usize, u64)> {
         match self {
             Self::Tick { node, start, .. }

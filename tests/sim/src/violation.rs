@@ -30,7 +30,7 @@ macro_rules! fail {
     };
 }
 
-/// Like `fail!`, unless the condition holds.
+/// Calls `fail!` if the condition is false.
 macro_rules! ensure {
     ($condition:expr, $($violation:tt)+) => {
         if !$condition {

@@ -92,7 +92,7 @@ impl World {
             true => self.random.pick(&[slowest, fastest, fastest]),
             false => self.random.between(slowest, fastest),
         };
-        let machine_disk = self.random.permille(self.params.machine_disk);
+        let machine_disk = self.random.permille(self.params.machine_disk_permille);
         let mut config = self.params.config(id, initial, seed);
         config.start = 0;
         self.nodes.push(Node {
@@ -102,13 +102,13 @@ impl World {
             disk: Default::default(),
             files: Vec::new(),
             machine_disk: machine_disk.then(Default::default),
-            run: None,
+            process: None,
             rate,
             stalled_until: 0,
             fsync_fails: false,
-            is_full: false,
+            is_disk_full: false,
             paused_until: None,
-            waiting: Default::default(),
+            deferred_events: Default::default(),
             highest_sent_term: raft_core::Term(0),
             was_removed: false,
         });
@@ -141,7 +141,7 @@ impl World {
         }
     }
 
-    /// Schedules `call` for the current process of `node`. It waits during a pause, and a crash cancels it.
+    /// Schedules `call` for the current process of `node`. A pause delays the call, and a crash cancels it.
     pub(crate) fn schedule(
         &mut self,
         at: u64,
@@ -165,9 +165,9 @@ impl World {
         if let Some(node) = what.node_to_wait_for()
             && self.nodes[node].paused_until.is_some()
         {
-            // Ticks are dropped during a pause. `Input::Paused` reports their number afterwards.
+            // Ticks are dropped during a pause. Afterwards, `Input::Paused` reports how many were missed.
             if !matches!(what, SimEvent::Tick { .. }) {
-                self.nodes[node].waiting.push_back(what);
+                self.nodes[node].deferred_events.push_back(what);
             }
             return Ok(());
         }
@@ -180,8 +180,8 @@ impl World {
             SimEvent::Tick { node, clock, .. } => self.tick(node, clock),
             SimEvent::Arrive(frame) => self.arrive(*frame),
             SimEvent::Call { call, .. } => call(self),
-            SimEvent::SnapshotArrives(transfer) => self.snapshot_arrives(transfer),
-            SimEvent::SnapshotStored(transfer) => self.snapshot_stored(*transfer),
+            SimEvent::SnapshotArrives(transfer) => self.on_snapshot_arrived(transfer),
+            SimEvent::SnapshotStored(transfer) => self.on_snapshot_stored(*transfer),
             SimEvent::Resume { node, .. } => self.resume(node),
             SimEvent::Start { node } => self.start(node),
             SimEvent::Request {
@@ -197,7 +197,7 @@ impl World {
         }
     }
 
-    /// Whether the node is running and has not restarted since its start count was `start`.
+    /// Whether the node is still running the process whose start count is `start`.
     pub(crate) fn is_same_process(&self, node: usize, start: u64) -> bool {
         self.nodes[node].is_up() && self.nodes[node].config.start == start
     }
@@ -231,7 +231,7 @@ impl World {
     }
 
     fn arrival_time(&mut self, from: NodeId, to: NodeId) -> u64 {
-        let (least, most) = self.params.delay;
+        let (least, most) = self.params.message_delay;
         let mut delay = self.random.between(least, most);
         if self.random.permille(self.params.delayed_permille) {
             delay *= self.random.between(2, 10);
