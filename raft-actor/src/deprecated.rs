@@ -81,9 +81,9 @@ pub fn restored<T: DeserializeOwned>(from: &mut dyn io::Read) -> io::Result<T> {
     crate::read_snapshot(from)
 }
 
-#[doc(hidden)]
 impl Config {
     /// The old name of [`current_thread`](Self::current_thread).
+    #[doc(hidden)]
     #[deprecated(note = "use `current_thread`")]
     #[must_use]
     pub fn here(self) -> Self {
@@ -91,6 +91,7 @@ impl Config {
     }
 
     /// The old name of [`delivery_arbiter`](Self::delivery_arbiter).
+    #[doc(hidden)]
     #[deprecated(note = "use `delivery_arbiter`")]
     #[must_use]
     pub fn deliver_on(self, thread: ArbiterHandle) -> Self {
@@ -98,6 +99,7 @@ impl Config {
     }
 
     /// The old name of [`max_command_bytes`](Self::max_command_bytes).
+    #[doc(hidden)]
     #[deprecated(note = "use `max_command_bytes`")]
     #[must_use]
     pub fn command_bytes_max(self, bytes: usize) -> Self {
@@ -105,6 +107,7 @@ impl Config {
     }
 
     /// The old name of [`max_pending_proposals`](Self::max_pending_proposals).
+    #[doc(hidden)]
     #[deprecated(note = "use `max_pending_proposals`")]
     #[must_use]
     pub fn proposals_max(self, count: usize, bytes: usize) -> Self {
@@ -112,6 +115,7 @@ impl Config {
     }
 
     /// The old name of [`max_unapplied_bytes`](Self::max_unapplied_bytes).
+    #[doc(hidden)]
     #[deprecated(note = "use `max_unapplied_bytes`")]
     #[must_use]
     pub fn unapplied_bytes_max(self, bytes: usize) -> Self {
@@ -119,6 +123,7 @@ impl Config {
     }
 
     /// The old name of [`max_snapshot_bytes_per_second`](Self::max_snapshot_bytes_per_second).
+    #[doc(hidden)]
     #[deprecated(note = "use `max_snapshot_bytes_per_second`")]
     #[must_use]
     pub fn snapshot_bytes_per_s(self, bytes: impl Into<Option<u64>>) -> Self {
@@ -126,6 +131,7 @@ impl Config {
     }
 
     /// The old name of [`accept_joins`](Self::accept_joins).
+    #[doc(hidden)]
     #[deprecated(note = "use `accept_joins`")]
     #[must_use]
     pub fn joins(self, on: bool) -> Self {
@@ -133,6 +139,7 @@ impl Config {
     }
 
     /// The old name of [`pending_member_timeout`](Self::pending_member_timeout).
+    #[doc(hidden)]
     #[deprecated(note = "use `pending_member_timeout`")]
     #[must_use]
     pub fn joiner_timeout(self, timeout: Duration) -> Self {

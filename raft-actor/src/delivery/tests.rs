@@ -220,7 +220,7 @@ async fn an_expired_proposal_does_not_shift_the_indexes_of_others() {
     );
     add_appended(1, 1, vec![first.0, second.0]);
     let later = Instant::now() + LONG_TIMEOUT / 2;
-    let expired = LAG.with(|lag| lag.proposals.lock().expired(later));
+    let expired = LAG.with(|lag| lag.proposals.lock().take_expired(later));
     assert_eq!(expired.len(), 1);
     delivery.do_send(apply([commit(1, 1, 2)]));
     assert_eq!(index(second.1.await.unwrap()), 2);

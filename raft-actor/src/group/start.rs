@@ -103,7 +103,7 @@ impl<L: Link> GroupStart<L> {
         replica
             .recover(store.snapshots().as_ref(), snapshot)
             .map_err(|error| match error {
-                RecoverError::OwnDisk(why) => StartError::OwnDisk(why),
+                RecoverError::MachineStorage(why) => StartError::OwnDisk(why),
                 RecoverError::Snapshot { last, why } => StartError::Restore { last, why },
             })?;
         let applied = replica.applied();

@@ -58,9 +58,9 @@ pub struct TakeSnapshot;
 #[rtype(result = "Result<(), NodeFailure>")]
 pub struct Shutdown;
 
-/// Waits until the node has stopped. The response is `Ok` after [`Shutdown`] or [`Leave`](crate::Leave). If the node has failed, or
-/// could not stop cleanly, the response is a [`NodeFailure`] with the reason. An application that cannot work without
-/// its node should exit in this case.
+/// Waits until the node has stopped. The response is `Ok` after [`Shutdown`] or [`Leave`](crate::Leave). If the node has
+/// failed, or could not stop cleanly, the response is a [`NodeFailure`] with the reason. An application that cannot work
+/// without its node should exit in this case.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Message)]
 #[rtype(result = "Result<(), NodeFailure>")]
 pub struct WaitForEnd;

@@ -23,7 +23,7 @@ pub(crate) struct BatchSlot {
 /// Creates `count` slots. `answer` is sent when the last of them is filled.
 pub(crate) fn slots(count: usize, answer: Reply<Vec<ProposeResult>>) -> Vec<BatchSlot> {
     if count == 0 {
-        answer.fill(Vec::new());
+        answer.give(Vec::new());
         return Vec::new();
     }
     let batch = Arc::new(Mutex::new(BatchState {
@@ -53,7 +53,7 @@ impl BatchSlot {
             && let Some(answer) = batch.answer.take()
         {
             let outcomes = std::mem::take(&mut batch.outcomes);
-            answer.fill(outcomes.into_iter().flatten().collect());
+            answer.give(outcomes.into_iter().flatten().collect());
         }
     }
 }

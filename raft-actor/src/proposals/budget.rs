@@ -54,7 +54,7 @@ impl Budget {
     /// Records in the metrics that a proposal was refused immediately.
     pub(crate) fn record_refusal(&self, error: &ProposeError) {
         if let Some(metrics) = &self.metrics {
-            metrics.record_refusal(error);
+            metrics.refused(error);
         }
     }
 

@@ -232,11 +232,11 @@ impl Proposal {
         // Release the permit before the answer, because the caller may propose again at once.
         drop(permit);
         match to {
-            ReplyTo::Propose(answer) => answer.fill(outcome.and_then(|s| committed(s, id))),
+            ReplyTo::Propose(answer) => answer.give(outcome.and_then(|s| committed(s, id))),
             ReplyTo::Batch(place) => place.fill(outcome.and_then(|s| committed(s, id))),
-            ReplyTo::Open(answer) => answer.fill(opened(outcome)),
-            ReplyTo::Close(answer) => answer.fill(closed(outcome, &self.request)),
-            ReplyTo::Cancel(answer) => answer.fill(cancelled(outcome, id)),
+            ReplyTo::Open(answer) => answer.give(opened(outcome)),
+            ReplyTo::Close(answer) => answer.give(closed(outcome, &self.request)),
+            ReplyTo::Cancel(answer) => answer.give(cancelled(outcome, id)),
             ReplyTo::Node(reply) => reply(opened(outcome)),
             ReplyTo::Peer { node, request } => {
                 let outcome = to_forward_outcome(outcome);

@@ -80,7 +80,7 @@ impl QueuedReply {
                 let answer = Reply::to(caller, node_ended);
                 queue.push(queue.proposal(message, ReplyTo::Propose(answer), permit));
             }
-            Err(error) => Reply::to(caller, node_ended).fill(Err(error)),
+            Err(error) => Reply::to(caller, node_ended).give(Err(error)),
         }
     }
 }

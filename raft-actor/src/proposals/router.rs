@@ -184,11 +184,11 @@ impl ProposalRouter {
             proposal.ticket = Some(named.ticket);
         }
         if is_any_left {
-            let mut nested_encoding = std::mem::take(&mut self.without_id);
+            let mut remaining = std::mem::take(&mut self.without_id);
             for proposal in gathered.extract_if(.., |proposal| proposal.needs_id) {
                 self.wait_for_id(proposal);
             }
-            self.without_id.append(&mut nested_encoding);
+            self.without_id.append(&mut remaining);
         }
     }
 

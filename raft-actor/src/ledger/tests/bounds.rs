@@ -82,7 +82,7 @@ fn there_are_at_most_10000_sessions() {
     log.apply(&close_request(77));
     log.open_session(5000);
     assert_eq!(log.apply(&open), Settlement::TooManySessions);
-    log.at_time(6000).open(5000);
+    log.at_time(6000).open_session(5000);
     assert_eq!(log.ledger.sessions.iter().len(), 1);
 }
 

@@ -96,7 +96,7 @@ pub(super) fn log_with_all_outcomes() -> Log {
         empty_response(),
     );
     let a = log.open_session(5000);
-    let b = log.at_time(1001).open(7000);
+    let b = log.at_time(1001).open_session(7000);
     log.apply_with_response(&session_request(a, 1, 1), Ok(Bytes::from_static(b"gone")));
     log.at_time(1002);
     log.apply_with_response(&session_request(a, 3, 2), Ok(Bytes::from_static(b"yes")));

@@ -418,7 +418,7 @@ impl ModelTest {
     fn check_replay(&self) {
         let mut again = Ledger::new();
         for (entry, done) in self.log.entries.iter().zip(&self.model.done) {
-            if let ApplyStep::ModelTest { .. } = again.begin(entry).unwrap() {
+            if let ApplyStep::Run { .. } = again.begin(entry).unwrap() {
                 again.record_response(done.answer.clone().unwrap()).unwrap();
             }
         }

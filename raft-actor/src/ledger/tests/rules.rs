@@ -136,7 +136,7 @@ fn a_proposal_cannot_confirm_its_own_outcome() {
 #[test]
 fn sessions_expire_by_log_time_only() {
     let mut log = Log::new();
-    let s = log.at_time(1000).open(500);
+    let s = log.at_time(1000).open_session(500);
     log.at_time(1499).apply(&session_request(s, 1, 1));
     // Each entry that uses the session moves its deadline to 500 ms later, whatever the entry's outcome.
     log.at_time(1998).apply(&session_request(s, 1, 1));
@@ -153,7 +153,7 @@ fn sessions_expire_by_log_time_only() {
         log.append(EntryKind::Noop, Bytes::new(), empty_response());
     }
     assert_eq!(log.ledger.lookup(proposal_id(s, 3)), Lookup::NotYet);
-    let other = log.at_time(3495).open(500);
+    let other = log.at_time(3495).open_session(500);
     assert_eq!(
         log.ledger.lookup(proposal_id(s, 2)),
         Lookup::Settled(applied_at(5))
@@ -239,8 +239,8 @@ fn the_digest_reveals_every_difference() {
     };
     let plain = |command| encode_envelope(&Request::Plain { command }, 5);
     let (a, b) = (
-        plain_request(Bytes::from_static(b"a")),
-        plain_request(Bytes::from_static(b"b")),
+        plain(Bytes::from_static(b"a")),
+        plain(Bytes::from_static(b"b")),
     );
     let command = EntryKind::Command;
     let digests = [
