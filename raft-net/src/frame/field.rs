@@ -10,13 +10,14 @@
 //! - The length of a list is checked against its limit before memory is reserved for it.
 
 use std::fmt::Display;
+use std::ops::RangeInclusive;
 
 use bytes::{Buf, BufMut, Bytes};
 use raft_core::membership::MEMBERS_MAX;
 use raft_core::{ClusterId, Incarnation, LogId, LogIndex, NodeId, ReadBatch, Round, Term};
 use rmp_serde::Deserializer;
 use rmp_serde::decode::Error;
-use serde::de::DeserializeOwned;
+use serde::de::{DeserializeOwned, IntoDeserializer};
 use serde::{Deserialize, Serialize};
 use serde_bytes::ByteArray;
 
@@ -101,6 +102,13 @@ const FIXED_ARRAY: u8 = 0x90;
 const ARRAY_16: u8 = 0xdc;
 /// The first byte of an array whose length follows in 32 bits. This crate reads such arrays, but writes none.
 const ARRAY_32: u8 = 0xdd;
+const NIL: u8 = 0xc0;
+/// The first bytes of binary data whose length follows in 8 to 32 bits.
+const BIN_8: u8 = 0xc4;
+const BIN_32: u8 = 0xc6;
+/// The first bytes of unsigned numbers with 8 to 64 bits.
+const UINT_8: u8 = 0xcc;
+const UINT_64: u8 = 0xcf;
 
 /// Appends the header of an array. The limits of all lists are below 2^16.
 pub(crate) fn put_array_len(len: usize, body: &mut Vec<u8>) {
@@ -194,10 +202,52 @@ impl<'a> Reader<'a> {
         Ok(items)
     }
 
-    /// Reads a number, a flag or an id.
+    /// Reads a number, a flag or an id. Unsigned numbers avoid the general deserializer, which allocates a buffer.
+    #[inline]
     fn value<T: DeserializeOwned>(&mut self) -> Result<T, DecodeError> {
-        let value = T::deserialize(&mut Deserializer::new(&mut self.rest));
+        let value = match self
+            .number_after(UINT_8..=UINT_64)
+            .or_else(|| self.small_number())
+        {
+            Some(number) => T::deserialize(number.into_deserializer()),
+            None => T::deserialize(&mut Deserializer::new(&mut self.rest)),
+        };
         value.map_err(|error| self.invalid(error))
+    }
+
+    /// Reads the next byte if it is a number by itself.
+    #[inline]
+    fn small_number(&mut self) -> Option<u64> {
+        self.rest.first().filter(|byte| **byte < 0x80)?;
+        Some(self.rest.get_u8().into())
+    }
+
+    /// Reads the next byte if it is one of `markers`, and the number after it, which has 1, 2, 4 or 8 bytes.
+    #[inline]
+    fn number_after(&mut self, markers: RangeInclusive<u8>) -> Option<u64> {
+        let (marker, rest) = self
+            .rest
+            .split_first()
+            .filter(|(marker, _)| markers.contains(marker))?;
+        let (bytes, rest) = rest.split_at_checked(1 << (marker - markers.start()))?;
+        self.rest = rest;
+        Some(
+            bytes
+                .iter()
+                .fold(0, |number, byte| number << 8 | u64::from(*byte)),
+        )
+    }
+
+    /// Reads binary data, without copying it.
+    #[inline]
+    fn binary(&mut self) -> Result<&'a [u8], DecodeError> {
+        let Some(len) = self.number_after(BIN_8..=BIN_32) else {
+            return self
+                .borrowed_value()
+                .map(|data: &serde_bytes::Bytes| &**data);
+        };
+        let data = self.rest.split_off(..len as usize);
+        data.ok_or_else(|| self.invalid("the data is incomplete"))
     }
 
     /// Reads a string or binary data, without copying it.
@@ -270,8 +320,11 @@ impl<T: Scalar> Field for Option<T> {
     }
 
     fn take(body: &mut Reader<'_>) -> Result<Self, DecodeError> {
-        let encoded: Option<T::Encoded> = body.value()?;
-        encoded.map(T::decode).transpose()
+        match body.rest.strip_prefix(&[NIL]) {
+            Some(rest) => body.rest = rest,
+            None => return T::take(body).map(Some),
+        }
+        Ok(None)
     }
 }
 
@@ -342,7 +395,7 @@ impl Field for Bytes {
     }
 
     fn take(body: &mut Reader<'_>) -> Result<Self, DecodeError> {
-        let data: &serde_bytes::Bytes = body.borrowed_value()?;
+        let data = body.binary()?;
         let (kind, len, max) = (body.kind, data.len(), body.kind.data_len_max());
         if len > max {
             return Err(DecodeError::Payload { kind, len, max });
