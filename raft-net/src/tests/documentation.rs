@@ -108,11 +108,11 @@ fn the_documented_limits_are_the_defaults() {
         ),
         ("batch_frames_max", number(limits.batch_frames_max)),
         ("batch_bytes_max", kib(limits.batch_bytes_max)),
-        ("PROVISIONAL_PEERS_MAX", number(MAX_PROVISIONAL_PEERS)),
+        ("MAX_PROVISIONAL_PEERS", number(MAX_PROVISIONAL_PEERS)),
         ("ITEMS_MAX", number(ITEMS_MAX)),
         ("MANAGE_LEN_MAX", kib(MANAGE_LEN_MAX)),
         ("MANAGED_LEN_MAX", kib(MANAGED_LEN_MAX)),
-        ("INQUIRIES_MAX", number(MAX_INQUIRIES)),
+        ("MAX_INQUIRIES", number(MAX_INQUIRIES)),
         ("ADDRESS_LEN_MAX", number(ADDRESS_LEN_MAX)),
         ("SNAPSHOT_CHUNK_LEN_MAX", mib(SNAPSHOT_CHUNK_LEN_MAX)),
     ];
