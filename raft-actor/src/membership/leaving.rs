@@ -142,9 +142,11 @@ impl<P: Ports> Group<P> {
     /// may also have been removed while this node was offline.
     pub(crate) fn depart_if_removed(&mut self, refusal: &Refusal) -> bool {
         let (view, node) = (&self.view, self.view.id);
-        if *refusal != (Refusal::Removed { node }) || self.leaving.stage == Stage::RecordingRemoval
-        {
+        if *refusal != (Refusal::Removed { node }) {
             return false;
+        }
+        if self.leaving.stage == Stage::RecordingRemoval {
+            return true; // Further refusals must not turn the departure into a failure.
         }
         let Lifecycle::Running(raft) = &view.life else {
             return false; // A new data folder with an id that was used before: this node has never been a member.

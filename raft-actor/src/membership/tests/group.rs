@@ -168,6 +168,8 @@ async fn a_node_departs_when_a_majority_reports_that_it_was_removed() {
         group.view.peers.get_mut(&peer).unwrap().reports_removal = true;
     }
     assert!(group.depart_if_removed(&refusal));
+    // A further refusal while the record is written must not make the node fail.
+    assert!(group.depart_if_removed(&refusal));
     assert!(node.is_recording_departure());
 }
 
