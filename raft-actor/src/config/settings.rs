@@ -493,7 +493,7 @@ settings! {
 
     insecure: bool = false => {
         flag: ON_OFF_PLACEHOLDER, text::on_or_off, default "off";
-        help: "Listen beyond loopback without TLS, which is safe only if everybody in the network is trusted";
+        help: "Listen on a non-loopback address without TLS. Use this only in a trusted network";
         /// Allows this node to listen without TLS on an address that other hosts can reach. Without this setting, the
         /// node does not start on such an address ([`StartError::Insecure`](crate::StartError::Insecure)).
         ///

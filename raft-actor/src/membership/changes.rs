@@ -35,7 +35,7 @@ const MAX_QUEUED_REQUESTS: usize = 64;
 /// How long a request stays queued unless it is repeated. Nodes repeat their requests every two seconds.
 pub(crate) const QUEUE_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Who requested a change or a transfer, and so receives the result.
+/// The source of a membership change or leadership transfer. The result is sent to this source.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Origin {
     /// A request from this node, identified by its request number.

@@ -153,7 +153,7 @@ pub struct SnapshotArrived {
 pub struct NotTaken {
     /// The kind of problem, which nodes send as a number.
     pub why: WhyNotTaken,
-    /// Human-readable details.
+    /// An explanation of the reason, for log lines and error messages.
     pub text: String,
 }
 

@@ -138,7 +138,7 @@ async fn a_removed_node_is_refused_in_both_directions() {
 }
 
 #[actix_rt::test]
-async fn a_connected_node_is_told_of_its_removal() {
+async fn a_connected_node_is_notified_of_its_removal() {
     let four = NodeId(4);
     let all = || super::with_folders([ONE, TWO, THREE, four]);
     let local = |node| {

@@ -80,7 +80,7 @@ async fn invalid_transfers_are_rejected_with_the_reason() {
     let long_chunks = invalid_offer(|offer| offer.chunk_bytes = SNAPSHOT_CHUNK_LEN_MAX as u32 + 1);
     let term = invalid_offer(|offer| offer.message.term = Term(1));
     let index = invalid_offer(|offer| offer.message.snapshot.last.index = LogIndex(0));
-    let nobody = invalid_offer(|offer| {
+    let no_members = invalid_offer(|offer| {
         offer.message.snapshot.configuration = Configuration::default().into()
     });
     let garbage = encode_unchecked(FrameKind::SnapshotOffer, &"what");
@@ -102,7 +102,7 @@ async fn invalid_transfers_are_rejected_with_the_reason() {
         ("long chunks", long_chunks, W::Unsound, 0),
         ("a term before the last entry's", term, W::Unsound, 0),
         ("an index of 0", index, W::Unsound, 0),
-        ("a configuration of nobody", nobody, W::Unsound, 0),
+        ("no members", no_members, W::Unsound, 0),
         ("no offer", garbage, W::Malformed, 0),
         ("a chunk first", chunk(0, len), W::Malformed, 0),
         (

@@ -16,9 +16,9 @@ impl World {
     /// Sends the random operator requests of one tick.
     pub(crate) fn send_operator_requests(&mut self) -> Check {
         let leaders = self.leaders();
-        let anybody = self.random.below(self.nodes.len() as u64) as usize;
+        let random_node = self.random.below(self.nodes.len() as u64) as usize;
         let n = match leaders.is_empty() || self.random.permille(50) {
-            true => anybody,
+            true => random_node,
             false => self.random.pick(&leaders),
         };
         if self.random.per_100k(self.params.member_change_rate) {
@@ -28,7 +28,7 @@ impl World {
             self.request_transfer(n)?;
         }
         if self.random.per_100k(self.params.forced_election_rate) {
-            self.step_without_context(anybody, Input::Campaign)?;
+            self.step_without_context(random_node, Input::Campaign)?;
         }
         if self.params.member_change_rate > 0 && self.random.permille(20) {
             self.retire_removed()?;

@@ -15,7 +15,7 @@ pub(crate) const TICK: u64 = 1_000;
 /// The kind of fault or activity that a seed makes frequent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum FaultTheme {
-    /// Few faults.
+    /// Faults occur at low rates.
     Calm,
     /// All kinds of faults at moderate rates.
     Mixed,

@@ -24,7 +24,7 @@ async fn a_connecting_node_with_a_wiped_disk_is_refused() {
 }
 
 #[actix_rt::test]
-async fn an_accepting_node_is_told_that_its_disk_was_wiped() {
+async fn an_accepting_node_with_a_wiped_disk_is_refused() {
     let shown = Incarnation(7);
     let wiped = LocalNode::new(
         TWO,
